@@ -8,37 +8,40 @@ deleting one never waits for us.
 
 import asyncio
 import contextlib
-import datetime
 import hashlib
 import logging
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 import msgspec
 
-from eventloop.tasks import Tasks
-from kubernetes_controller.api import KubernetesApi, KubernetesError
+from kubernetes_controller.api import KubernetesError
 from kubernetes_controller.cluster import ClusterApi, ClusterError
-from kubernetes_controller.definitions import Definition
+from kubernetes_controller.cluster_names import (
+    ClusterNames,
+    OwnerLookup,
+    find_foreign_documents,
+    routed_addresses,
+    with_documented_services,
+)
+from kubernetes_controller.documents import Documents, may_take_over, synced_status
 from kubernetes_controller.events import EventRecorder
-from kubernetes_controller.gateways.gateways import Destinations, GatewayController, config_entry_name
+from kubernetes_controller.gateways.gateways import Destinations, GatewayController
 from kubernetes_controller.informer import Informer
-from kubernetes_controller.mesh_services import MeshServices, SelectorIndex
+from kubernetes_controller.mesh_services import MeshServices
 from kubernetes_controller.objects import Resource, Service
 from mesh.api_gateway_rules import BOUND
+from mesh.documents.consul import GROUP
 from mesh.documents.document import Problem, Reference
-from mesh.documents.names import NOT_PERMITTED, Names, Part, Place, Unresolved
-from mesh.documents.recorded_names import RecordingNames, configured_protocol
+from mesh.documents.names import Names
+from mesh.documents.recorded_names import RecordingNames
 from mesh.documents.translation import SourceDocument, Translation, read_reference, translate_all
 from mesh.entry_plan import Key, key_of
 from model.config_entry_input import parse_entry
 
 log = logging.getLogger("lictor.kubernetes")
 
-GROUP, GATEWAY_API = "consul.hashicorp.com", "gateway.networking.k8s.io"
-MIGRATE = f"{GROUP}/migrate-entry"
-FINALIZER = f"finalizers.{GROUP}"
-"""consul-k8s leaves it on documents, which then could not be deleted any more."""
+GATEWAY_API = "gateway.networking.k8s.io"
 DEBOUNCE = 0.05
 """Seconds after a change to wait for others."""
 RESYNC_INTERVAL = 60.0
@@ -49,149 +52,13 @@ DELETED_GRACE_PERIOD = 60.0
 MAX_LOGGED_REASONS = 10
 """Reasons that are logged when the servers refuse all documents."""
 
-_ROUTING = ("service-router", "service-splitter", "service-resolver")
-
-OwnerLookup = Callable[[str, str], str]
-"""Returns the namespace that owns a service, if it is not the given one; else ""."""
-
-
-class ClusterNames(Names):
-    """Resolves the names in documents by what the cluster knows."""
-
-    def __init__(
-        self,
-        services: Informer[Service],
-        entries: Mapping[Key, Any],
-        owner_of: OwnerLookup,
-        mesh_services: MeshServices,
-        destinations: Destinations | None = None,
-        deleted: Sequence[Service] = (),
-    ) -> None:
-        """`deleted` are Services that may come back; policies stay about them until then."""
-        self._services = services
-        self._selectable = [*services, *(service for service in deleted if services.get(service.metadata.key) is None)]
-        self._selections = SelectorIndex(services, mesh_services)
-        self._entries = entries
-        self._owner_of = owner_of
-        self._destinations = destinations
-
-    def entry(self, kind: str, namespace: str, name: str) -> str:
-        """Return the name of the entry that a document of the Gateway API becomes."""
-        return config_entry_name(kind, namespace, name)
-
-    def part(self, namespace: str, name: str) -> Part | None:
-        """Return the subset of a mesh service that a Kubernetes Service stands for. Raises Unresolved."""
-        service = self._services.get((namespace, name))
-        subset = self._selections.find_subset(service) if service is not None else None
-        if subset is not None and (owner := self._owner_of(name, namespace)):
-            raise Unresolved(NOT_PERMITTED, f"is called like the service {name!r} of the namespace {owner!r}")
-        return subset
-
-    def parts(self) -> Iterator[Service]:
-        """Yield the Services that are subsets of others, the oldest first."""
-        for service in sorted(
-            self._services, key=lambda service: (service.metadata.creation_timestamp, service.metadata.key)
-        ):
-            with contextlib.suppress(Unresolved):  # Documents that refer to it report why.
-                if self.part(*service.metadata.key) is not None:
-                    yield service
-
-    def backend(self, namespace: str, name: str, port: int | None) -> Place:
-        """Return where a gateway finds a port of a Kubernetes Service. Raises Unresolved."""
-        assert self._destinations is not None, "without them nothing is bound to gateways"
-        place = self._destinations.resolve(namespace, name, port, self.part(namespace, name))
-        return place if place.outside else place._replace(protocol=self.protocol(place.service, place.port) or "tcp")
-
-    def selected(self, namespace: str, labels: Mapping[str, str]) -> list[str]:
-        """Return the services whose selector matches instances with these labels."""
-        return [
-            service.metadata.name
-            for service in self._selectable
-            if service.metadata.namespace == namespace and labels.items() <= service.spec.selector.items()
-        ]
-
-    def account(self, namespace: str, name: str) -> str:
-        """Return the service that a service account is the identity of: none, if another namespace owns that
-        service.
-        """
-        return f"{name}.{namespace}" if self._owner_of(name, namespace) else name  # No service's name has a dot.
-
-    def inside(self, namespace: str) -> Sequence[str] | None:
-        """Return all services of a namespace."""
-        return [
-            service.metadata.name
-            for service in self._selectable
-            if service.metadata.namespace == namespace
-            and service.spec.selector
-            and not self._owner_of(service.metadata.name, namespace)
-        ]
-
-    def protocol(self, service: str, port: str = "") -> str:
-        """Return the protocol of a service by its entries. That it speaks TCP says nothing of its other ports."""
-        return configured_protocol(lambda kind, name: self._entries.get((kind, name)), service, port)
-
-
-def find_foreign_documents(translation: Translation, owner_of: OwnerLookup) -> dict[int, Problem]:
-    """Return, by position, the documents about services of other namespaces, which they must not change."""
-    problems = {}
-    for entry in translation.entries:
-        kind, name = entry.key
-        if not kind.startswith("service-"):
-            continue
-        for document, position in zip(entry.documents, entry.positions, strict=True):
-            if owner := owner_of(name, document.namespace):
-                reason = f"is about the service {name!r}, which belongs to the namespace {owner!r}"
-                problems[position] = Problem(document, "", reason, refused=True)
-    return problems
-
-
-def with_documented_services(
-    translation: Translation, services: Informer[Service], owner_of: OwnerLookup, home: str
-) -> OwnerLookup:
-    """Return an owner lookup that also knows services without Pods: a canary's, or one that only routes are for.
-
-    Of the namespaces whose documents describe such a service, the one with the oldest Service of that name owns it:
-    else routes of others could lead its callers away. Documents in the namespace `home` may be about all services.
-    """
-    claims: dict[str, tuple[str, str]] = {}
-    for entry in translation.entries:
-        kind, name = entry.key
-        if not kind.startswith("service-") or owner_of(name, ""):
-            continue
-        for namespace in {document.namespace for document in entry.documents} - {home}:
-            if (service := services.get((namespace, name))) is not None:
-                claimant = service.metadata.creation_timestamp, namespace
-                claims[name] = min(claims.get(name, claimant), claimant)
-
-    def found(service: str, namespace: str) -> str:
-        first = claims[service][1] if service in claims and namespace != home else namespace
-        return owner_of(service, namespace) or ("" if first == namespace else first)
-
-    return found
-
-
-def routed_addresses(
-    translation: Translation, services: Informer[Service], mesh_services: MeshServices
-) -> dict[str, str]:
-    """Return the cluster IPs of the services that documents describe and that have no Pods."""
-    addresses = {}
-    for entry in translation.entries:
-        kind, name = entry.key
-        for document in entry.documents if kind in _ROUTING else ():
-            service = services.get((document.namespace, name))
-            if service is None or service.spec.cluster_ip in ("", "None") or ":" in service.spec.cluster_ip:
-                continue
-            if mesh_services.name(service.metadata.key) != name:
-                addresses[name] = service.spec.cluster_ip
-    return addresses
-
 
 class ConfigEntrySync:
     """Syncs documents to configuration entries."""
 
     def __init__(
         self,
-        api: KubernetesApi,
+        documents: Documents,
         cluster: ClusterApi,
         events: EventRecorder,
         services: Informer[Service],
@@ -205,7 +72,7 @@ class ConfigEntrySync:
         namespace `home` may be about all services; "" if all may, as without access control. Without
         `gateways`, those of the Gateway API are ignored.
         """
-        self._api = api
+        self._documents = documents
         self._cluster = cluster
         self._events = events
         self._services = services
@@ -214,10 +81,6 @@ class ConfigEntrySync:
         self._mesh_services = mesh_services
         self._home = home
         self._gateways = gateways
-        self._definitions = Informer(api, "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", Definition)
-        self._documents: dict[str, Informer[Resource]] = {}
-        """By the path of their kind."""
-        self._watch_tasks: dict[str, Tasks] = {}
         self._changed = asyncio.Event()
         self._last_sync: tuple[object, float] = None, 0.0
         """The entries as they were at last, and when everything was looked at."""
@@ -230,20 +93,6 @@ class ConfigEntrySync:
         self._observed: dict[Reference, int] = {}
         """The generations of documents whose statuses were written: definitions of consul-k8s keep none in a status."""
 
-    def _definition_changed(self, before: Definition | None, after: Definition | None) -> None:
-        old = before.path if before is not None and before.is_watched else ""
-        new = after.path if after is not None and after.is_watched else ""
-        if old and old != new:
-            self._documents.pop(old).synced.set()  # Release the waiters: it will never sync.
-            self._closing = asyncio.ensure_future(self._watch_tasks.pop(old).close())
-            self._changed.set()
-        if new and new not in self._documents:
-            informer = self._documents[new] = Informer(self._api, new, Resource)
-            if after is not None and not after.is_translated:
-                informer.synced.set()  # No entry depends on them, so nothing has to wait for them.
-            tasks = self._watch_tasks[new] = Tasks(log)
-            tasks.keep(f"watching {new}", lambda: self._watch(informer))
-
     def _service_changed(self, before: Service | None, after: Service | None) -> None:
         """Trigger a sync if selectors changed: documents may refer to all services of a namespace, or to those
         with a label.
@@ -253,25 +102,15 @@ class ConfigEntrySync:
         if before is None or after is None or before.spec.selector != after.spec.selector:
             self._changed.set()
 
-    async def _watch(self, informer: Informer[Resource]) -> None:
-        with informer.subscribe(lambda before, after: self._changed.set()):
-            await informer.run()
-
     async def run(self) -> None:
         """Sync until cancelled."""
-        with self._definitions.subscribe(self._definition_changed), self._services.subscribe(self._service_changed):
-            await self._run()
-
-    async def _run(self) -> None:
-        tasks = Tasks(log)
-        tasks.keep("watching the kinds of documents", self._definitions.run)
-        try:
-            await self._definitions.synced.wait()
+        with (
+            self._documents.subscribe(lambda resource: self.trigger()),
+            self._services.subscribe(self._service_changed),
+        ):
             while True:
                 await self._services.synced.wait()
-                # Else entries of documents would be deleted that are not known yet.
-                while unsynced := [watch for watch in self._documents.values() if not watch.synced.is_set()]:
-                    await unsynced[0].synced.wait()
+                await self._documents.wait_until_synced()  # Else entries of unknown documents would be deleted.
                 await self._mesh_services.synced.wait()
                 if self._gateways is not None:
                     await self._gateways.wait_until_synced()
@@ -285,18 +124,10 @@ class ConfigEntrySync:
                     log.warning("cannot update the configuration entries: error=%s", error)
                     pause = RETRY_INTERVAL
                     self._last_sync = None, 0.0  # What has changed here is to be tried again.
-                try:
+                with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(pause):
                         await self._changed.wait()
                     await asyncio.sleep(DEBOUNCE)
-                except TimeoutError:
-                    pass
-        finally:
-            await tasks.close()
-            for watch in self._watch_tasks.values():
-                await watch.close()
-            self._watch_tasks.clear()
-            self._documents.clear()  # Should this begin again, they are watched again.
 
     async def _read_entries(self) -> dict[Key, Any]:
         entries = [parse_entry(raw) for raw in await self._cluster.get("/v1/config/") or ()]
@@ -307,7 +138,7 @@ class ConfigEntrySync:
         early when the entries are the same as before.
         """
         entries = await self._read_entries()
-        if not all(resource.synced.is_set() for resource in self._documents.values()):
+        if not self._documents.is_synced:
             self._changed.set()  # A kind has another version since: its documents are not gone.
             return False
         versions = sorted((key, entry.modify_index) for key, entry in entries.items() if key[0] != BOUND)
@@ -316,8 +147,7 @@ class ConfigEntrySync:
             return False
         resources = {
             _reference_to(resource): (path, resource)
-            for path, kind in self._documents.items()
-            for resource in kind
+            for path, resource in self._documents
             if _is_mesh_document(resource, self._gateways is not None)
         }
         ordered = sorted(
@@ -354,11 +184,7 @@ class ConfigEntrySync:
             names = ClusterNames(self._services, entries, owner_of, self._mesh_services, destinations, deleted)
             written = _to_written(remaining, names)
             translation = await asyncio.to_thread(translate_all, written)
-        migrated = frozenset(
-            reference
-            for reference, (_, resource) in resources.items()
-            if resource.metadata.annotations.get(MIGRATE, "").lower() == "true"
-        )
+        migrated = frozenset(reference for reference, (_, resource) in resources.items() if may_take_over(resource))
         if self._gateways is not None and destinations is not None:
             await self._gateways.backends.require_ports(destinations.ports)
         problems = await self._submit(written, migrated, versions)
@@ -383,12 +209,7 @@ class ConfigEntrySync:
 
     def _live_documents(self) -> list[Resource]:
         """Return all documents, the oldest first."""
-        resources = [
-            resource
-            for kind in self._documents.values()
-            for resource in kind
-            if resource.metadata.deletion_timestamp is None
-        ]
+        resources = [resource for _, resource in self._documents if resource.metadata.deletion_timestamp is None]
         return sorted(resources, key=lambda resource: (resource.metadata.creation_timestamp, resource.metadata.key))
 
     def trigger(self) -> None:
@@ -478,31 +299,16 @@ class ConfigEntrySync:
             if text:
                 await self._events.warn(resource.kind, resource.api_version, resource.metadata, "NotTranslated", text)
             return
-        if FINALIZER in resource.metadata.finalizers and resource.metadata.deletion_timestamp is not None:
-            finalizers = [name for name in resource.metadata.finalizers if name != FINALIZER]
-            await self._patch(path, resource, "", {"metadata": {"finalizers": finalizers}})
+        if resource.metadata.deletion_timestamp is not None:
+            await self._documents.release(path, resource)
             return
         reference = _reference_to(resource)
-        status = _new_status(
+        status = synced_status(
             resource, any(problem.refused for problem in problems), text, self._observed.get(reference, -1)
         )
         if status is not None:
-            await self._patch(path, resource, "/status", {"status": status})
+            await self._documents.update_status(path, resource, status)
             self._observed[reference] = resource.metadata.generation
-
-    async def _patch(self, path: str, resource: Resource, subresource: str, body: dict[str, Any]) -> None:
-        base, _, plural = path.rpartition("/")
-        target = f"{base}/namespaces/{resource.metadata.namespace}/{plural}/{resource.metadata.name}{subresource}"
-        try:
-            await self._api.merge(target, body)
-        except KubernetesError as error:
-            if error.status not in (404, 409):
-                log.warning(
-                    "cannot update the status of a document: kind=%s name=%s error=%s",
-                    resource.kind,
-                    resource.metadata.name,
-                    error,
-                )
 
 
 _NO_REFERENCE = Reference("", "", "", "")
@@ -533,32 +339,3 @@ def _is_mesh_document(resource: Resource, runs_gateways: bool) -> bool:
 def _reference_to(resource: Resource) -> Reference:
     group = resource.api_version.rpartition("/")[0]
     return Reference(group, resource.kind, resource.metadata.namespace or "default", resource.metadata.name)
-
-
-def _new_status(resource: Resource, refused: bool, text: str, observed: int = -1) -> dict[str, Any] | None:
-    """Return a document's new status; None if it is the same for this generation, or if that was `observed`
-    already.
-    """
-    new_condition = {
-        "type": "Synced",
-        "status": "False" if refused else "True",
-        "reason": "Refused" if refused else "Synced",
-    }
-    if text:
-        new_condition["message"] = text[:1000]
-    conditions = resource.status.get("conditions")  # The status may hold anything: others may write it, too.
-    previous: dict[str, Any] = {}
-    for condition in conditions if isinstance(conditions, list) else ():
-        if isinstance(condition, dict) and condition.get("type") == "Synced":
-            previous = condition
-    previous_condition = {
-        key: value for key, value in previous.items() if key not in ("lastTransitionTime", "observedGeneration")
-    }
-    generation = resource.metadata.generation
-    if previous_condition == new_condition and generation in (previous.get("observedGeneration"), observed):
-        return None
-    now = datetime.datetime.now(datetime.UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
-    since = previous.get("lastTransitionTime") if previous.get("status") == new_condition["status"] else None
-    times = {"lastTransitionTime": since if isinstance(since, str) else now, "observedGeneration": generation}
-    status: dict[str, Any] = {"conditions": [{**new_condition, **times}]}
-    return status if refused else {**status, "lastSyncedTime": now}

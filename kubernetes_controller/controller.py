@@ -17,6 +17,7 @@ from kubernetes_controller.access_control import Reviewer, allow_logins, is_acl_
 from kubernetes_controller.api import KubernetesApi, KubernetesError
 from kubernetes_controller.cluster import ClusterApi, ClusterError
 from kubernetes_controller.config_entry_sync import ConfigEntrySync
+from kubernetes_controller.documents import Documents
 from kubernetes_controller.events import EventRecorder
 from kubernetes_controller.gateways.access import allow_gateways
 from kubernetes_controller.gateways.gateways import GatewayController
@@ -154,8 +155,9 @@ class Controller:
         service_sync = ServiceSync(
             self._sources, self._cluster, self._events, options, defaults, identities, kubernetes, meshed, backends
         )
+        documents = Documents(self._api)
         entries = ConfigEntrySync(
-            self._api,
+            documents,
             self._cluster,
             self._events,
             services,
@@ -166,6 +168,7 @@ class Controller:
             gateways,
         )
         tasks = Tasks(log)
+        tasks.keep("watching documents", documents.run)
         if gateways is not None:
             tasks.keep("watching certificates of gateways", gateways.run)
         tasks.keep("keeping the catalog up to date", service_sync.run)

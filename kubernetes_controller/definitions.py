@@ -54,14 +54,14 @@ class Definition(_Read, frozen=True):
         return f"/apis/{self.spec.group}/{served[0].name}/{self.spec.names.plural}" if served else ""
 
     @property
-    def is_translated(self) -> bool:
+    def has_effect(self) -> bool:
         """Whether entries are made of the kind."""
         return (self.spec.group, self.spec.names.kind) in TRANSLATORS
 
     @property
     def is_watched(self) -> bool:
         """Whether entries are made of the kind, or its documents are to be told that none are."""
-        return self.is_translated or self.spec.group in _ISTIO
+        return self.has_effect or self.spec.group in _ISTIO
 
 
 def api_groups() -> Iterator[str]:

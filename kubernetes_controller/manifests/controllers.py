@@ -4,13 +4,13 @@ from collections.abc import Iterator
 from typing import Any
 
 from kubernetes_controller.annotations import INJECT
-from kubernetes_controller.config_entry_sync import GROUP
 from kubernetes_controller.controller import NAME
 from kubernetes_controller.definitions import api_groups
 from kubernetes_controller.manifests import gateways, parts
 from kubernetes_controller.manifests.resources import PLURALS
 from kubernetes_controller.manifests.values import SECRET, TemplateValues
 from kubernetes_controller.manifests.yaml_text import Conditional, document, documents_if
+from mesh.documents.consul import GROUP
 
 IMPORTER_ROLE = "lictor-services"
 REVIEWER = "lictor-token-review"

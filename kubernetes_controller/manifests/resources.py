@@ -3,10 +3,10 @@
 from collections.abc import Iterator
 from typing import Any
 
-from kubernetes_controller.config_entry_sync import GROUP
 from kubernetes_controller.manifests import parts
 from kubernetes_controller.manifests.schemas import spec_schema
 from kubernetes_controller.manifests.yaml_text import document
+from mesh.documents.consul import GROUP
 
 _KINDS = {
     "ExportedServices": ("exportedservices", "exported-services"),

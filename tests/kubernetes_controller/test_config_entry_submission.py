@@ -15,6 +15,7 @@ from kubernetes_controller.api import KubernetesApi, WatchEvent
 from kubernetes_controller.cluster import ClusterApi, ClusterError
 from kubernetes_controller.config_entry_sync import ConfigEntrySync
 from kubernetes_controller.definitions import Definition, DefinitionSpec, Names, Version
+from kubernetes_controller.documents import Documents
 from kubernetes_controller.events import EventRecorder
 from kubernetes_controller.informer import Informer
 from kubernetes_controller.mesh_services import MeshServices
@@ -109,11 +110,9 @@ async def running(kubernetes: Kubernetes, servers: Servers) -> AsyncIterator[Inf
     kubernetes.list(DEFINITIONS, definition("v1beta1"))
     kubernetes.list(POLICIES % "v1beta1", policy("a"))
     cluster = cast(ClusterApi, servers)
-    task = asyncio.create_task(
-        ConfigEntrySync(
-            api, cluster, EventRecorder(api), services, lambda service, namespace: "", "here", meshed, ""
-        ).run()
-    )
+    documents = Documents(api)
+    entries = ConfigEntrySync(documents, cluster, EventRecorder(api), services, lambda *_: "", "here", meshed, "")
+    task = asyncio.gather(documents.run(), entries.run())
     try:
         yield services
         assert not task.done(), "it goes on whatever the servers say"

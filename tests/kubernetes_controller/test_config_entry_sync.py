@@ -9,13 +9,9 @@ import pytest
 import yaml
 
 from kubernetes_controller.api import KubernetesApi
-from kubernetes_controller.config_entry_sync import (
-    ClusterNames,
-    _new_status,
-    _to_written,
-    find_foreign_documents,
-    with_documented_services,
-)
+from kubernetes_controller.cluster_names import ClusterNames, find_foreign_documents, with_documented_services
+from kubernetes_controller.config_entry_sync import _to_written
+from kubernetes_controller.documents import synced_status
 from kubernetes_controller.gateways.gateways import Destinations
 from kubernetes_controller.informer import Informer
 from kubernetes_controller.mesh_services import MeshServices
@@ -321,32 +317,32 @@ def test_a_policy_that_selects_no_service_is_named(kind: str) -> None:
 
 @pytest.mark.parametrize("conditions", ["x", 1, ["x"], [{"type": "Synced", "status": []}]])
 def test_a_status_that_somebody_else_wrote_is_written_anew(conditions: Any) -> None:
-    status = _new_status(Resource(Metadata("web"), status={"conditions": conditions}), False, "")
+    status = synced_status(Resource(Metadata("web"), status={"conditions": conditions}), False, "")
     assert status is not None and status["conditions"][0]["status"] == "True"
-    assert _new_status(Resource(Metadata("web"), status=status), False, "") is None
+    assert synced_status(Resource(Metadata("web"), status=status), False, "") is None
 
 
 def test_a_status_tells_when_the_document_as_it_is_now_was_synced() -> None:
-    first = _new_status(Resource(Metadata("web", generation=1)), False, "")
+    first = synced_status(Resource(Metadata("web", generation=1)), False, "")
     assert first is not None
     early = "2026-01-01T00:00:00Z"
     first["conditions"][0]["lastTransitionTime"] = first["lastSyncedTime"] = early
-    assert _new_status(Resource(Metadata("web", generation=1), status=first), False, "") is None
-    changed = _new_status(Resource(Metadata("web", generation=2), status=first), False, "")
+    assert synced_status(Resource(Metadata("web", generation=1), status=first), False, "") is None
+    changed = synced_status(Resource(Metadata("web", generation=2), status=first), False, "")
     assert changed is not None and changed["lastSyncedTime"] > early
     assert changed["conditions"][0]["lastTransitionTime"] == early, "it was synced before, too"
-    refused = _new_status(Resource(Metadata("web", generation=3), status=changed), True, "no")
+    refused = synced_status(Resource(Metadata("web", generation=3), status=changed), True, "no")
     assert refused is not None and "lastSyncedTime" not in refused
     assert refused["conditions"][0]["lastTransitionTime"] > early
 
 
 def test_a_status_is_written_once_where_definitions_keep_no_generation() -> None:
-    old = _new_status(Resource(Metadata("web", generation=1)), False, "")
+    old = synced_status(Resource(Metadata("web", generation=1)), False, "")
     assert old is not None
     del old["conditions"][0]["observedGeneration"]
     document = Resource(Metadata("web", generation=2), status=old)
-    assert _new_status(document, False, "") is not None
-    assert _new_status(document, False, "", observed=2) is None
+    assert synced_status(document, False, "") is not None
+    assert synced_status(document, False, "", observed=2) is None
 
 
 class _InTheMesh:

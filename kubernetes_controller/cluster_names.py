@@ -1,0 +1,151 @@
+"""What the names in documents mean in this cluster, and which namespace may say something about a service."""
+
+import contextlib
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any
+
+from kubernetes_controller.gateways.gateways import Destinations, config_entry_name
+from kubernetes_controller.informer import Informer
+from kubernetes_controller.mesh_services import MeshServices, SelectorIndex
+from kubernetes_controller.objects import Service
+from mesh.documents.document import Problem
+from mesh.documents.names import NOT_PERMITTED, Names, Part, Place, Unresolved
+from mesh.documents.recorded_names import configured_protocol
+from mesh.documents.translation import Translation
+from mesh.entry_plan import Key
+
+_ROUTING = ("service-router", "service-splitter", "service-resolver")
+
+OwnerLookup = Callable[[str, str], str]
+"""Returns the namespace that owns a service, if it is not the given one; else ""."""
+
+
+class ClusterNames(Names):
+    """Resolves the names in documents by what the cluster knows."""
+
+    def __init__(
+        self,
+        services: Informer[Service],
+        entries: Mapping[Key, Any],
+        owner_of: OwnerLookup,
+        mesh_services: MeshServices,
+        destinations: Destinations | None = None,
+        deleted: Sequence[Service] = (),
+    ) -> None:
+        """`deleted` are Services that may come back; policies stay about them until then."""
+        self._services = services
+        self._selectable = [*services, *(service for service in deleted if services.get(service.metadata.key) is None)]
+        self._selections = SelectorIndex(services, mesh_services)
+        self._entries = entries
+        self._owner_of = owner_of
+        self._destinations = destinations
+
+    def entry(self, kind: str, namespace: str, name: str) -> str:
+        """Return the name of the entry that a document of the Gateway API becomes."""
+        return config_entry_name(kind, namespace, name)
+
+    def part(self, namespace: str, name: str) -> Part | None:
+        """Return the subset of a mesh service that a Kubernetes Service stands for. Raises Unresolved."""
+        service = self._services.get((namespace, name))
+        subset = self._selections.find_subset(service) if service is not None else None
+        if subset is not None and (owner := self._owner_of(name, namespace)):
+            raise Unresolved(NOT_PERMITTED, f"is called like the service {name!r} of the namespace {owner!r}")
+        return subset
+
+    def parts(self) -> Iterator[Service]:
+        """Yield the Services that are subsets of others, the oldest first."""
+        for service in sorted(
+            self._services, key=lambda service: (service.metadata.creation_timestamp, service.metadata.key)
+        ):
+            with contextlib.suppress(Unresolved):  # Documents that refer to it report why.
+                if self.part(*service.metadata.key) is not None:
+                    yield service
+
+    def backend(self, namespace: str, name: str, port: int | None) -> Place:
+        """Return where a gateway finds a port of a Kubernetes Service. Raises Unresolved."""
+        assert self._destinations is not None, "without them nothing is bound to gateways"
+        place = self._destinations.resolve(namespace, name, port, self.part(namespace, name))
+        return place if place.outside else place._replace(protocol=self.protocol(place.service, place.port) or "tcp")
+
+    def selected(self, namespace: str, labels: Mapping[str, str]) -> list[str]:
+        """Return the services whose selector matches instances with these labels."""
+        return [
+            service.metadata.name
+            for service in self._selectable
+            if service.metadata.namespace == namespace and labels.items() <= service.spec.selector.items()
+        ]
+
+    def account(self, namespace: str, name: str) -> str:
+        """Return the service that a service account is the identity of: none, if another namespace owns that
+        service.
+        """
+        return f"{name}.{namespace}" if self._owner_of(name, namespace) else name  # No service's name has a dot.
+
+    def inside(self, namespace: str) -> Sequence[str] | None:
+        """Return all services of a namespace."""
+        return [
+            service.metadata.name
+            for service in self._selectable
+            if service.metadata.namespace == namespace
+            and service.spec.selector
+            and not self._owner_of(service.metadata.name, namespace)
+        ]
+
+    def protocol(self, service: str, port: str = "") -> str:
+        """Return the protocol of a service by its entries. That it speaks TCP says nothing of its other ports."""
+        return configured_protocol(lambda kind, name: self._entries.get((kind, name)), service, port)
+
+
+def find_foreign_documents(translation: Translation, owner_of: OwnerLookup) -> dict[int, Problem]:
+    """Return, by position, the documents about services of other namespaces, which they must not change."""
+    problems = {}
+    for entry in translation.entries:
+        kind, name = entry.key
+        if not kind.startswith("service-"):
+            continue
+        for document, position in zip(entry.documents, entry.positions, strict=True):
+            if owner := owner_of(name, document.namespace):
+                reason = f"is about the service {name!r}, which belongs to the namespace {owner!r}"
+                problems[position] = Problem(document, "", reason, refused=True)
+    return problems
+
+
+def with_documented_services(
+    translation: Translation, services: Informer[Service], owner_of: OwnerLookup, home: str
+) -> OwnerLookup:
+    """Return an owner lookup that also knows services without Pods: a canary's, or one that only routes are for.
+
+    Of the namespaces whose documents describe such a service, the one with the oldest Service of that name owns it:
+    else routes of others could lead its callers away. Documents in the namespace `home` may be about all services.
+    """
+    claims: dict[str, tuple[str, str]] = {}
+    for entry in translation.entries:
+        kind, name = entry.key
+        if not kind.startswith("service-") or owner_of(name, ""):
+            continue
+        for namespace in {document.namespace for document in entry.documents} - {home}:
+            if (service := services.get((namespace, name))) is not None:
+                claimant = service.metadata.creation_timestamp, namespace
+                claims[name] = min(claims.get(name, claimant), claimant)
+
+    def found(service: str, namespace: str) -> str:
+        first = claims[service][1] if service in claims and namespace != home else namespace
+        return owner_of(service, namespace) or ("" if first == namespace else first)
+
+    return found
+
+
+def routed_addresses(
+    translation: Translation, services: Informer[Service], mesh_services: MeshServices
+) -> dict[str, str]:
+    """Return the cluster IPs of the services that documents describe and that have no Pods."""
+    addresses = {}
+    for entry in translation.entries:
+        kind, name = entry.key
+        for document in entry.documents if kind in _ROUTING else ():
+            service = services.get((document.namespace, name))
+            if service is None or service.spec.cluster_ip in ("", "None") or ":" in service.spec.cluster_ip:
+                continue
+            if mesh_services.name(service.metadata.key) != name:
+                addresses[name] = service.spec.cluster_ip
+    return addresses
