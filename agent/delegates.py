@@ -56,7 +56,7 @@ def create_server(config: Config, data: DataDir, security: Security, tokens: Age
             ca_provider=config.ca_provider,
             ca_config=config.ca_config,
             autopilot=config.autopilot,
-            extra_tags=_port_tags(config, security),
+            extra_tags=_extra_tags(config, security),
             security=security,
             acl=server_acl_settings(config.acl, config.primary_datacenter, data.path),
             replication_secret=lambda: tokens.replication,
@@ -93,7 +93,7 @@ def to_snapshot_timing(limits: RaftLimits) -> SnapshotTiming:
     return SnapshotTiming(*msgspec.structs.astuple(limits))
 
 
-def _port_tags(config: Config, security: Security) -> dict[str, str]:
+def _extra_tags(config: Config, security: Security) -> dict[str, str]:
     """Return a server's additional gossip tags, mainly its gRPC ports."""
     ports = config.ports
     tags = {}
@@ -105,4 +105,6 @@ def _port_tags(config: Config, security: Security) -> dict[str, str]:
         tags["use_tls"] = "1"
     if config.acl.enabled:
         tags["acls"] = "1"
+    if config.read_replica:
+        tags["read_replica"] = tags["nonvoter"] = "1"
     return tags

@@ -40,6 +40,7 @@ class ServerInfo:
     """`ip:port` of its gRPC with TLS, if it has that."""
     log_format: int = LOG_FORMAT
     """The newest `LOG_FORMAT` that it knows."""
+    release: str = ""
 
 
 def _integer_tag(tags: dict[str, str], key: str, default: int | None = None) -> int | None:
@@ -83,6 +84,7 @@ def parse_server(member: Member) -> ServerInfo | None:
         status=member.status,
         grpc_tls=f"{host}:{grpc_port}" if grpc_port else "",
         log_format=_integer_tag(tags, _LOG_FORMAT_TAG) or (1 + has_templated_policies),
+        release=read_release(member),
     )
 
 

@@ -512,6 +512,7 @@ class Server(GossipPools):
                 read_replica=not info.voter,
                 grpc_tls=info.grpc_tls,
                 log_format=info.log_format,
+                release=info.release,
             )
             for info in self.servers()
         ]

@@ -131,7 +131,7 @@ def _check_files(names: list[str], config_format: str) -> list[Finding]:
 
 def _judge_warning(warning: str) -> Finding:
     """Return the finding for an agent's warning; settings of Consul Enterprise that divide a cluster must go."""
-    match = re.match(r"configuration key (segments?|partition|read_replica) ", warning)
+    match = re.match(r"configuration key (segments?|partition) ", warning)
     if match is not None:
         return Finding(MUST, match[1], "is set in the configuration files", migration_findings.ENTERPRISE_ADVICE)
     return Finding(DIFFERS, "configuration files", warning)

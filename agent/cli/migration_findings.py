@@ -49,7 +49,7 @@ def check_agent(agent_info: dict[str, Any]) -> Iterator[Finding]:
         text = "this token may not see the agent's settings"
         yield Finding(UNKNOWN, "configuration", text, "Use a token with agent:read, or name the configuration files.")
         return
-    for key, name in (("ReadReplica", "read_replica"), ("SegmentName", "segment"), ("Segments", "segments")):
+    for key, name in (("SegmentName", "segment"), ("Segments", "segments")):
         if settings.get(key):
             yield Finding(MUST, name, "is set", ENTERPRISE_ADVICE)
     if (settings.get("Cloud") or {}).get("ResourceID"):

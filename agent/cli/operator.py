@@ -108,13 +108,29 @@ def _format_state(state: dict[str, Any]) -> list[str]:
         f"Failure Tolerance:            {state['FailureTolerance']}",
         f"Optimistic Failure Tolerance: {state['OptimisticFailureTolerance']}",
         f"Leader:                       {state['Leader']}",
-        "Voters:",
-        *(f"   {voter}" for voter in state["Voters"]),
-        "Servers:",
+        *_format_ids("", "Voters", state["Voters"]),
+        *_format_ids("", "Read Replicas", state.get("ReadReplicas")),
     ]
+    if zones := state.get("RedundancyZones"):
+        lines.append("Redundancy Zones:")
+        for name, zone in zones.items():
+            lines += [f"   {name}:", f"      Failure Tolerance: {zone['FailureTolerance']}"]
+            lines += (line for title in ("Voters", "Servers") for line in _format_ids(6 * " ", title, zone[title]))
+    if upgrade := state.get("Upgrade"):
+        lines += ["Upgrade:", f"   Status:         {upgrade['Status']}"]
+        lines.append(f"   Target Version: {upgrade.get('TargetVersion', '')}")
+        for version in ("Target", "Other"):
+            for role in ("Voters", "Non-Voters", "ReadReplicas"):
+                ids = upgrade.get(f"{version}Version{role.replace('-', '')}")
+                lines += _format_ids("   ", f"{version} Version {role}", ids)
+    lines.append("Servers:")
     for server_id in sorted(state["Servers"]):
         lines += [f"   {server_id}", *_format_server(state["Servers"][server_id])]
     return lines
+
+
+def _format_ids(indent: str, title: str, ids: list[str] | None) -> list[str]:
+    return [f"{indent}{title}:", *(f"{indent}   {server_id}" for server_id in ids)] if ids else []
 
 
 def _format_server(server: dict[str, Any]) -> list[str]:
@@ -130,6 +146,10 @@ def _format_server(server: dict[str, Any]) -> list[str]:
         ("Last Term", server["LastTerm"]),
         ("Last Index", server["LastIndex"]),
     ]
+    optional = (("Redundancy Zone", "RedundancyZone"), ("Upgrade Version", "UpgradeVersion"))
+    rows += [(name, server[field]) for name, field in optional if field in server]
+    if server["ReadReplica"]:
+        rows.append(("Read Replica", "true"))
     lines = [f"      {name + ':':<16} {value}" for name, value in rows]
     if server["Meta"]:
         lines += ["      Meta", *(f'         "{key}": "{value}"' for key, value in sorted(server["Meta"].items()))]

@@ -66,6 +66,7 @@ def build_config(read: SettingsReader, dev: bool) -> Config:
         server=server,
         bootstrap=read.flag("bootstrap") or (dev and server and not read.number("bootstrap_expect")),
         bootstrap_expect=read.number("bootstrap_expect"),
+        read_replica=read.flag("read_replica"),
         bind_addr=bind,
         advertise_addr=advertise,
         advertise_addr_wan=tagged["wan"],
@@ -321,6 +322,8 @@ def _validate(config: Config) -> None:
         raise ConfigError("'bootstrap = true' requires 'server = true'")
     if config.bootstrap and config.bootstrap_expect > 1:
         raise ConfigError("'bootstrap_expect > 0' and 'bootstrap = true' are mutually exclusive")
+    if config.server and config.read_replica and (config.bootstrap or config.bootstrap_expect == 1):
+        raise ConfigError("'read_replica = true' cannot start a cluster, as it does not vote: join it to one")
     if not config.node_name.strip():
         raise ConfigError("node_name cannot be empty")
     if not 1 <= config.raft_multiplier <= 10:

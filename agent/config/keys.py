@@ -35,7 +35,7 @@ SUPPORTED = frozenset(
         *("ae_interval", "build_date", "check_deregister_interval_min", "check_reap_interval", "consul", "revision"),
         *("segment_limit", "segment_name_limit", "sync_coordinate_interval_min", "sync_coordinate_rate_target"),
         *("version", "version_metadata", "version_prerelease"),
-        *("acl_enforce_version_8", "default_intention_policy", "peering"),
+        *("acl_enforce_version_8", "default_intention_policy", "non_voting_server", "peering", "read_replica"),
     )
 )
 """Keys that have an effect, or whose effect lictor has in any case."""
@@ -43,8 +43,8 @@ SUPPORTED = frozenset(
 KNOWN = SUPPORTED | frozenset(
     (
         *("acl_enable_token_replication", "cloud"),
-        *("experiments", "license_path", "non_voting_server"),
-        *("partition", "raft_boltdb", "raft_logstore", "read_replica", "reporting", "segment", "segments", "xds"),
+        *("experiments", "license_path"),
+        *("partition", "raft_boltdb", "raft_logstore", "reporting", "segment", "segments", "xds"),
     )
 )
 """Every key of Consul 1.16's files, and some of later versions. Those without support cause a warning."""
@@ -162,13 +162,13 @@ FLAGS: dict[str, tuple[str, str, str]] = {
     "node": ("node_name", "text", "Name of this node. By default, the host's name."),
     "node-id": ("node_id", "text", "ID of this node, a UUID."),
     "node-meta": ("node_meta", "map", "Metadata of this node, as key:value; can be repeated."),
-    "non-voting-server": ("non_voting_server", "bool", "(Consul Enterprise) Old name of -read-replica."),
+    "non-voting-server": ("non_voting_server", "bool", "Old name of -read-replica."),
     "partition": ("partition", "text", "(Consul Enterprise) Admin partition of this agent."),
     "pid-file": ("pid_file", "text", "File for the process ID."),
     "primary-gateway": ("primary_gateways", "list", "Mesh gateway of the primary datacenter."),
     "protocol": ("protocol", "int", "Protocol version."),
     "raft-protocol": ("raft_protocol", "int", "Raft protocol version."),
-    "read-replica": ("read_replica", "bool", "(Consul Enterprise) Run a server without a vote."),
+    "read-replica": ("read_replica", "bool", "Run a server that serves reads and never votes."),
     "recursor": ("recursors", "list", "DNS server for other domains; can be repeated."),
     "rejoin": ("rejoin_after_leave", "bool", "Rejoin the cluster at start, even after leaving it."),
     "retry-interval": ("retry_interval", "text", "Time between attempts to join."),

@@ -276,6 +276,7 @@ class Config(msgspec.Struct, frozen=True):
     server: bool = False
     bootstrap: bool = False
     bootstrap_expect: int = 0
+    read_replica: bool = False
     bind_addr: str = "0.0.0.0"
     advertise_addr: str = ""
     advertise_addr_wan: str = ""

@@ -130,6 +130,7 @@ def _cluster(config: Config, node_id: str) -> dict[str, Any]:
         "AutopilotUpgradeVersionTag": pilot.upgrade_version_tag,
         "Bootstrap": config.bootstrap and not config.dev,
         "BootstrapExpect": config.bootstrap_expect,
+        "ReadReplica": config.read_replica,
         "DataDir": config.data_dir,
         "Datacenter": config.datacenter,
         "DevMode": config.dev,

@@ -5,21 +5,18 @@ from typing import Any
 
 import msgspec
 
+from agent.http.autopilot_state import format_health, format_state
 from agent.http.described import ASK, CAS, DC, READ, Operation, Param
 from agent.http.numbers import unsigned
 from agent.http.reads import Asked, read_route
 from agent.http.routing import JSON, SMALL_BODY, TEXT, ApiRequest, ApiResponse, HttpError, meta_fields, route
 from model.codec import Wire
-from model.durations import format_duration
 from model.gojson import JsonError, encode_json, from_json, parse_json, to_json
 from model.structs.catalog_rpc import DatacentersRequest, DCSpecificRequest
 from model.structs.operator import (
     DEFAULT_AUTOPILOT,
     AutopilotConfig,
-    AutopilotHealthReply,
-    AutopilotServerState,
     AutopilotSetConfigRequest,
-    AutopilotState,
     FeatureGate,
     FeatureGateQuery,
     FeatureGateSetRequest,
@@ -38,7 +35,6 @@ from model.structs.operator import (
 
 POLICY_INDEX = Param("cas", "Only if `PolicyIndex` is still this; 0 means in any case.", "number")
 GLOBAL = Param("global", "Count in all datacenters.", "flag")
-SERF_STATUS = ("none", "alive", "leaving", "left", "failed")
 _UNHEALTHY = 429
 """The status by which a load balancer or script sees that a server is not well."""
 
@@ -206,52 +202,10 @@ async def autopilot_health(request: ApiRequest) -> ApiResponse:
     reply = await request.call("Operator.ServerHealth", DCSpecificRequest(**request.query_options()))
     status = 200 if reply.healthy else _UNHEALTHY
     # If a server is unhealthy, Consul begins the response before it sets the content type.
-    return ApiResponse(encode_json(shown_health(reply), request.pretty), status, JSON if reply.healthy else TEXT)
+    return ApiResponse(encode_json(format_health(reply), request.pretty), status, JSON if reply.healthy else TEXT)
 
 
 @route("GET", "/v1/operator/autopilot/state", Operation(query=ASK, answer=dict[str, Any]))
 async def autopilot_state(request: ApiRequest) -> Any:
     """Autopilot's complete state."""
-    return shown_state(await request.call("Operator.AutopilotState", DCSpecificRequest(**request.query_options())))
-
-
-def shown_health(reply: AutopilotHealthReply) -> dict[str, Any]:
-    """Return the servers' health as the API shows it."""
-    servers = []
-    for row in reply.servers or ():
-        is_known = 0 <= row.serf_status < len(SERF_STATUS)
-        servers.append({**to_json(row), "SerfStatus": SERF_STATUS[row.serf_status] if is_known else "unknown"})
-    return {"Healthy": reply.healthy, "FailureTolerance": reply.failure_tolerance, "Servers": servers}
-
-
-def shown_state(state: AutopilotState) -> dict[str, Any]:
-    """Return autopilot's state as the API shows it: one flat object for each server."""
-    servers = {key: _server_row(row) for key, row in (state.servers or {}).items()}
-    return {
-        "Healthy": state.healthy,
-        "FailureTolerance": state.failure_tolerance,
-        "OptimisticFailureTolerance": state.failure_tolerance,
-        "Servers": servers,
-        "Leader": state.leader,
-        "Voters": state.voters or [],
-    }
-
-
-def _server_row(row: AutopilotServerState) -> dict[str, Any]:
-    server = row.server
-    return {
-        "ID": server.id,
-        "Name": server.name,
-        "Address": server.address,
-        "NodeStatus": server.node_status,
-        "Version": server.version,
-        "LastContact": format_duration(row.stats.last_contact),
-        "LastTerm": row.stats.last_term,
-        "LastIndex": row.stats.last_index,
-        "Healthy": row.health.healthy,
-        "StableSince": row.health.stable_since.rfc3339(),
-        "ReadReplica": server.node_type == "read-replica",
-        "Status": row.state,
-        "Meta": server.meta,
-        "NodeType": server.node_type,
-    }
+    return format_state(await request.call("Operator.AutopilotState", DCSpecificRequest(**request.query_options())))

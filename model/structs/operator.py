@@ -187,6 +187,8 @@ class AutopilotServer(Wire, frozen=True):
     node_status: str = ""
     node_type: str = ""
     raft_version: int = 0
+    redundancy_zone: Annotated[str, WIRE_OMIT] = ""
+    upgrade_version: Annotated[str, WIRE_OMIT] = ""
     version: str = ""
 
 
@@ -214,6 +216,18 @@ class AutopilotServerState(Wire, frozen=True):
     stats: AutopilotStats = AutopilotStats()
 
 
+class AutopilotUpgrade(Wire, frozen=True):
+    """The state of an automated upgrade; `servers` are the IDs of those that have the target version.
+
+    `status` goes from "idle" through "await-new-voters", "promoting", "demoting", "leader-transfer" and
+    "await-new-servers" to "await-server-removal"; or it is "disabled".
+    """
+
+    servers: list[str] | None = None
+    status: str = ""
+    target_version: str = ""
+
+
 class AutopilotState(Wire, frozen=True):
     """Reply of `Operator.AutopilotState`."""
 
@@ -222,6 +236,7 @@ class AutopilotState(Wire, frozen=True):
     healthy: bool = False
     leader: str = ""
     servers: dict[str, AutopilotServerState] | None = None
+    upgrade: Annotated[AutopilotUpgrade | None, WIRE_OMIT] = None
     voters: list[str] | None = None
 
 

@@ -1,6 +1,6 @@
 """Autopilot: collects the servers' statistics and tracks their health over time.
 
-`rules` decides, `Autopilot` stores observations, `server.leader.autopilot_loop` acts on them.
+`rules` and `voters` decide, `Autopilot` stores observations, `server.leader.autopilot_loop` acts on them.
 """
 
 import asyncio
@@ -21,9 +21,11 @@ from model.structs.operator import (
     AutopilotServerState,
     AutopilotState,
     AutopilotStats,
+    AutopilotUpgrade,
     RaftStats,
 )
 from server.autopilot.rules import Member, Observation, failure_tolerance, is_healthy
+from server.autopilot.voters import Plan, plan_voters
 from server.raft.node_config import Server
 
 STATS_TIMEOUT = 1.5
@@ -46,10 +48,13 @@ class Autopilot:
         self.initial = initial
         """The settings of a cluster without any."""
         self._observations: dict[str, Observation] = {}
+        self.plan = Plan(frozenset())
+        """Who should vote, by the last observations."""
 
     def clear(self) -> None:
         """Forget everything: another server leads now."""
         self._observations.clear()
+        self.plan = Plan(frozenset())
 
     def observe(
         self,
@@ -87,6 +92,7 @@ class Autopilot:
             self._observations[server.id] = Observation(
                 server, member, server_stats, healthy, healthy_since, stable_since, absent_since
             )
+        self.plan = plan_voters(self.observations, config, leader_id, clock)
 
     @property
     def observations(self) -> list[Observation]:
@@ -120,6 +126,7 @@ class Autopilot:
 
     def state(self, leader_id: str, meta_of: Callable[[str], dict[str, str] | None]) -> AutopilotState:
         """Return the reply of Operator.AutopilotState; `meta_of` returns a node's metadata by its name."""
+        node_types, plan = _node_types(self.observations), self.plan
         servers = {
             observation.server.id: AutopilotServerState(
                 server=AutopilotServer(
@@ -131,7 +138,9 @@ class Autopilot:
                     raft_version=3,
                     meta=meta_of(observation.member.name),
                     is_leader=observation.server.id == leader_id,
-                    node_type="read-replica" if observation.member.read_replica else "voter",
+                    node_type=node_types[observation.server.id],
+                    redundancy_zone=observation.member.zone,
+                    upgrade_version=observation.member.upgrade_version,
                 ),
                 state=_role(observation, leader_id),
                 stats=observation.stats,
@@ -145,7 +154,27 @@ class Autopilot:
             leader=leader_id,
             voters=[observation.server.id for observation in self._observations.values() if observation.server.voter],
             servers=servers,
+            upgrade=AutopilotUpgrade(
+                servers=sorted(plan.upgraded), status=plan.upgrade_status, target_version=plan.target_version
+            )
+            if plan.upgraded
+            else None,
         )
+
+
+def _node_types(observations: Iterable[Observation]) -> dict[str, str]:
+    """Return by ID what each server is for; the first voter of a zone is its own, others stand in for lost zones."""
+    types, zones = {}, set()
+    for observation in observations:
+        server, member = observation.server, observation.member
+        if member.read_replica or not member.zone:
+            types[server.id] = "read-replica" if member.read_replica else "voter"
+        elif server.voter:
+            types[server.id] = "zone-extra-voter" if member.zone in zones else "zone-voter"
+            zones.add(member.zone)
+        else:
+            types[server.id] = "zone-standby"
+    return types
 
 
 def _role(observation: Observation, leader_id: str) -> str:

@@ -1,4 +1,4 @@
-"""Autopilot's decisions, as pure functions: health, promotion, removal, and the failure tolerance of the cluster.
+"""Autopilot's decisions, as pure functions: health, removal, and the failure tolerance of the cluster.
 
 All times but `Observation.since` are seconds of a clock that never jumps.
 """
@@ -23,12 +23,17 @@ its vote: as a newcomer it would have to wait for it, and another failure meanwh
 
 
 class Member(NamedTuple):
-    """The gossip pool's view of a server; `status` is "none" when it is unknown there."""
+    """The gossip pool's view of a server; `status` is "none" when it is unknown there.
+
+    `zone` and `upgrade_version` are the values of autopilot's tags in the metadata of its node.
+    """
 
     name: str
     status: str
     version: str
     read_replica: bool = False
+    zone: str = ""
+    upgrade_version: str = ""
 
 
 class Observation(NamedTuple):
@@ -85,19 +90,6 @@ def is_dead(observation: Observation, config: AutopilotConfig, now: float) -> bo
     if observation.member.status == "failed":
         return now - observation.absent_since >= FAILURE_PERIODS * config.server_stabilization_time / SECOND
     return observation.member.status == "left" or now - observation.absent_since >= ABSENT_GRACE
-
-
-def find_promotable(observations: Iterable[Observation], config: AutopilotConfig, now: float) -> list[Server]:
-    """Return the non-voters that may vote now: healthy without a break for the stabilization time."""
-    min_seconds = config.server_stabilization_time / SECOND
-    return [
-        observation.server
-        for observation in observations
-        if not observation.server.voter
-        and not observation.member.read_replica
-        and observation.healthy
-        and now - observation.stable_since >= min_seconds
-    ]
 
 
 def find_replaced_disks(servers: Iterable[Server], disks: Mapping[str, str]) -> list[Server]:

@@ -71,6 +71,8 @@ class ServerMember(NamedTuple):
     """`ip:port` of its gRPC with TLS, if it has that."""
     log_format: int = LOG_FORMAT
     """The newest format of the log that it knows; see `gossip.consul`."""
+    release: str = ""
+    """Its version of lictor; "" for Consul."""
 
 
 EXCHANGE = "/hashicorp.consul.internal.peerstream.PeerStreamService/ExchangeSecret"

@@ -9,9 +9,9 @@ import logging
 from model.errors import RpcError
 from model.structs.operator import AutopilotConfig
 from server.autopilot import health
-from server.autopilot.rules import Member, find_promotable, find_removable, find_replaced_disks, parse_stats
+from server.autopilot.rules import Member, find_removable, find_replaced_disks, parse_stats
 from server.endpoints import status
-from server.endpoints.context import Context
+from server.endpoints.context import Context, ServerMember
 from server.raft.errors import RaftError
 from server.raft.node_config import Server
 
@@ -21,6 +21,8 @@ INITIAL_DELAY = 0.5
 """Seconds after the election: by then the members and their nodes are known, and a new leader's urgent work is done."""
 PERIOD = 2.0
 CHANGE_TIMEOUT = 10.0
+RELEASE_TAG = "lictor-version"
+"""As `UpgradeVersionTag`, it stands for the version that a server runs, and needs no metadata."""
 
 
 class AutopilotLoop:
@@ -53,17 +55,22 @@ class AutopilotLoop:
         leader = context.raft.leader
         if leader is None:
             return
-        members = {
-            row.id: Member(row.name, row.status, row.version, row.read_replica) for row in context.server_members()
-        }
+        members = {row.id: self._describe(row) for row in context.server_members()}
         replies = await health.collect_stats(context, context.raft.servers, leader.id, status.local_raft_stats(context))
         self._disks = {name: reply.disk for name, reply in replies.items()}
         stats = {name: parse_stats(reply) for name, reply in replies.items()}
         now, clock = context.now_nanoseconds() / 1e9, asyncio.get_running_loop().time()
         context.autopilot.observe(context.raft.servers, members, stats, leader.id, self._config, now, clock)
 
+    def _describe(self, row: ServerMember) -> Member:
+        node = self._context.fsm.store.catalog.nodes.get(row.name.lower())
+        meta = {RELEASE_TAG: row.release, **((node and node.meta) or {})}
+        config = self._config
+        zone, version = (meta.get(tag, "") for tag in (config.redundancy_zone_tag, config.upgrade_version_tag))
+        return Member(row.name, row.status, row.version, row.read_replica, zone, version)
+
     async def apply_decisions(self) -> None:
-        """Restart servers that lost their disks as non-voters, promote stable ones, and remove dead ones.
+        """Restart servers that lost their disks as non-voters, give and take votes, and remove dead servers.
 
         Raises RaftError, RpcError.
         """
@@ -78,15 +85,10 @@ class AutopilotLoop:
                     server.id,
                 )
             await raft.add_server(server, timeout=CHANGE_TIMEOUT)
+        if await self._change_voters(raft.leader.id):
+            return  # Who may be removed depends on who votes.
         clock = asyncio.get_running_loop().time()
-        observations = context.autopilot.observations
-        for server in find_promotable(observations, config, clock):
-            if server.id in {
-                raft_server.id for raft_server in raft.servers
-            }:  # It may have been removed since it was observed.
-                log.info("promoting server to voter: id=%s address=%s", server.id, server.address)
-                await raft.add_server(Server(server.id, server.address), timeout=CHANGE_TIMEOUT)
-        for dead in find_removable(observations, config, raft.leader.id, clock):
+        for dead in find_removable(context.autopilot.observations, config, raft.leader.id, clock):
             alive = {member.id for member in context.server_members() if member.status == "alive"}
             if dead.server.id in alive or dead.server.id not in {raft_server.id for raft_server in raft.servers}:
                 continue
@@ -94,3 +96,26 @@ class AutopilotLoop:
             await raft.remove_server(dead.server.id, timeout=CHANGE_TIMEOUT)
             if dead.member.name:
                 context.force_leave(dead.member.name)
+
+    async def _change_voters(self, leader_id: str) -> bool:
+        """Follow the plan, promotions first, so that there are never too few voters; return whether it had changes."""
+        raft, autopilot = self._context.raft, self._context.autopilot
+        planned = autopilot.plan.voters
+        observations = autopilot.observations
+        if {(server.id, server.voter) for server in raft.servers} != {
+            (observation.server.id, observation.server.voter) for observation in observations
+        }:
+            return True  # The plan is for other members.
+        changes = [row.server for row in observations if row.server.voter != (row.server.id in planned)]
+        for server in sorted(changes, key=lambda server: (server.voter, server.id == leader_id)):
+            if server.id == leader_id:
+                # The next leader demotes this one.
+                successors = [row for row in observations if row.server.id in planned]
+                successor = max(successors, key=lambda row: (row.healthy, row.stats.last_index))
+                log.info("transferring leadership: id=%s name=%s", successor.server.id, successor.member.name)
+                await raft.transfer_leadership(successor.server.id)
+            elif any(member.id == server.id for member in raft.servers):  # It may have left meanwhile.
+                action = "demoting server to non-voter" if server.voter else "promoting server to voter"
+                log.info("%s: id=%s address=%s", action, server.id, server.address)
+                await raft.add_server(Server(server.id, server.address, not server.voter), timeout=CHANGE_TIMEOUT)
+        return bool(changes)

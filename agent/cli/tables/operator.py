@@ -105,7 +105,7 @@ configuration entries of the kind rate-limit.
         "Changes autopilot's settings",
         (
             Flag("cleanup-dead-servers", "Remove servers that stay failed.", "bool", None),
-            Flag("disable-upgrade-migration", "Consul Enterprise only; stored without effect.", "bool", None),
+            Flag("disable-upgrade-migration", "Let servers vote whatever their version is.", "bool", None),
             Flag(
                 "last-contact-threshold",
                 "A healthy server has heard from the leader within this time, such as 200ms.",
@@ -114,9 +114,13 @@ configuration entries of the kind rate-limit.
             ),
             Flag("max-trailing-logs", "Log entries that a healthy server may be behind.", "count", None),
             Flag("min-quorum", "Dead servers are removed only while this many voters remain.", "count", None),
-            Flag("redundancy-zone-tag", "Consul Enterprise only; stored without effect.", default=None),
+            Flag("redundancy-zone-tag", "Key of node metadata with a zone; one server of each votes.", default=None),
             Flag("server-stabilization-time", "How long a new server must be healthy to get a vote.", "duration", None),
-            Flag("upgrade-version-tag", "Consul Enterprise only; stored without effect.", default=None),
+            Flag(
+                "upgrade-version-tag",
+                "Key of node metadata with a version, or lictor-version; the newest servers take over together.",
+                default=None,
+            ),
         ),
         """
 Changes the given settings and keeps the others. If someone else changes them at the same time, nothing changes.

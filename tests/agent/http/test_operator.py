@@ -7,7 +7,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from agent.http.operator import parse_autopilot, shown_health
+from agent.http.autopilot_state import format_health
+from agent.http.operator import parse_autopilot
 from model.errors import RpcError
 from model.gojson import JsonError
 from model.structs.operator import DEFAULT_AUTOPILOT, AutopilotHealthReply, AutopilotServerHealth
@@ -95,10 +96,10 @@ def test_health_and_state_of_one_server(agent: Agent) -> None:
 
 
 def test_health_is_shown_by_name() -> None:
-    shown = shown_health(AutopilotHealthReply(servers=[AutopilotServerHealth(serf_status=4, name="a")]))
+    shown = format_health(AutopilotHealthReply(servers=[AutopilotServerHealth(serf_status=4, name="a")]))
     assert shown["Healthy"] is False and shown["Servers"][0]["SerfStatus"] == "failed"
     assert (
-        shown_health(AutopilotHealthReply(servers=[AutopilotServerHealth(serf_status=77)]))["Servers"][0]["SerfStatus"]
+        format_health(AutopilotHealthReply(servers=[AutopilotServerHealth(serf_status=77)]))["Servers"][0]["SerfStatus"]
         == "unknown"
     )
 

@@ -11,7 +11,6 @@ from server.autopilot.rules import (
     ABSENT_GRACE,
     Member,
     Observation,
-    find_promotable,
     find_removable,
     is_dead,
     is_healthy,
@@ -73,20 +72,6 @@ def test_a_cluster_of_three_may_lose_one_and_remembers_since_when() -> None:
     assert state.servers is not None and state.servers["id-1"].state == "leader"
     assert state.servers["id-1"].server.meta == {"a": "b"}
     assert state.voters == ["id-1", "id-2", "id-3"]
-
-
-def test_a_newcomer_votes_after_the_stabilization_time_and_not_before() -> None:
-    voters = [seen("a"), seen("b")]
-    for newcomer, promoted in (
-        (seen("n", voter=False, ago=9.9), False),
-        (seen("n", voter=False, ago=10.0), True),
-        (seen("n", voter=False, healthy=False, ago=60), False),
-        (seen("n", "failed", voter=False), False),
-    ):
-        assert find_promotable([*voters, newcomer], DEFAULT_AUTOPILOT, NOW) == [newcomer.server] * promoted
-    replica = seen("n", voter=False)
-    replica = replica._replace(member=replica.member._replace(read_replica=True))
-    assert find_promotable([*voters, replica], DEFAULT_AUTOPILOT, NOW) == []
 
 
 @pytest.mark.parametrize(
