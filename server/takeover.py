@@ -32,6 +32,7 @@ class Member(NamedTuple):
     is_leader: bool
     last_term: int = 0
     last_index: int = 0
+    is_read_replica: bool = False
 
     @property
     def display_name(self) -> str:
@@ -61,7 +62,7 @@ def find_obstacles(all_members: Sequence[Member]) -> list[str]:
     for member in all_members:
         if member.kind is MemberKind.CONSUL and not member.is_leader:
             reasons.append(f"{member.display_name} is a Consul server: replace it first, or have it leave")
-        elif member.kind is MemberKind.LICTOR and not member.server.voter:
+        elif member.kind is MemberKind.LICTOR and not member.server.voter and not member.is_read_replica:
             reasons.append(
                 f"{member.display_name} has no vote yet: Consul grants it once the server has been healthy for a while"
             )

@@ -74,7 +74,9 @@ async def probe_members(context: Context) -> list[Member]:
     names = {member.id: member.name for member in context.server_members()}
     own_id = next((server_id for server_id, name in names.items() if name == context.node_name), "")
     stats = await collect_stats(context, raft.servers, own_id, local_raft_stats(context))
-    return describe_members(raft.servers, names, stats, raft.leader.id if raft.leader is not None else "")
+    replicas = {member.id for member in context.server_members() if member.read_replica}
+    members = describe_members(raft.servers, names, stats, raft.leader.id if raft.leader is not None else "")
+    return [member._replace(is_read_replica=member.server.id in replicas) for member in members]
 
 
 async def _elect_lictor_server(context: Context, args: TakeOverRequest, raft_members: list[Member]) -> str:
