@@ -5,6 +5,7 @@ from typing import Any
 import msgspec
 
 from agent.http.described import ASK, CACHED, MERGE, NEAR, NODE_META, PEER, ROWS, Operation, Param
+from agent.http.merged_reads import PARTIAL
 from agent.http.reads import Asked, read_route
 from agent.http.routing import JSON, ApiRequest, ApiResponse, HttpError, meta_headers, route
 from model.errors import PERMISSION_DENIED, RpcError
@@ -31,7 +32,7 @@ from model.structs.catalog_rpc import (
 )
 
 TAG = Param("tag", "Tag that the instance must have.", many=True)
-SERVICE = (*ROWS, NODE_META, NEAR, TAG, CACHED, PEER, MERGE)
+SERVICE = (*ROWS, NODE_META, NEAR, TAG, CACHED, PEER, MERGE, PARTIAL)
 PASSING = Param("passing", "Only instances whose checks all pass.", "flag")
 
 
@@ -91,14 +92,16 @@ async def datacenters(request: ApiRequest) -> Any:
     return ApiResponse(encode_json(reply, request.pretty), 200, JSON, request.cache_headers)
 
 
-@read_route("/v1/catalog/nodes", Operation(query=(*ROWS, NODE_META, NEAR, PEER), answer=list[Node]))
+@read_route("/v1/catalog/nodes", Operation(query=(*ROWS, NODE_META, NEAR, PEER, PARTIAL), answer=list[Node]))
 def nodes(request: ApiRequest) -> Asked:
     """All nodes."""
     args = DCSpecificRequest(node_meta_filters=request.node_meta(), source=source(request), **_query_options(request))
     return Asked("Catalog.ListNodes", args, lambda reply: request.json(reply.nodes or [], reply))
 
 
-@read_route("/v1/catalog/services", Operation(query=(*ROWS, NODE_META, CACHED, PEER), answer=dict[str, list[str]]))
+@read_route(
+    "/v1/catalog/services", Operation(query=(*ROWS, NODE_META, CACHED, PEER, PARTIAL), answer=dict[str, list[str]])
+)
 def services(request: ApiRequest) -> Asked:
     """Service names with their tags."""
     args = DCSpecificRequest(node_meta_filters=request.node_meta(), **_query_options(request))

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from agent.http.described import Operation
+from agent.http.merged_reads import answer_merged, spans_datacenters
 from agent.http.routing import ApiRequest, ApiResponse, Handler, route
 from model.structs.base import Query
 
@@ -39,6 +40,8 @@ def read_route(path: str, *operations: Operation, prefix: bool = False) -> Calla
         @functools.wraps(ask)
         async def handler(request: ApiRequest) -> ApiResponse:
             query = ask(request)
+            if spans_datacenters(request):
+                return await answer_merged(request, query.method, query.args, query.answer)
             return await request.answer(query.method, query.args, query.answer, cached=query.cacheable)
 
         ASKS[route("GET", path, *operations, prefix=prefix)(handler)] = ask

@@ -26,6 +26,7 @@ from agent.http.context import AgentContext
 from agent.http.fast_path import HttpConnection, Incoming, Outgoing
 from agent.http.heads import header_lines, opening, plain_head
 from agent.http.measured import MeasuredRoute
+from agent.http.merged_reads import spans_datacenters
 from agent.http.reads import ASKS, Asked
 from agent.http.routing import ApiRequest, ApiResponse, Handler, HttpError
 from eventloop.metering import account_for
@@ -228,7 +229,7 @@ class ResponseCache:
             return None
         handler, request, measured = prepared
         ask = ASKS.get(handler)
-        if ask is None or request.wants_cached:
+        if ask is None or request.wants_cached or spans_datacenters(request):
             return None
         args = ask(request).args
         if bool(index) != bool(args.min_query_index) or (index and len(request.params["index"]) != 1):

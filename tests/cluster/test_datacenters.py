@@ -6,8 +6,10 @@ import base64
 import json
 import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 from typing import Any
+from urllib.request import urlopen
 
 import dnslib
 import pytest
@@ -128,6 +130,39 @@ def test_services_and_names_of_the_other_datacenter(pair: Pair) -> None:
         assert [str(one.rdata) for one in answer.rr] == ["10.1.2.3"]
     assert {node["Node"] for node in pair.client.json("GET", "/v1/catalog/nodes?dc=dc2")} == {"two", "three"}
     assert pair.client.cli("catalog", "nodes", "-datacenter=dc2").stdout.count("dc2") == 2
+
+
+def test_one_read_of_both_datacenters(pair: Pair) -> None:
+    def register(datacenter: str, node: str, tag: str) -> None:
+        row = {"Node": node, "Address": "192.0.2.1", "Service": {"Service": "spread", "Tags": [tag]}}
+        pair.client.json("PUT", "/v1/catalog/register", {"Datacenter": datacenter, **row})
+
+    def read(agent: Agent, query: str) -> tuple[list[str], str]:
+        url = f"http://127.0.0.1:{agent.ports['http']}/v1/health/service/spread?{query}"
+        with urlopen(url, timeout=60) as response:
+            nodes = [f"{row['Node']['Node']}.{row['Node']['Datacenter']}" for row in json.load(response)]
+            return nodes, response.headers["X-Consul-Unreachable-Datacenters"] or response.headers["X-Consul-Index"]
+
+    register("dc1", "x", "near")
+    register("dc2", "x", "far")
+    for agent in (pair.client, pair.server) * 3:  # Frequent requests take another way.
+        assert read(agent, "dc=dc2,dc1,DC2")[0] == ["x.dc2", "x.dc1"]
+    assert pair.client.json("GET", "/v1/catalog/services?dc=*")["spread"] == ["near", "far"]
+    assert "dc2" in pair.client.cli("catalog", "nodes", "-datacenter=*").stdout
+    nodes, index = read(pair.client, "dc=*")
+    assert read(pair.server, f"dc=*&index={index}&wait=100ms") == (nodes, index)
+    with ThreadPoolExecutor() as pool:
+        waiting = pool.submit(read, pair.client, f"dc=*&index={index}&wait=5m")
+        assert not wait([waiting], 0.5).done
+        register("dc2", "y", "far")
+        nodes, later = waiting.result()
+    assert nodes == ["x.dc1", "x.dc2", "y.dc2"] and int(later) > int(index)
+
+    assert read(pair.client, "dc=dc1,dc9&partial") == (["x.dc1"], "dc9")
+    status, text = pair.client.request("GET", "/v1/health/service/spread?dc=dc1,dc9")
+    assert status == 500 and text.startswith(b"datacenter dc9: ")
+    for path in ("kv/a?dc=*", "catalog/nodes?dc=dc1,", "catalog/services?dc=*&cached"):
+        assert pair.client.request("GET", f"/v1/{path}")[0] == 400
 
 
 def test_a_query_looks_in_the_other_datacenter(pair: Pair) -> None:
