@@ -8,10 +8,11 @@ from collections.abc import Callable
 
 import msgspec
 
+from kv.history import KvHistory
 from model.budget import charge
 from model.commands import Command, CommandType, Record
 from model.errors import RpcError
-from model.structs.kv import DirEntry, KVSRequest, TombstoneRequest
+from model.structs.kv import Author, DirEntry, ExpireKeysRequest, KVSRequest, TombstoneRequest
 from model.tables import KEY_PREFIX, Indexes, Journal, Table, Watch
 
 TOMBSTONES = "tombstones"
@@ -35,8 +36,14 @@ class KvTable:
         self._clock = clock
         self._prune_delays_at = _PRUNE_DELAYS_AT
         self.entries: Table[DirEntry] = Table(
-            journal, lambda row: row.key, session=lambda row: (row.session,) if row.session else ()
+            journal,
+            lambda row: row.key,
+            session=lambda row: (row.session,) if row.session else (),
+            expiry=lambda row: (row.expiration_time.seconds,) if row.expiration_time else (),
         )
+        self._expiries: Table[int] = Table(journal, lambda second: second)
+        """The seconds in which keys expire, in order; also some of keys that were deleted with their tree."""
+        self.history = KvHistory(journal)
         self.tombstones: Table[DirEntry] = Table(journal, lambda row: row.key)
         self.lock_delays: dict[str, float] = {}
         """The ends of lock delays by key, in seconds of the caller's clock; kept in memory only."""
@@ -44,21 +51,24 @@ class KvTable:
     # Log and snapshots
 
     def commands(self) -> list[Command]:
-        """Return the commands for KV operations, and the one for reaping tombstones."""
+        """Return the commands for KV operations, and those for reaping tombstones and expired keys."""
         return [
             Command(CommandType.KVS, KVSRequest, self.apply),
             Command(CommandType.TOMBSTONE, TombstoneRequest, self.apply_tombstone),
+            Command(CommandType.KV_EXPIRY, ExpireKeysRequest, self.expire),
         ]
 
     def records(self) -> list[Record]:
-        """Return the snapshot records of entries and tombstones."""
+        """Return the snapshot records of entries, tombstones and the history."""
         return [
             Record(CommandType.KVS, DirEntry, self.entries.snapshot, self._load_entry),
             Record(CommandType.TOMBSTONE, DirEntry, self.tombstones.snapshot, self._load_tombstone),
+            *self.history.records(),
         ]
 
     def _load_entry(self, row: DirEntry) -> None:
         self.entries.put(row)
+        self._update_expiries(row)
         self._indexes.raise_to(row.modify_index, KEYS)
 
     def _load_tombstone(self, row: DirEntry) -> None:
@@ -68,6 +78,8 @@ class KvTable:
     def apply(self, index: int, request: KVSRequest) -> bool | None:
         """Apply a command; conditional ones return whether they took effect. Raises RpcError."""
         entry, op = request.dir_ent, request.op
+        if request.author is not None:
+            self.history.attribute(index, request.author)
         if op == "set":
             self.set(index, entry)
         elif op == "delete":
@@ -92,7 +104,32 @@ class KvTable:
             raise RpcError(f"Invalid Tombstone operation '{request.op}'")
         self.reap(request.reap_index)
 
+    def expire(self, index: int, request: ExpireKeysRequest) -> None:
+        """Delete keys whose time to live is over, the earliest first."""
+        self.history.attribute(index, Author(time=request.time, is_expiry=True))
+        remaining = request.limit
+        while remaining > 0 and (second := self.next_expiry) is not None and second <= request.time.seconds:
+            entries = self.entries.find_by("expiry", second)[:remaining]
+            if not entries:
+                self._expiries.delete(second)
+            for entry in entries:
+                self.delete(index, entry.key)
+            remaining -= len(entries)
+
+    def _update_expiries(self, *entries: DirEntry | None) -> None:
+        for entry in entries:
+            if entry is not None and entry.expiration_time is not None:
+                if self.entries.exists_by("expiry", second := entry.expiration_time.seconds):
+                    self._expiries.put(second)
+                else:
+                    self._expiries.delete(second)
+
     # Reads
+
+    @property
+    def next_expiry(self) -> int | None:
+        """The Unix second before which no key expires; None if none ever does."""
+        return next(iter(self._expiries), None)
 
     def get(self, key: str, watch: Watch | None = None) -> tuple[DirEntry | None, int]:
         """Return the entry and its index (of the whole table when the key is missing)."""
@@ -138,6 +175,10 @@ class KvTable:
         if old is not None and _is_unchanged(old, new):
             return old
         self.entries.put(new)
+        if self._expiries or new.expiration_time is not None:
+            self._update_expiries(old, new)
+        if self.history.max_bytes:
+            self.history.add(index, [old or DirEntry(key=new.key)])
         self._indexes.set(index, KEYS)
         self._journal.touch(("kv", entry.key))
         return new
@@ -151,7 +192,10 @@ class KvTable:
 
     def delete(self, index: int, key: str) -> None:
         """Delete a key, if it exists."""
-        if self.entries.delete(key) is not None:
+        if (old := self.entries.delete(key)) is not None:
+            self._update_expiries(old)
+            if self.history.max_bytes:
+                self.history.add(index, [old])
             self._put_tombstone(index, key)
             self._journal.touch(("kv", key))
 
@@ -174,6 +218,8 @@ class KvTable:
             self._journal.touch(*(("kv", entry.key) for entry in deleted))
         if deleted:
             self._put_tombstone(index, prefix)
+            if self.history.max_bytes:
+                self.history.add(index, deleted.copy())  # The table's own list is emptied bit by bit.
 
     def _put_tombstone(self, index: int, key: str) -> None:
         if key:
@@ -248,4 +294,5 @@ def _is_unchanged(old: DirEntry, new: DirEntry) -> bool:
         and old.flags == new.flags
         and old.session == new.session
         and old.lock_index == new.lock_index
+        and old.expiration_time == new.expiration_time
     )

@@ -58,11 +58,15 @@ class CommandType(IntEnum):
     """Ours alone: the archive's index as u64 (big-endian), then the records of a snapshot that replace the state."""
     CONSUL_PEERING = 101
     """Ours alone: a command of Consul about peerings, for which ours have other contents under the same types."""
+    KV_EXPIRY = 102
+    """Ours alone: deletes keys whose time to live is over."""
+    KV_HISTORY = 103
+    """Ours alone: a record in the snapshots that servers keep, and never in archives, which Consul must read."""
 
 
 SNAPSHOT_ORDER: tuple[int, ...] = (
     *(32, 33, 0, 6, 3, 17, 19, 23, 25, 27, 2, 5, 7, 9, 12, 13, 14, 15, 22, 30, 31, 16, 35, 38, 40),
-    29,
+    *(103, 29),
 )
 """The types of records in their order in a snapshot."""
 

@@ -29,6 +29,7 @@ class StaleCommand(RpcError):
     """A command was validated against rows that have changed since, so it had no effect."""
 
 
+HISTORY_UNAVAILABLE = "The history of keys is not available"
 NO_LEADER = "No cluster leader"
 NOT_READY_FOR_CONSISTENT_READS = "Not ready to serve consistent reads"
 NO_SERVERS = "No known Consul servers"

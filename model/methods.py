@@ -122,7 +122,15 @@ from model.structs.intentions import (
     IntentionQueryRequest,
     IntentionRequest,
 )
-from model.structs.kv import IndexedDirEntries, IndexedKeyList, KeyListRequest, KeyRequest, KVSRequest
+from model.structs.kv import (
+    IndexedDirEntries,
+    IndexedKeyChanges,
+    IndexedKeyList,
+    KeyHistoryRequest,
+    KeyListRequest,
+    KeyRequest,
+    KVSRequest,
+)
 from model.structs.operator import (
     AssignVirtualIPsRequest,
     AssignVirtualIPsResponse,
@@ -135,6 +143,7 @@ from model.structs.operator import (
     FeatureGateSetResponse,
     IndexedFeatureGates,
     IndexedFeatureNames,
+    IndexedRetention,
     KeyringRequest,
     KeyringResponses,
     LoadReport,
@@ -145,6 +154,7 @@ from model.structs.operator import (
     RaftRecoverResponse,
     RaftRemovePeerRequest,
     RaftStats,
+    RetentionSetRequest,
     TakeOverRequest,
     TakeOverResponse,
     TransferLeaderRequest,
@@ -290,7 +300,10 @@ METHODS: dict[str, Method] = {
         Method("Internal.ServiceGateways", ServiceSpecificRequest, IndexedCheckServiceNodes),
         Method("Internal.ServiceTopology", ServiceSpecificRequest, IndexedServiceTopology),
         Method("KVS.Apply", KVSRequest, bool),
+        Method("KVS.ApplyExpiring", KVSRequest, bool),
         Method("KVS.Get", KeyRequest, IndexedDirEntries),
+        Method("KVS.History", KeyHistoryRequest, IndexedKeyChanges),
+        Method("KVS.ListAt", KeyHistoryRequest, IndexedDirEntries),
         Method("KVS.List", KeyRequest, IndexedDirEntries),
         Method("KVS.ListKeys", KeyListRequest, IndexedKeyList),
         Method("Operator.AutopilotGetConfiguration", DCSpecificRequest, AutopilotConfig),
@@ -305,6 +318,8 @@ METHODS: dict[str, Method] = {
         Method("Operator.TakeOver", TakeOverRequest, TakeOverResponse),
         Method("Operator.RaftRemovePeerByAddress", RaftRemovePeerRequest, Empty),
         Method("Operator.RaftRemovePeerByID", RaftRemovePeerRequest, Empty),
+        Method("Operator.Retention", DCSpecificRequest, IndexedRetention),
+        Method("Operator.RetentionSet", RetentionSetRequest, bool),
         Method("Operator.ServerHealth", DCSpecificRequest, AutopilotHealthReply),
         Method("Operator.TransferLeader", TransferLeaderRequest, TransferLeaderResponse),
         Method("Operator.Usage", OperatorUsageRequest, Usage),

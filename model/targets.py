@@ -6,14 +6,14 @@ from typing import Any
 from model.structs.catalog_rpc import RegisterRequest, ServiceSpecificRequest
 from model.structs.config_rpc import ServiceConfigRequest
 from model.structs.discovery_chain import DiscoveryChainRequest
-from model.structs.kv import KeyListRequest, KeyRequest, KVSRequest
+from model.structs.kv import KeyHistoryRequest, KeyListRequest, KeyRequest, KVSRequest
 from model.structs.queries import PreparedQueryExecuteRequest
 from model.structs.txn import TxnReadRequest, TxnRequest
 
 
 def find_keys(args: Any) -> Sequence[str]:
     """Return the keys, or the prefix, that a call is about."""
-    if isinstance(args, KeyRequest):
+    if isinstance(args, KeyRequest | KeyHistoryRequest):
         return (args.key,)
     if isinstance(args, KeyListRequest):
         return (args.prefix,)

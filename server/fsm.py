@@ -160,6 +160,7 @@ class Fsm:
             raise StaleCommand("the configuration entries have changed in the meantime")
 
     def _apply_txn(self, index: int, request: TxnRequest) -> TxnResponse:
+        self.store.kv.history.attribute(index, request.author)
         results, errors = txn.apply_operations(self.store, index, request.ops or [])
         if errors:
             self.store.journal.rollback()
@@ -170,14 +171,14 @@ class Fsm:
     def snapshot(self) -> Callable[[BinaryIO], None]:
         """Capture this server's state, for itself and its peers; see `export`."""
         numbers = {"EntriesSince": self.entries_since, "IndexOffset": self.index_offset}
-        return self._make_writer({name: number for name, number in numbers.items() if number})
+        return self._make_writer({name: number for name, number in numbers.items() if number}, SNAPSHOT_ORDER)
 
     def export(self) -> Callable[[BinaryIO], None]:
         """Capture the rows; return a function that writes the records of an archive and may run in a thread."""
-        return self._make_writer({})
+        return self._make_writer({}, [kind for kind in SNAPSHOT_ORDER if kind != CommandType.KV_HISTORY])
 
-    def _make_writer(self, extra_header: dict[str, int]) -> Callable[[BinaryIO], None]:
-        captured = list(_capture(self.store))
+    def _make_writer(self, extra_header: dict[str, int], kinds: Iterable[int]) -> Callable[[BinaryIO], None]:
+        captured = list(_capture(self.store, kinds))
         header = pack_builtins({**extra_header, "LastIndex": self.store.indexes.highest()})
 
         def write(target: BinaryIO) -> None:
@@ -285,14 +286,14 @@ def _identity(value: Any) -> Any:
     return value
 
 
-def _capture(store: Store) -> Iterator[tuple[int, Iterable[Any], Callable[[Any], Any]]]:
-    """Iterate over type, rows and encoder of everything in a snapshot, in its order."""
+def _capture(store: Store, kinds: Iterable[int]) -> Iterator[tuple[int, Iterable[Any], Callable[[Any], Any]]]:
+    """Iterate over type, rows and encoder of these kinds of records."""
     records = {record.kind: record for part in store.parts for record in part.records()}
     unknown_records: dict[int, list[Any]] = {}
     for number, value in store.unknown_records:
         unknown_records.setdefault(number, []).append(value)
     unknown_records.setdefault(CommandType.CHUNKING, [_NO_CHUNKS])
-    for kind in SNAPSHOT_ORDER:
+    for kind in kinds:
         record = records.get(CommandType(kind))
         if record is not None:
             yield kind, record.rows(), record.value
@@ -343,6 +344,7 @@ def load_records(store: Store, source: BinaryIO) -> dict[str, Any]:
         store.indexes.set(entry.value, entry.key)
     if store.indexes.highest() >= MAX_INDEX:
         raise ValueError("an index is out of range")
+    store.kv.history.resume(store.indexes.highest(), store.metadata.retention())
     store.catalog.connect_floor = store.indexes.get("services", "nodes", "checks")
     store.journal.commit()
     return header

@@ -56,7 +56,7 @@ class EntryLimit:
 
     def concerns(self, method: str, args: Any, is_read: bool) -> bool:
         """Return whether the limit is for such calls, whoever makes them."""
-        match = self.match
+        match, method = self.match, method.removesuffix("Expiring")  # A write of a key, with or without a TTL.
         return (
             (self._reads if is_read else self._writes) is not None
             and method not in self._excluded

@@ -15,7 +15,7 @@ MAX_INPUT = 1 << 29
 """The maximum bytes read from a file or standard input."""
 
 
-def _parse_key(flags: Flags, optional: bool = False) -> str:
+def parse_key(flags: Flags, optional: bool = False) -> str:
     """Return the key in the arguments, without a leading slash. Raises Problem."""
     problem = check_argument_count(flags, 1)
     if problem:
@@ -27,10 +27,10 @@ def _parse_key(flags: Flags, optional: bool = False) -> str:
     return flags.arguments[0].removeprefix("/")
 
 
-def _query_keys(api: ApiClient, key: str, params: dict[str, Any]) -> Any:
+def query_keys(api: ApiClient, key: str, params: dict[str, Any]) -> Any:
     """Return the rows of a query for keys; None when there are none. Raises ApiError."""
-    status, body, _ = api.request("GET", f"/v1/kv/{key}", params)
-    if status == 404:
+    status, body, _ = api.request("GET", f"/v1/{'kv-history' if params.get('at') else 'kv'}/{key}", params)
+    if status == 404 and not (body and params.get("at")):  # With a text, the agent does not know the history.
         return None
     if status != 200:
         raise error_from_response(status, body)
@@ -48,6 +48,8 @@ def _encode_text(text: str) -> bytes:
 
 def _format_details(pair: dict[str, Any], as_base64: bool) -> bytes:
     rows = [(name, pair[name]) for name in ("CreateIndex", "Flags", "Key", "LockIndex", "ModifyIndex")]
+    if "ExpirationTime" in pair:
+        rows.append(("ExpirationTime", pair["ExpirationTime"]))
     rows.append(("Session", pair.get("Session") or "-"))
     lines = [_encode_text(f"{name:<16} {item}\n") for name, item in rows]
     return b"".join([*lines, f"{'Value':<16} ".encode(), _decode_value(pair, as_base64), b"\n"])
@@ -55,14 +57,16 @@ def _format_details(pair: dict[str, Any], as_base64: bool) -> bytes:
 
 def get(flags: Flags) -> int:
     """Show a key, or all keys with a prefix."""
-    key = _parse_key(flags, optional=flags["keys"] or flags["recurse"])
+    key = parse_key(flags, optional=flags["keys"] or flags["recurse"])
     api = ApiClient(flags)
     if flags["keys"]:
-        names = _query_keys(api, key, {"keys": True, "separator": flags["separator"]}) or []
+        if flags["at"]:
+            return fail("Error! Only one of -at and -keys can be given")
+        names = query_keys(api, key, {"keys": True, "separator": flags["separator"]}) or []
         write_bytes(*(_encode_text(f"{name}\n") for name in names))
         return 0
     if flags["recurse"]:
-        pairs = _query_keys(api, key, {"recurse": True}) or []
+        pairs = query_keys(api, key, {"recurse": True, "at": flags["at"]}) or []
         if flags["detailed"]:
             write_bytes(b"\n".join(_format_details(pair, flags["base64"]) for pair in pairs))
         else:
@@ -72,7 +76,7 @@ def get(flags: Flags) -> int:
         return 0
     if not key:
         return fail("Error! Missing KEY argument")
-    rows = _query_keys(api, key, {})
+    rows = query_keys(api, key, {"at": flags["at"]})
     if not rows:
         return fail(f"Error! No key exists at: {key}")
     if flags["detailed"]:
@@ -119,7 +123,7 @@ def put(flags: Flags) -> int:
             data = base64.b64decode(data.strip(), validate=True)
         except ValueError as error:
             return fail(f"Error! Cannot base 64 decode data: {error}")
-    params: dict[str, Any] = {"flags": flags["flags"] or None}
+    params: dict[str, Any] = {"flags": flags["flags"] or None, "ttl": flags["ttl"] and f"{flags['ttl']}ns"}
     success, failure = "Data written to", f"Did not write to {key}"
     if flags["cas"]:
         params["cas"] = str(flags["modify-index"])
@@ -140,7 +144,7 @@ def put(flags: Flags) -> int:
 
 def delete(flags: Flags) -> int:
     """Delete a key, or all keys with a prefix."""
-    key = _parse_key(flags, optional=flags["recurse"])
+    key = parse_key(flags, optional=flags["recurse"])
     if not key and not flags["recurse"]:
         return fail("Error! Missing KEY argument")
     if flags["recurse"] and flags["cas"]:
@@ -160,10 +164,10 @@ def delete(flags: Flags) -> int:
 
 def export(flags: Flags) -> int:
     """Print keys as JSON."""
-    key = _parse_key(flags, optional=True)
+    key = parse_key(flags, optional=True)
     if flags["format"] != "json":
         return fail(f"Unknown format {flags['format']!r}: it must be json")
-    pairs = _query_keys(ApiClient(flags), key, {"recurse": True}) or []
+    pairs = query_keys(ApiClient(flags), key, {"recurse": True}) or []
     rows = [{"key": pair["Key"], "flags": pair["Flags"], "value": pair["Value"] or ""} for pair in pairs]
     print(json.dumps(rows, indent="\t", ensure_ascii=False))
     return 0

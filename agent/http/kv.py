@@ -9,6 +9,7 @@ from agent.http.reads import Asked, read_route
 from agent.http.routing import JSON, ApiRequest, ApiResponse, HttpError, meta_headers, route
 from model.bare_json import to_bare_json
 from model.codec import Wire
+from model.durations import SECOND, DurationError, parse_duration
 from model.gojson import JsonError, encode_json, from_json, json_type_name, parse_json
 from model.gotext import go_quote
 from model.structs.kv import DirEntry, IndexedDirEntries, IndexedKeyList, KeyListRequest, KeyRequest, KVSRequest
@@ -28,16 +29,18 @@ from model.structs.txn import (
 from model.structs.txn import TxnResponse as Results
 
 RECURSE = Param("recurse", "All keys that begin with this one.", "flag")
+RAW = Param("raw", "Only the value, as it was written.", "flag")
 KEYS = (
     *READ,
     RECURSE,
     Param("keys", "Only the names of the keys that begin with this one.", "flag"),
     Param("separator", "With `keys`: names up to this only."),
-    Param("raw", "Only the value, as it was written.", "flag"),
+    RAW,
 )
 FLAGS = Param("flags", "Number to store with the value.", "number")
 ACQUIRE = Param("acquire", "ID of the session that locks the key.")
 RELEASE = Param("release", "ID of the session that unlocks the key.")
+TTL = Param("ttl", "Delete the key after this time, unless it is written again.", "duration")
 VALUE = Raw("application/octet-stream", "The value, at most `limits.kv_max_value_size` bytes.")
 
 MAX_TXN_OPS = 128
@@ -74,10 +77,11 @@ def read(request: ApiRequest) -> Asked:
     if not key and not recurse:
         raise HttpError(400, "Missing key name")
     args = KeyRequest(key=key, **options)
-    return Asked("KVS.List" if recurse else "KVS.Get", args, lambda reply: _compose_entries(request, reply))
+    return Asked("KVS.List" if recurse else "KVS.Get", args, lambda reply: compose_entries(request, reply))
 
 
-def _compose_entries(request: ApiRequest, reply: IndexedDirEntries) -> ApiResponse:
+def compose_entries(request: ApiRequest, reply: IndexedDirEntries) -> ApiResponse:
+    """Return the response with entries, or with `?raw` one value."""
     headers = meta_headers(reply, request, consistency=False)
     if not reply.entries:
         return ApiResponse(b"", 404, "", headers)
@@ -95,7 +99,7 @@ def _compose_keys(request: ApiRequest, reply: IndexedKeyList) -> ApiResponse:
     return ApiResponse(encode_json(reply.keys or [], request.pretty), 200, JSON, headers)
 
 
-@route("PUT", "/v1/kv/", Operation("{key}", (DC, FLAGS, CAS, ACQUIRE, RELEASE), VALUE, bool), prefix=True)
+@route("PUT", "/v1/kv/", Operation("{key}", (DC, FLAGS, CAS, ACQUIRE, RELEASE, TTL), VALUE, bool), prefix=True)
 async def write(request: ApiRequest) -> bool:
     """Write a key, with `?cas`, `?acquire` or `?release` on a condition."""
     key = request.rest
@@ -114,11 +118,23 @@ async def write(request: ApiRequest) -> bool:
         op, session = "lock", request.param("acquire")
     elif request.has("release"):
         op, session = "unlock", request.param("release")
+    ttl = _parse_ttl(request.param("ttl")) if request.has("ttl") else 0
     limit = request.agent.config.kv_max_value_size
     value = await request.raw_body(limit)
     entry = DirEntry(key=key, value=value or None, flags=flags, session=session, modify_index=index)
-    result = await request.call("KVS.Apply", KVSRequest(op=op, dir_ent=entry, datacenter=request.datacenter))
+    args = KVSRequest(op=op, dir_ent=entry, ttl=ttl, datacenter=request.datacenter)
+    result = await request.call("KVS.ApplyExpiring" if ttl else "KVS.Apply", args)
     return True if op == "set" else bool(result)
+
+
+def _parse_ttl(text: str) -> int:
+    try:
+        ttl = parse_duration(text)
+    except DurationError as error:
+        raise HttpError(400, f"Invalid ttl: {error}") from None
+    if ttl < SECOND:
+        raise HttpError(400, "Invalid ttl: it must be at least 1s")
+    return ttl
 
 
 def _check_key(request: ApiRequest, key: str) -> None:

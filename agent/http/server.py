@@ -40,6 +40,7 @@ from agent.http import (
     internal,
     keyring,
     kv,
+    kv_history,
     load,
     metrics,
     metrics_proxy,
@@ -90,8 +91,8 @@ log = logging.getLogger("lictor.agent.http")
 MODULES = (
     *(acl, acl_methods, acl_templates, agent_checks, agent_health, agent_self, agent_services, agent_token, catalog),
     *(checkup, config_documents, config_entries),
-    *(connect, discovery_chain, events, explaining, following, intentions, internal, keyring, kv, load, metrics),
-    *(metrics_proxy, monitor, openapi, operator, peering, query, session, snapshot, tap, text_check),
+    *(connect, discovery_chain, events, explaining, following, intentions, internal, keyring, kv, kv_history, load),
+    *(metrics, metrics_proxy, monitor, openapi, operator, peering, query, session, snapshot, tap, text_check),
 )
 NOT_FOUND_API = "Invalid URL path: not a recognized HTTP API endpoint\n"
 _NOT_FOUND_API_BODY = NOT_FOUND_API.encode()
@@ -390,7 +391,7 @@ FAILED_READ = {
 }
 """What Consul sends along when a read of these families fails."""
 _WITHOUT_NAMESPACES = (
-    *("/v1/kv/", "/v1/txn", "/v1/catalog/", "/v1/health/", "/v1/session/"),
+    *("/v1/kv/", "/v1/kv-history/", "/v1/txn", "/v1/catalog/", "/v1/health/", "/v1/session/"),
     *("/v1/agent/service", "/v1/agent/check", "/v1/agent/health/service/", "/v1/agent/connect/ca/leaf/"),
     *("/v1/acl/", "/v1/config", "/v1/connect/intentions", "/v1/discovery-chain/", "/v1/operator/usage"),
     *("/v1/agent/connect/authorize", "/v1/coordinate/update", "/v1/internal/ui/"),

@@ -1,6 +1,7 @@
 """`Registrations`: the services and checks registered with this agent, by API or by file, and their probes."""
 
 import asyncio
+import contextlib
 import logging
 import time
 from collections.abc import Callable
@@ -24,7 +25,9 @@ from agent.services.exposed_checks import ExposedChecks
 from agent.services.local_state import LocalState
 from mesh.idle_sidecars import add_advice
 from model.durations import SECOND
-from model.structs.catalog import CheckType, HealthCheck
+from model.errors import RpcError
+from model.structs.catalog import CheckType, HealthCheck, NodeService
+from model.structs.catalog_rpc import DCSpecificRequest
 from rpc.caller import Caller
 
 log = logging.getLogger("lictor.agent")
@@ -59,6 +62,7 @@ class Registrations:
         does not run.
         """
         self._config = config
+        self._caller = caller
         self.local = local
         surroundings = AliasContext(local, (config.node_name, node_id), config.datacenter, caller)
         ports = config.ports
@@ -261,21 +265,43 @@ class Registrations:
         """Periodically remove services that have been critical for longer than their checks allow."""
         while True:
             await asyncio.sleep(REAP_INTERVAL)
-            for service_id in self.find_reapable(time.monotonic()):
+            await self.reap(time.monotonic())
+
+    async def reap(self, now: float) -> None:
+        """Remove the services that have been critical for too long at `now`, on the monotonic clock."""
+        default = 0
+        # Agents without a candidate ask nobody. Nor is anything removed while no leader confirms the setting.
+        if self.find_reapable(now, 1):
+            with contextlib.suppress(RpcError):
+                args = DCSpecificRequest(datacenter=self._config.datacenter)
+                default = (await self._caller.call("Operator.Retention", args)).retention.dead_service_timeout
+        for service_id in self.find_reapable(now, default):
+            if service_id in self.local.services:  # A sidecar goes with its service.
                 log.info("Check for service has been critical for too long, deregistering: service=%s", service_id)
                 self.remove_service(service_id)
 
-    def find_reapable(self, now: float) -> set[str]:
-        """Return the services that have been critical for too long at `now`, on the monotonic clock."""
+    def find_reapable(self, now: float, default: int = 0) -> set[str]:
+        """Return the services that have been critical for too long.
+
+        `default` are the nanoseconds for checks without a time of their own. It spares services from files, which
+        nobody would register again, and sidecars.
+        """
         service_ids = set()
         for check_id, since in self._critical_since.items():
             check, definition = self.local.checks.get(check_id), self.local.definitions.get(check_id)
-            if check is None or definition is None or definition.deregister_critical_service_after <= 0:
+            if check is None or definition is None or (service := self.local.services.get(check.service_id)) is None:
                 continue
-            limit = max(MIN_REAP_AFTER, definition.deregister_critical_service_after / SECOND)
-            if check.service_id in self.local.services and now - since > limit:
-                service_ids.add(check.service_id)
+            timeout = definition.deregister_critical_service_after
+            if timeout <= 0 and not self._is_spared(service):
+                timeout = default
+            if timeout > 0 and now - since > max(MIN_REAP_AFTER, timeout / SECOND):
+                service_ids.add(service.id)
         return service_ids
+
+    def _is_spared(self, service: NodeService) -> bool:
+        in_maintenance = self.local.checks.keys() & {"_node_maintenance", f"_service_maintenance:{service.id}"}
+        is_from_file = service.id in self.local.services_from_files
+        return bool(in_maintenance) or is_from_file or service.locally_registered_as_sidecar
 
     def _last_output(self, check_id: str) -> str:
         check = self.local.checks.get(check_id)

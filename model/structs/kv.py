@@ -2,7 +2,8 @@
 
 from typing import Annotated
 
-from model.codec import HIDDEN, OMIT, Wire
+from model.codec import HIDDEN, OMIT, WIRE_OMIT, Duration, Name, Wire
+from model.gotime import GoTime
 from model.structs.base import Meta, Query
 
 
@@ -16,15 +17,27 @@ class DirEntry(Wire, frozen=True):
     value: bytes | None = None
     create_index: int = 0
     modify_index: int = 0
+    expiration_time: Annotated[GoTime | None, OMIT, WIRE_OMIT] = None
+
+
+class Author(Wire, frozen=True):
+    """Who made a change of keys and when; the leader adds it to commands while there is a history."""
+
+    accessor_id: Annotated[str, WIRE_OMIT] = ""
+    address: Annotated[str, WIRE_OMIT] = ""
+    is_expiry: Annotated[bool, WIRE_OMIT] = False
+    time: GoTime | None = None
 
 
 class KVSRequest(Wire, frozen=True):
-    """Arguments of `KVS.Apply`."""
+    """Arguments of `KVS.Apply`, and with `ttl` of `KVS.ApplyExpiring`: earlier releases would drop the field."""
 
+    author: Annotated[Author | None, WIRE_OMIT] = None
     datacenter: str = ""
     dir_ent: DirEntry = DirEntry()
     op: str = ""
     token: Annotated[str, HIDDEN] = ""
+    ttl: Annotated[Duration, Name("TTL"), WIRE_OMIT] = 0
 
 
 class KeyRequest(Query, frozen=True):
@@ -61,3 +74,49 @@ class TombstoneRequest(Wire, frozen=True):
     op: str = ""
     reap_index: int = 0
     token: Annotated[str, HIDDEN] = ""
+
+
+class ExpireKeysRequest(Wire, frozen=True):
+    """Command that deletes at most `limit` keys that have expired at `time`."""
+
+    limit: int = 0
+    time: GoTime = GoTime()
+
+
+class HistoryRecord(Wire, frozen=True):
+    """A change in the history of keys: the entries as they were before it, sorted."""
+
+    author: Annotated[Author | None, WIRE_OMIT] = None
+    before: list[DirEntry] | None = None
+    index: int = 0
+
+
+class KeyHistoryRequest(Query, frozen=True):
+    """Arguments of `KVS.History`, which lists what came after the index `since`, and `KVS.ListAt`, which undoes it."""
+
+    datacenter: str = ""
+    key: str = ""
+    limit: int = 0
+    recurse: bool = False
+    since: int = 0
+
+
+class KeyChange(Wire, frozen=True):
+    """A change of one key and its result; `operation` is "set", "delete" or "expire"."""
+
+    index: int = 0
+    key: str = ""
+    operation: str = ""
+    value: bytes | None = None
+    flags: int = 0
+    session: Annotated[str, OMIT] = ""
+    time: Annotated[GoTime | None, OMIT] = None
+    accessor_id: Annotated[str, OMIT] = ""
+    address: Annotated[str, OMIT] = ""
+
+
+class IndexedKeyChanges(Meta, frozen=True):
+    """Reply of `KVS.History`; all changes after `oldest_index` are known."""
+
+    changes: list[KeyChange] | None = None
+    oldest_index: int = 0

@@ -2,7 +2,7 @@
 
 from typing import Annotated, Any
 
-from model.codec import HIDDEN, OMIT, WIRE_OMIT, Duration, Name, ReadableDuration, Wire
+from model.codec import HIDDEN, NEVER_NULL, OMIT, WIRE_OMIT, Duration, Name, ReadableDuration, Wire
 from model.durations import MILLISECOND, SECOND
 from model.gotime import ZERO_TIME, GoTime
 from model.structs.base import Meta, Query
@@ -148,6 +148,31 @@ class AutopilotSetConfigRequest(Wire, frozen=True):
     config: AutopilotConfig = AutopilotConfig()
     datacenter: str = ""
     token: Annotated[str, HIDDEN] = ""
+
+
+class Retention(Wire, frozen=True):
+    """How many bytes of the history of keys a datacenter keeps, and for how long what is dead; 0 disables each."""
+
+    key_history_bytes: int = 0
+    key_history_prefixes: Annotated[list[str] | None, NEVER_NULL] = None
+    dead_node_timeout: ReadableDuration = 0
+    dead_service_timeout: ReadableDuration = 0
+    modify_index: int = 0
+
+
+class RetentionSetRequest(Wire, frozen=True):
+    """Arguments of `Operator.RetentionSet`."""
+
+    cas: Annotated[bool, Name("CAS")] = False
+    datacenter: str = ""
+    retention: Retention = Retention()
+    token: Annotated[str, HIDDEN] = ""
+
+
+class IndexedRetention(Meta, frozen=True):
+    """Reply of `Operator.Retention`."""
+
+    retention: Retention = Retention()
 
 
 class AutopilotServerHealth(Wire, frozen=True):

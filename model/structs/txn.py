@@ -2,11 +2,11 @@
 
 from typing import Annotated
 
-from model.codec import HIDDEN, OMIT, Wire
+from model.codec import HIDDEN, OMIT, WIRE_OMIT, Wire
 from model.structs.base import Meta, Query
 from model.structs.catalog import HealthCheck, Node, NodeService
 from model.structs.intentions import Intention, IntentionMutation
-from model.structs.kv import DirEntry
+from model.structs.kv import Author, DirEntry
 from model.structs.session import Session
 
 
@@ -70,6 +70,7 @@ class TxnOp(Wire, frozen=True):
 class TxnRequest(Wire, frozen=True):
     """Arguments of `Txn.Apply`."""
 
+    author: Annotated[Author | None, WIRE_OMIT] = None
     datacenter: str = ""
     ops: list[TxnOp] | None = None
     token: Annotated[str, HIDDEN] = ""

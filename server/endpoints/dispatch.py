@@ -25,8 +25,8 @@ ENDPOINTS = (
     *("acl_login", "acl_methods", "acl_policies", "acl_roles", "acl_tokens"),
     *("auto_config", "auto_encrypt", "catalog", "config_documents", "config_entries", "connect_ca", "coordinate"),
     *("discovery_chain", "exports", "feature_gates", "federation_states", "health"),
-    *("intentions", "internal", "keyring", "kvs", "load", "operator", "peering", "prepared_query", "recovery"),
-    *("session", "status", "takeover", "topology", "txn", "virtual_ips"),
+    *("intentions", "internal", "keyring", "kv_history", "kvs", "load", "operator", "peering", "prepared_query"),
+    *("recovery", "retention", "session", "status", "takeover", "topology", "txn", "virtual_ips"),
 )
 """The modules of this package whose import registers endpoints."""
 _WRITE_TIMES = {
@@ -45,6 +45,7 @@ _WRITE_TIMES = {
         ("ConfigEntry.Delete", "config_entry.delete"),
         ("Intention.Apply", "intention.apply"),
         ("KVS.Apply", "kvs.apply"),
+        ("KVS.ApplyExpiring", "kvs.apply"),
         ("PreparedQuery.Apply", "prepared-query.apply"),
         ("Session.Apply", "session.apply"),
         ("Session.Renew", "session.renew"),

@@ -3,15 +3,19 @@
 import msgspec
 
 from model.commands import CommandType
+from model.durations import SECOND
 from model.errors import RpcError
-from model.structs.kv import DirEntry, IndexedDirEntries, IndexedKeyList, KeyListRequest, KeyRequest, KVSRequest
+from model.gotime import GoTime
+from model.load import USAGE
+from model.structs.kv import Author, DirEntry, IndexedDirEntries, IndexedKeyList, KeyListRequest, KeyRequest, KVSRequest
 from model.tables import Watch
 from server.endpoints.authorizer import Authorizer, authorizer
-from server.endpoints.context import Context, propose, read, write
+from server.endpoints.context import Context, propose, read, require_current_servers, write
 from server.state.store import Store
 
 
 @write("KVS.Apply")
+@write("KVS.ApplyExpiring")
 async def apply(context: Context, args: KVSRequest) -> bool:
     """Apply one operation; True only for a conditional one that took effect."""
     authz = authorizer(context, args.token)
@@ -22,12 +26,34 @@ async def apply(context: Context, args: KVSRequest) -> bool:
     store = context.fsm.store
     if args.op == "lock" and not store.kv.may_lock(key, store.clock()):
         return False
+    if args.ttl or args.dir_ent.expiration_time is not None:
+        args = _with_expiration(context, args)
+    author = find_author(context, args.token)
+    if args.token or args.author is not author:
+        args = msgspec.structs.replace(args, token="", author=author)
     try:
-        without_token = msgspec.structs.replace(args, token="") if args.token else args
-        result = await propose(context, CommandType.KVS, without_token)
+        result = await propose(context, CommandType.KVS, args)
     except RpcError as error:
         raise RpcError(f"raft apply failed: {error.text}") from None
     return bool(result)
+
+
+def _with_expiration(context: Context, args: KVSRequest) -> KVSRequest:
+    """Return a write with the time at which its key expires, by this server's clock and in whole seconds."""
+    if args.ttl <= 0:
+        raise RpcError("a key that expires needs a TTL above 0")
+    require_current_servers(context, "keys with a TTL", 5)
+    expiration = GoTime(-(-(context.now_nanoseconds() + args.ttl) // SECOND))
+    entry = msgspec.structs.replace(args.dir_ent, expiration_time=expiration)
+    return msgspec.structs.replace(args, dir_ent=entry, ttl=0)
+
+
+def find_author(context: Context, token: str) -> Author | None:
+    """Return who makes the present call; None while keys have no history."""
+    if not context.fsm.store.kv.history.max_bytes:
+        return None
+    usage, now = USAGE.get(), GoTime.from_unix_nanoseconds(context.now_nanoseconds())
+    return Author(accessor_id=context.acl.find_accessor(token), address=usage.address if usage else "", time=now)
 
 
 @read("KVS.Get")
@@ -39,7 +65,7 @@ def get(context: Context, args: KeyRequest, watch: Watch | None) -> IndexedDirEn
     return IndexedDirEntries(entries=[entry] if entry is not None else None, index=index)
 
 
-def _check_list_policy(context: Context, authz: Authorizer, prefix: str) -> None:
+def check_list_policy(context: Context, authz: Authorizer, prefix: str) -> None:
     """Raise RpcError if `acl.enable_key_list_policy` requires the right to list, and the token lacks it."""
     if context.acl.settings.key_list_policy:
         authz.require("key", "list", prefix)
@@ -66,7 +92,7 @@ def _list_prefix(store: Store, authz: Authorizer, prefix: str, watch: Watch | No
 def list_entries(context: Context, args: KeyRequest, watch: Watch | None) -> IndexedDirEntries:
     """Return all keys that begin with a prefix, with their values."""
     store, authz = context.fsm.store, authorizer(context, args.token)
-    _check_list_policy(context, authz, args.key)
+    check_list_policy(context, authz, args.key)
     entries, index, hidden = _list_prefix(store, authz, args.key, watch)
     return IndexedDirEntries(entries=entries or None, index=index, results_filtered_by_acls=hidden)
 
@@ -75,7 +101,7 @@ def list_entries(context: Context, args: KeyRequest, watch: Watch | None) -> Ind
 def list_keys(context: Context, args: KeyListRequest, watch: Watch | None) -> IndexedKeyList:
     """Return the keys that begin with a prefix, truncated after the separator."""
     store, authz = context.fsm.store, authorizer(context, args.token)
-    _check_list_policy(context, authz, args.prefix)
+    check_list_policy(context, authz, args.prefix)
     entries, index, hidden = _list_prefix(store, authz, args.prefix, watch)
     keys = [entry.key for entry in entries]
     if args.seperator:

@@ -20,6 +20,7 @@ from model.structs.txn import (
 from model.tables import Watch
 from server.endpoints.authorizer import Authorizer, authorizer
 from server.endpoints.context import Context, propose, read, write
+from server.endpoints.kvs import find_author
 from server.endpoints.query import Unanswered
 from server.endpoints.registration import (
     check_metadata,
@@ -74,6 +75,8 @@ def _prepare_operation(context: Context, op: TxnOp, authz: Authorizer) -> TxnOp:
         entry, verb = op.kv.dir_ent, op.kv.verb
         if not entry.key and verb != "delete-tree":
             raise RpcError("Must provide key")
+        if entry.expiration_time is not None:
+            raise RpcError("keys cannot get a TTL in a transaction")
         if verb == "lock" and not store.kv.may_lock(entry.key, store.clock()):
             raise RpcError(f'failed to lock key "{entry.key}", lock is delayed')
         if verb == "delete-tree":
@@ -157,7 +160,8 @@ async def apply(context: Context, args: TxnRequest) -> TxnResponse:
     errors = errors or _check_tree_reads(context, ops)
     if errors:
         return TxnResponse(errors=errors)
-    result = await propose(context, CommandType.TXN, msgspec.structs.replace(args, ops=ops, token=""))
+    command = msgspec.structs.replace(args, ops=ops, token="", author=find_author(context, args.token))
+    result = await propose(context, CommandType.TXN, command)
     assert isinstance(result, TxnResponse)
     if result.results and not authz.allows_all:
         seen = [row for row in result.results if _can_read_result(row, authz)]

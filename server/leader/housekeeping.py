@@ -1,4 +1,4 @@
-"""The leader's periodic work: it expires sessions, writes coordinates, reaps tombstones, and sets markers.
+"""The leader's periodic work: it expires sessions and keys, writes coordinates, reaps tombstones, and sets markers.
 
 `Housekeeping` only decides and proposes; it starts anew with every leadership, because timers are not replicated.
 """
@@ -11,11 +11,12 @@ from collections import deque
 from model.codec import pack_builtins, to_wire
 from model.commands import CommandType
 from model.errors import RpcError
+from model.gotime import GoTime
 from model.metrics import METRICS
-from model.structs.kv import TombstoneRequest
+from model.structs.kv import ExpireKeysRequest, TombstoneRequest
 from model.structs.operator import AutopilotSetConfigRequest, SystemMetadataEntry, SystemMetadataRequest
 from model.structs.session import Session, SessionRequest
-from server.endpoints.context import Context, propose
+from server.endpoints.context import Context, propose, require_current_servers
 from server.endpoints.rate_limits import remove_expired_limits
 from server.leader.access import remove_expired_tokens
 from server.raft.errors import RaftError
@@ -25,6 +26,8 @@ log = logging.getLogger("lictor.leader")
 _INVALIDATED = METRICS.sample("session_ttl.invalidate")
 
 SESSION_PERIOD = 0.5
+EXPIRY_BATCH, MAX_EXPIRY_BATCHES = 500, 20
+"""Keys that one command deletes, and such commands before sessions have their turn again."""
 COORDINATE_PERIOD = 5.0
 COORDINATE_BATCH = 128
 TOMBSTONE_AGE = 15 * 60.0
@@ -58,6 +61,7 @@ class Housekeeping:
                 if now >= tombstones_at:
                     tombstones_at = now + TOMBSTONE_PERIOD
                     await self.reap_tombstones(now)
+                await self.expire_keys()
             except (RaftError, RpcError) as error:
                 log.warning("a periodic task of the leader failed, will retry: error=%s", error)
 
@@ -91,6 +95,18 @@ class Housekeeping:
                 context.session_timers.retry(session)
                 raise
             log.info("session TTL expired: %s", session_id)
+
+    async def expire_keys(self) -> None:
+        """Delete the keys whose TTL is over."""
+        context = self._context
+        now = GoTime.from_unix_nanoseconds(context.now_nanoseconds())
+        for _ in range(MAX_EXPIRY_BATCHES):
+            second = context.fsm.store.kv.next_expiry
+            if second is None or second > now.seconds:
+                return
+            # Such keys may also have come with a snapshot.
+            require_current_servers(context, "keys with a TTL", 5)
+            await propose(context, CommandType.KV_EXPIRY, ExpireKeysRequest(time=now, limit=EXPIRY_BATCH))
 
     async def write_coordinates(self) -> None:
         """Write the coordinates that nodes have reported since the last time."""

@@ -21,6 +21,7 @@ from server.leader.federation_states import FederationStateReplication
 from server.leader.gateway_controller import GatewayController
 from server.leader.housekeeping import Housekeeping
 from server.leader.peers import PeerStreams
+from server.leader.reaper import Reaper
 from server.leader.reconcile import Reconciler
 from server.leader.secondary_ca import SecondaryCa
 from server.leader.session_checks import SessionChecks
@@ -44,6 +45,7 @@ class LeaderTask(Protocol):
 
 LEADER_TASKS: dict[str, Callable[[Context], LeaderTask]] = {
     "housekeeping": Housekeeping,
+    "removal of dead nodes": Reaper,
     "autopilot": AutopilotLoop,
     "replication of access control": AclReplication,
     "replication of configuration": ConfigurationReplication,

@@ -8,16 +8,20 @@ import msgspec
 from model.codec import to_wire
 from model.commands import Command, CommandType, Record
 from model.errors import RpcError
+from model.gojson import JsonError, decode_json
 from model.structs.coordinate import Coordinate
 from model.structs.operator import (
     AutopilotConfig,
     AutopilotSetConfigRequest,
+    Retention,
     SystemMetadataEntry,
     SystemMetadataRequest,
 )
 from model.tables import Indexes, Journal, Table, Watch
 
 COORDINATES = "coordinates"
+RETENTION = "lictor-retention"
+"""The key of the system metadata with the settings of `Retention`, as JSON."""
 METADATA = "system-metadata"
 AUTOPILOT = "autopilot-config"
 
@@ -118,9 +122,10 @@ class Autopilot:
 class Metadata:
     """System metadata: markers of the cluster's migrations, and documents that configuration entries were made from."""
 
-    def __init__(self, journal: Journal, indexes: Indexes) -> None:
+    def __init__(self, journal: Journal, indexes: Indexes, on_retention: Callable[[int, Retention], None]) -> None:
         self._journal = journal
         self._indexes = indexes
+        self._on_retention = on_retention
         self.rows: Table[SystemMetadataEntry] = Table(journal, lambda row: row.key)
 
     def commands(self) -> list[Command]:
@@ -148,6 +153,17 @@ class Metadata:
         row = self.rows.get(key)
         return row.value if row else ""
 
+    def retention(self) -> Retention:
+        """Return the retention settings. Raises RpcError for a row that no server has written."""
+        row = self.rows.get(RETENTION)
+        if row is None:
+            return Retention()
+        try:
+            settings = decode_json(Retention, row.value.encode(), unknown="ignore")
+        except JsonError as error:
+            raise RpcError(f"invalid retention settings: {error}") from None
+        return msgspec.structs.replace(settings, modify_index=row.modify_index)
+
     def apply(self, index: int, request: SystemMetadataRequest) -> None:
         """Apply a command. Raises RpcError."""
         if request.entry is None:
@@ -160,5 +176,7 @@ class Metadata:
             self.rows.delete(request.entry.key)
         else:
             raise RpcError(f"invalid system metadata operation type: {request.op}")
+        if request.entry.key == RETENTION:
+            self._on_retention(index, self.retention())
         self._indexes.set(index, METADATA)
         self._journal.touch((METADATA,))

@@ -35,10 +35,10 @@ class Store:
         self.watches = watches or WatchRegistry()
         self.indexes = indexes = Indexes(journal)
         self.clock = clock
-        self.metadata = Metadata(journal, indexes)
+        self.kv = KvTable(journal, indexes, lambda session_id: session_id in self.sessions.rows, clock)
+        self.metadata = Metadata(journal, indexes, self.kv.history.configure)
         self.virtual_ips = VirtualIps(journal, indexes)
         self.catalog = Catalog(journal, indexes, self.virtual_ips, self._virtual_ips_enabled)
-        self.kv = KvTable(journal, indexes, lambda session_id: session_id in self.sessions.rows, clock)
         self.sessions = Sessions(journal, indexes, self.catalog, self.kv, clock)
         self.coordinates = Coordinates(journal, indexes, self.catalog.has_node)
         self.queries = Queries(journal, indexes, lambda session_id: session_id in self.sessions.rows)

@@ -234,3 +234,6 @@
 # Since 0.4.0
 - {PUT: config, body: {Kind: rate-limit, Name: global, config: {ReadRate: 100000.5, WriteRate: null, priority: false, excludeEndpoints: [Health.Check]}, Meta: {r: '1'}}}
 - {PUT: config, body: {Kind: rate-limit, Name: crawler, config: {ReadRate: 5}, Match: {Caller: 192.0.2.9, Key: app/, Method: KVS.Get}, ExpirationTime: '2099-01-01T00:00:00Z'}}
+# Since 0.5.0
+- {PUT: operator/retention, body: {KeyHistoryBytes: 100000, KeyHistoryPrefixes: [app/], DeadNodeTimeout: 87600h}}
+- {PUT: 'kv/app/expiring?ttl=876000h', body: in a hundred years}

@@ -38,7 +38,7 @@ _READS = (
     *("connect/intentions/check?source=web&destination=db", "connect/intentions/check?source=legacy&destination=db"),
     *("connect/intentions/check?source=a&destination=b", "connect/intentions/match?by=destination&name=api"),
     *("acl/tokens", "acl/policies", "acl/roles", "acl/auth-methods", "acl/binding-rules", "operator/keyring"),
-    *("config-documents", "operator/features"),
+    *("config-documents", "operator/features", "operator/retention", "kv-history/app/?recurse"),
     *("operator/autopilot/configuration", "catalog/nodes?filter=Meta.rack==r4", "health/service/api?passing"),
 )
 _STALE = ("kv/?recurse", "catalog/services", "health/state/any", "config/service-intentions", "acl/tokens", "query")

@@ -1,6 +1,6 @@
 """Commands for the key-value store: `kv …` and `lock`."""
 
-from agent.cli.command import BOTH, TENANT, Command, Flag
+from agent.cli.command import BOTH, FORMAT, TENANT, Command, Flag
 
 _CAS = Flag("cas", "Check-and-set: change the key only if its index is still -modify-index.", "bool", False)
 _INDEX = Flag("modify-index", "ModifyIndex that you last read, for -cas.", "count", 0)
@@ -58,6 +58,7 @@ Prints all keys with the prefix as JSON, for `lictor kv import`. Values are enco
         "get",
         "Shows a key, or all keys with a prefix",
         (
+            Flag("at", "Show keys as they were at this index; see `lictor kv history`.", "count", 0),
             Flag("base64", "Show values in base64.", "bool", False),
             Flag("detailed", "Also show indexes, flags and the session.", "bool", False),
             Flag("keys", "List only the names of keys with the prefix.", "bool", False),
@@ -75,6 +76,29 @@ Prints the value of a key, byte for byte, and a line feed. It is an error if the
 """,
         "[KEY_OR_PREFIX]",
         TENANT,
+        "Error querying Consul agent",
+        ("key",),
+    ),
+    "kv history": Command(
+        "kv_history",
+        "history",
+        "Shows who changed a key, and when",
+        (
+            FORMAT,
+            Flag("limit", "Number of changes to show; 0 for all.", "count", 20),
+            Flag("recurse", "Show the changes of all keys with the prefix.", "bool", False),
+            Flag("since", "Only show changes after this index.", "count", 0),
+        ),
+        """
+Lists the changes of a key, the newest first. Tokens and addresses are shown to those with operator:read.
+Enable the history first: lictor operator retention set -key-history=16MB
+
+    $ lictor kv history app/greeting
+    $ lictor kv history -recurse app/
+    $ lictor kv get -at=456 app/greeting
+""",
+        "[KEY_OR_PREFIX]",
+        BOTH,
         "Error querying Consul agent",
         ("key",),
     ),
@@ -107,12 +131,14 @@ Everything is checked before the first key is written.
             _INDEX,
             Flag("release", "Release the lock that -session holds on the key.", "bool", False),
             Flag("session", "ID of the session for -acquire and -release."),
+            Flag("ttl", "Delete the key after this time, unless it is written again.", "duration", 0),
         ),
         """
 Writes a key, and creates it if it does not exist. DATA is the value itself, @FILE, or - for standard input; without it,
 the value is empty.
 
     $ lictor kv put app/greeting ave
+    $ lictor kv put -ttl=10m app/banner "Back soon"
     $ lictor kv put app/cert @cert.pem
     $ date | lictor kv put app/now -
     $ lictor kv put -cas -modify-index=456 app/greeting salve
@@ -122,6 +148,26 @@ the value is empty.
         TENANT,
         "Error! Failed writing data",
         ("key", "data"),
+    ),
+    "kv rollback": Command(
+        "kv_history",
+        "rollback",
+        "Sets keys back to an earlier index",
+        (
+            Flag("dry-run", "Only show what would change.", "bool", False),
+            Flag("index", "Index to go back to; the change with this index stays.", "count", 0),
+            Flag("recurse", "Set back all keys with the prefix.", "bool", False),
+        ),
+        """
+Writes the values and flags that keys had at an index of `lictor kv history`, and deletes keys that came later.
+It changes one key after the other, and stops at one that somebody else changes meanwhile.
+
+    $ lictor kv rollback -index=456 -recurse -dry-run app/
+""",
+        "[KEY_OR_PREFIX]",
+        BOTH,
+        "Error! Failed rolling back",
+        ("key",),
     ),
     "lock": Command(
         "lock",

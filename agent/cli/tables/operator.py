@@ -38,6 +38,14 @@ Shows and changes which servers take part in Raft.
     $ lictor operator raft list-peers
 """,
     ),
+    "operator retention": (
+        "Manages the history of keys and the removal of dead nodes",
+        """
+Shows and changes how much history of keys the datacenter keeps, and for how long dead nodes and services stay.
+
+    $ lictor operator retention set -key-history=16MB -dead-nodes=24h
+""",
+    ),
     "operator usage": (
         "Counts nodes, services and instances",
         """
@@ -234,6 +242,37 @@ Removes a lost server from Raft. If it is still a member of the cluster, use `li
         "",
         BOTH,
         "Error transferring leadership",
+    ),
+    "operator retention get": Command(
+        "kv_history",
+        "get_retention",
+        "Shows the retention settings",
+        (),
+        "Shows how much history of keys is kept, and for how long dead nodes and services stay; 0 is disabled.",
+        "",
+        BOTH,
+        "Error querying the retention settings",
+    ),
+    "operator retention set": Command(
+        "kv_history",
+        "set_retention",
+        "Changes the retention settings",
+        (
+            Flag("dead-nodes", "Remove nodes that are dead for this long; 0 disables it.", "duration", None),
+            Flag("dead-services", "Remove services that are critical for this long; 0 disables it.", "duration", None),
+            Flag("key-history", "Size of the history of keys, up to 64MB; 0 disables it.", default=None),
+            Flag("key-history-prefix", 'Only keep the history below this prefix, "" for all; can be repeated.', "list"),
+        ),
+        """
+Changes the given settings in the whole datacenter, and leaves the others.
+A smaller size or other prefixes delete the history.
+
+    $ lictor operator retention set -key-history=16MB -key-history-prefix=config/
+    $ lictor operator retention set -dead-nodes=24h -dead-services=2h
+""",
+        "",
+        BOTH,
+        "Error changing the retention settings",
     ),
     "operator takeover": Command(
         "takeover",

@@ -26,6 +26,10 @@ ELSEWHERE = {
     "debug": "tests/agent/cli/test_debug.py",
     "demo": "tests/cluster/test_demo.py",
     **dict.fromkeys(("limit", "top"), "tests/cluster/test_load.py"),
+    **dict.fromkeys(
+        ("kv history", "kv rollback", "operator retention get", "operator retention set"),
+        "tests/cluster/test_key_history.py",
+    ),
     "migrate check": "tests/agent/cli/test_migrate.py",
     "monitor": "tests/agent/cli/test_monitor.py",
     **{name: "tests/cluster/test_kubernetes.py" for name in COMMANDS if name.startswith("kubernetes ")},

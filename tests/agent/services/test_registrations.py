@@ -18,8 +18,10 @@ from agent.services.local_state import LocalState
 from agent.services.registration_store import RegistrationStore
 from agent.services.registrations import Registrations
 from model.codec import Wire
+from model.errors import RpcError
 from model.gojson import JsonError, from_json
 from model.structs.catalog import CheckType, HealthCheck, Node, NodeService, ServiceDefinition
+from model.structs.operator import IndexedRetention, Retention
 from rpc.caller import Caller
 
 
@@ -30,11 +32,11 @@ class Nobody(Caller):
         raise AssertionError(method)
 
 
-def an_agent(folder: Path | None, **settings: Any) -> Registrations:
+def an_agent(folder: Path | None, cluster: Caller | None = None, **settings: Any) -> Registrations:
     """The registrations of an agent whose data are in a folder, as after a start."""
     config = msgspec.structs.replace(Config(node_name="node1"), **settings)
     local = LocalState(Nobody(), Node(node="node1"), False, folder, config.check_update_interval)
-    made = Registrations(config, local, "an-id", Nobody())
+    made = Registrations(config, local, "an-id", cluster or Nobody())
     made.load()
     return made
 
@@ -278,3 +280,29 @@ async def test_a_sidecar_whose_checks_consul_did_not_keep_gets_its_default_ones(
         file.unlink()
     again = an_agent(tmp_path)
     assert again.local.checks == checks
+
+
+async def test_the_time_of_the_datacenter_applies_to_services_that_nothing_else_keeps() -> None:
+    class Servers(Caller):
+        timeout: int | None = None
+
+        async def call(self, method: str, args: Wire) -> Any:
+            if self.timeout is None:
+                raise RpcError("No cluster leader")
+            return IndexedRetention(retention=Retention(dead_service_timeout=self.timeout * 10**9))
+
+    servers = Servers()
+    agent = an_agent(None, servers, services=[{"name": "filed", "check": {"id": "filed", "ttl": "1h"}}])
+    register(agent, Name="own", Check={**TTL, "CheckID": "own", "DeregisterCriticalServiceAfter": "1h"})
+    for name in ("dead", "serviced"):
+        register(agent, Name=name, Check={**TTL, "CheckID": name})
+    agent.set_maintenance("serviced", True, "")
+    for check_id in ("filed", "own", "dead", "serviced"):
+        agent.update_ttl_check(check_id, "critical", "")
+    now = time.monotonic()
+    for servers.timeout in (None, 0, 600):
+        await agent.reap(now + 500)
+        assert "dead" in agent.local.services
+    await agent.reap(now + 601)
+    assert set(agent.local.services) == {"filed", "own", "serviced"}
+    await agent.checks.close()

@@ -130,6 +130,8 @@ ELSEWHERE = {
     "Peering.Establish": "replaces the whole",
     "Peering.ExchangeSecret": "one at a time: the secret of a token is good for the last who used it",
     "Coordinate.Update": "waits for the next batch, the last one counts",
+    "KVS.ApplyExpiring": "is KVS.Apply",
+    "Operator.RetentionSet": "replaces the whole",
     "Operator.FeatureGateSet": "one at a time: each reads the row that it replaces",
     "Operator.AutopilotSetConfiguration": "replaces the whole, or compares",
     "Session.Renew": "writes nothing",

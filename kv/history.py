@@ -1,0 +1,136 @@
+"""The history of keys: for each change the entries as they were before it, within a bound of bytes.
+
+The present keys and the changes since an index together give the keys as they were at that index. So a change costs
+one row, however many keys it deletes, and a write does not wait for an index of the history: reads go through all of
+it, off the event loop if it is long.
+"""
+
+from bisect import bisect_left
+from collections import deque
+from collections.abc import Callable, Iterator
+from operator import attrgetter
+
+from model.budget import charge
+from model.commands import CommandType, Record
+from model.structs.kv import Author, DirEntry, HistoryRecord
+from model.structs.operator import Retention
+from model.tables import Journal, Topic
+
+HISTORY: Topic = ("kv-history",)
+ROW_BYTES = 400
+"""What an entry of the history takes in memory beside its key and value, about."""
+_KEY = attrgetter("key")
+
+
+class KvHistory:
+    """The changes after `oldest_index`, the oldest first. An entry with a create index of 0 did not exist."""
+
+    def __init__(self, journal: Journal) -> None:
+        self._journal = journal
+        self._records: deque[HistoryRecord] = deque()
+        self._author: tuple[int, Author | None] = (0, None)
+        self._prefixes: tuple[str, ...] = ()
+        self.max_bytes = 0
+        """0: there is no history."""
+        self.size = 0
+        self.oldest_index = 0
+
+    # Settings and snapshots
+
+    def configure(self, index: int, settings: Retention) -> None:
+        """Apply the settings. Only a higher bound keeps what there is: else the history begins at `index`."""
+        prefixes = tuple(settings.key_history_prefixes or ("",))
+        if prefixes != self._prefixes or not 0 < self.max_bytes <= settings.key_history_bytes:
+            self._clear(index)
+        self._prefixes, self.max_bytes = prefixes, settings.key_history_bytes
+        self._journal.touch(HISTORY)
+
+    def resume(self, index: int, settings: Retention) -> None:
+        """Go on after a snapshot was loaded. An archive has no history, which then begins at `index`."""
+        self._prefixes, self.max_bytes = tuple(settings.key_history_prefixes or ("",)), settings.key_history_bytes
+        self.oldest_index = self.oldest_index or index
+
+    def records(self) -> list[Record]:
+        """Return the snapshot record; the first row has no entries, and tells where the history begins."""
+        return [Record(CommandType.KV_HISTORY, HistoryRecord, self._capture, self._load)]
+
+    def _capture(self) -> list[HistoryRecord]:
+        return [HistoryRecord(index=self.oldest_index), *self._records] if self.max_bytes else []
+
+    def _load(self, record: HistoryRecord) -> None:
+        if record.before:
+            self._records.append(record)
+            self.size += _size_of(record)
+        else:
+            self.oldest_index = record.index
+
+    # Writes
+
+    def attribute(self, index: int, author: Author | None) -> None:
+        """Name the author of the command with this index."""
+        self._author = index, author
+
+    def add(self, index: int, before: list[DirEntry]) -> None:
+        """Record a change of these entries, which are sorted by their keys."""
+        if self._prefixes != ("",):
+            before = [entry for entry in before if entry.key.startswith(self._prefixes)]
+        if not before:
+            return
+        record = HistoryRecord(index=index, before=before, author=self._author[1] if self._author[0] == index else None)
+        self._journal.touch(HISTORY)
+        size = _size_of(record)
+        if size > self.max_bytes:
+            self._clear(index)
+            return
+        records, evicted, state = self._records, [], (self.size, self.oldest_index)
+        records.append(record)
+        self.size += size
+        while self.size > self.max_bytes:
+            evicted.append(oldest := records.popleft())
+            self.size -= _size_of(oldest)
+            self.oldest_index = oldest.index
+
+        def undo() -> None:
+            records.extendleft(reversed(evicted))
+            records.pop()
+            self.size, self.oldest_index = state
+
+        self._journal.add_undo(undo)
+
+    def _clear(self, index: int) -> None:
+        state = self._records, self.size, self.oldest_index
+
+        def undo() -> None:
+            self._records, self.size, self.oldest_index = state
+
+        self._journal.add_undo(undo)
+        self._journal.discarded.append(list(self._records))
+        self._records, self.size, self.oldest_index = deque(), 0, index
+
+    # Reads
+
+    def covers(self, prefix: str) -> bool:
+        """Return whether all keys that begin with `prefix` have a history."""
+        return prefix.startswith(self._prefixes)
+
+    def changes(
+        self, key: str, recurse: bool, since: int, current: Callable[[str], DirEntry | None]
+    ) -> Iterator[tuple[HistoryRecord, DirEntry, DirEntry | None]]:
+        """Yield the changes of a key or a prefix after an index, the newest first: record, entry before, and after."""
+        later: dict[str, DirEntry | None] = {}
+        for record in reversed(self._records):
+            if record.index <= since:
+                return
+            charge(1)
+            entries = record.before or []
+            for position in range(bisect_left(entries, key, key=_KEY), len(entries)):
+                before = entries[position]
+                if not (before.key.startswith(key) if recurse else before.key == key):
+                    break
+                charge(2 + len(before.value or b"") / 1024)
+                yield record, before, later[before.key] if before.key in later else current(before.key)
+                later[before.key] = before if before.create_index else None
+
+
+def _size_of(record: HistoryRecord) -> int:
+    return sum([ROW_BYTES + len(entry.key) + len(entry.value or b"") for entry in record.before or ()])
