@@ -324,15 +324,19 @@ class Agent:
         """Send a GET to its own API; returns status, body, and the index of the response (0 for none)."""
         return await self.http.ask(target, token)
 
-    async def leave(self) -> None:
+    async def leave(self, may_return: bool = False) -> None:
         """Leave the cluster. A server among others goes on answering for a while, so that clients find those.
 
         The proxies here go on with what they know: without this node, the catalog lacks all of its services. And it is
         told nothing more, or the node would be in it again, with nobody to take it out.
+
+        `may_return`: whether this may be a restart, during which running proxies still take calls.
         """
         self.proxies.freeze()
         await self.local.stop()
         is_alone = len(self.delegate.members()) < 2
+        if may_return and not is_alone and any(self._reads_http(key) is not None for key in self.local.services):
+            await self.local.announce_stop()
         await self.delegate.leave()
         if self.server is not None and not is_alone and self.config.leave_drain_time > 0:
             log.info("Waiting to drain RPC traffic: drain_time=%gs", self.config.leave_drain_time)

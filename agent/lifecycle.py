@@ -295,5 +295,5 @@ async def _wait_for_shutdown(agent: Agent, systemd: SystemdNotifier) -> int:
         log.info("Gracefully shutting down agent...")
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(LEAVE_TIMEOUT + agent.config.leave_drain_time):
-                await agent.leave()
+                await agent.leave(may_return=True)
     return shutdown_signal.exit_code

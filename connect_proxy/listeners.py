@@ -70,6 +70,8 @@ class ProxyListener:
         """The accepted connections, with the identity of the caller where an intention allowed it."""
         self._sessions: set[Session] = set()
         """Connections over which other proxies open streams."""
+        self._is_service_down = False
+        """Whether the last connection to the service behind an inbound listener has failed."""
 
     @property
     def _default_chain(self) -> FilterChain:
@@ -108,12 +110,21 @@ class ProxyListener:
             loop.remove_reader(listening.fileno())
             loop.call_later(ACCEPT_BACKOFF, self._resume_accepting)
             return
+        self._tasks.run("a connection", self._serve(connection, address))
+
+    async def _serve(self, connection: socket.socket, address: object) -> None:
+        """Complete the handshake, then proxy the connection or its streams."""
+        is_refused = True
+        try:
+            is_refused = self._is_service_down and not await self._has_service_recovered()
+        finally:
+            if is_refused:
+                connection.close()  # Before the handshake, so that the caller knows that nothing has arrived.
+        if is_refused:
+            return
         # The context is the current one, so a renewed identity needs no new socket.
         tls = InboundTls(self.state.inbound_tls) if self._default_chain.tls is not None else None
-        self._tasks.run("a connection", self._serve(Side(SocketChannel(connection), tls), tls, address))
-
-    async def _serve(self, downstream: Side, tls: InboundTls | None, address: object) -> None:
-        """Complete the handshake, then proxy the connection or its streams."""
+        downstream = Side(SocketChannel(connection), tls)
         accepted = False
         try:
             accepted = await self._complete_handshake(downstream, address)
@@ -132,11 +143,21 @@ class ProxyListener:
         else:
             await self._proxy_connection(downstream, caller)
 
+    async def _has_service_recovered(self) -> bool:
+        """Return whether the service accepts connections again."""
+        proxy = self._default_chain.proxy
+        assert isinstance(proxy, TcpProxy)
+        probe = await self.state.connect(proxy.clusters)
+        self._is_service_down = probe is None
+        if probe is not None:
+            probe.close()
+        return probe is not None
+
     def _accept_streams(self, downstream: Side, caller: Caller) -> None:
         """Keep a connection for all streams that its other end opens."""
 
         def on_stream(stream: MuxStream) -> None:
-            self._tasks.run("a call", self._proxy_connection(Side(stream), caller))
+            self._tasks.run("a call", self._proxy_connection(Side(stream), caller, stream))
 
         try:
             session = Session(*downstream.detach(), on_stream=on_stream)
@@ -152,14 +173,16 @@ class ProxyListener:
             if self.socket is None or session.tls.object.context is not self.state.server_context:
                 session.retire()
 
-    async def _proxy_connection(self, downstream: Side, caller: Caller) -> None:
-        """Connect a call to its upstream, or close it."""
+    async def _proxy_connection(self, downstream: Side, caller: Caller, stream: MuxStream | None = None) -> None:
+        """Connect a call to its upstream, or close it. A `stream` is not accepted if the service is down."""
         self._callers[downstream] = None
         downstream.when_closed(lambda: self._callers.pop(downstream, None))
         joined = False
         try:
             joined = downstream in self._callers and await self._connect_upstream(downstream, caller)
         finally:
+            if stream is not None and (joined or not self._is_service_down):
+                stream.accept()
             if not joined:
                 downstream.close()
 
@@ -187,6 +210,9 @@ class ProxyListener:
         if proxy.authorization is not None and not self._is_authorized(downstream, caller, proxy.authorization):
             return False
         upstream = await state.connect(proxy.clusters)
+        # Which of several ports a caller wants is unknown before the handshake.
+        if proxy.authorization is not None and len(self.listener.chains) == 1:
+            self._is_service_down = upstream is None
         if upstream is None:
             return False
         state.counters["accepted"] += 1
@@ -224,6 +250,7 @@ class ProxyListener:
     def update(self, listener: Listener) -> None:
         """Apply the listener of a new snapshot; connections that it no longer allows end at once."""
         self.listener = listener
+        self._is_service_down = self._is_service_down and len(listener.chains) == 1
         self._retire_sessions(tuple(self._sessions))
         proxy = self._default_chain.proxy
         if not isinstance(proxy, TcpProxy) or proxy.authorization is None:

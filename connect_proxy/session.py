@@ -75,6 +75,10 @@ class MuxStream:
         self._on_readable: Callable[[], object] | None = None
         self._on_writable: Callable[[], object] | None = None
 
+    def accept(self) -> None:
+        """Tell the other proxy that the call is taken. It sends nothing before, so it can still go elsewhere."""
+        self._session.accept_stream(self._number)
+
     def recv(self, limit: int) -> bytes:
         """As a channel does."""
         data = self._last_chunk
@@ -167,7 +171,8 @@ class MuxStream:
 
 
 class Session:
-    """One end of a connection whose handshake is done. `on_stream` is called with the streams of the other side.
+    """One end of a connection whose handshake is done. `on_stream` is called with the streams of the other side,
+    and accepts or closes them.
 
     `early_data` is what was received behind the handshake.
     """
@@ -183,7 +188,9 @@ class Session:
         self.closed = False
         self._on_close: list[Callable[[], object]] = []
         self._channel, self._on_stream = channel, on_stream
-        self._yamux = Yamux(is_client=on_stream is None, max_window=_MAX_WINDOW, max_streams=_MAX_STREAMS)
+        self._yamux = Yamux(
+            is_client=on_stream is None, max_window=_MAX_WINDOW, max_streams=_MAX_STREAMS, accepts_at_once=False
+        )
         self._streams: dict[int, MuxStream] = {}
         self._unsent = bytearray()
         self._blocked_writers: dict[int, None] = {}
@@ -277,6 +284,11 @@ class Session:
             self._schedule_flush()
         return count
 
+    def accept_stream(self, number: int) -> None:
+        """Accept a stream that the other side has opened."""
+        self._yamux.accept(number)
+        self._schedule_flush()
+
     def update_window(self, number: int, count: int) -> None:
         """Let the other side send more."""
         self._yamux.acknowledge(number, count)
@@ -339,14 +351,14 @@ class Session:
                 if stream is not None:
                     stream.handle_data(event.data)
             elif isinstance(event, yamux.Opened):
-                self._accept_stream(event.stream)
+                self._add_stream(event.stream)
             elif not isinstance(event, yamux.WentAway | yamux.Pong) and event.stream in streams:
                 self._dispatch(streams[event.stream], event)
         if self._yamux.out:
             self._schedule_flush()
         self._close_if_done()
 
-    def _accept_stream(self, number: int) -> None:
+    def _add_stream(self, number: int) -> None:
         if self._on_stream is None or self.closed:
             self._yamux.reset(number)
             return

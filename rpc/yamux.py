@@ -101,6 +101,8 @@ class Yamux:
     """Bytes to which the window of a busy stream may grow: with a long round trip a small one makes it slow."""
     max_streams: int = MAX_STREAMS
     """Limit of the open streams, beyond which the other side's new ones are reset."""
+    accepts_at_once: bool = True
+    """False if the other side's new streams wait for `accept`."""
 
     def __post_init__(self) -> None:
         self._next = 1 if self.is_client else 2
@@ -126,6 +128,11 @@ class Yamux:
         self._streams[number] = _Stream()
         self._frame(WINDOW_UPDATE, SYN, number, 0)
         return number
+
+    def accept(self, stream: int) -> None:
+        """Accept a stream of the other side, if it is still there."""
+        if stream in self._streams:
+            self._frame(WINDOW_UPDATE, ACK, stream, 0)
 
     def send(self, stream: int, data: bytes | bytearray | memoryview) -> int:
         """Send as much of `data` as the window allows and return how much that was."""
@@ -276,5 +283,6 @@ class Yamux:
             self._frame(WINDOW_UPDATE, RST, stream, 0)
             return
         self._streams[stream] = _Stream()
-        self._frame(WINDOW_UPDATE, ACK, stream, 0)
+        if self.accepts_at_once:
+            self.accept(stream)
         events.append(Opened(stream))

@@ -22,6 +22,7 @@ from agent.services.catalog_diff import PendingChanges, adopt_catalog_tags, comp
 from agent.services.registration_store import RegistrationStore
 from eventloop.offload import run_or_offload
 from eventloop.supervisor import supervise
+from mesh.stopping_agents import stopping_check
 from model.codec import WireError
 from model.errors import NO_LEADER, RpcError
 from model.structs.catalog import CheckType, HealthCheck, Node, NodeService
@@ -48,6 +49,8 @@ UNAVAILABILITY_INTERVAL = 60.0
 """Seconds after which the same reason is logged again."""
 MAX_HOLD_WAIT = 5.0
 """Seconds for which a registration request waits for held services."""
+ANNOUNCE_TIMEOUT = 3.0
+"""Seconds for which an agent that stops waits for the servers."""
 MAX_CONCURRENT_CALLS = 32
 """Concurrent calls to the servers."""
 
@@ -365,6 +368,14 @@ class LocalState:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
         self._wake_waiters(self._change_count)
+
+    async def announce_stop(self) -> None:
+        """Tell the callers of this host's proxies to go elsewhere if they can; the next start takes that back."""
+        try:
+            async with asyncio.timeout(ANNOUNCE_TIMEOUT):
+                await self._register(None, [stopping_check(self.node.node)], True, self._tokens.agent)
+        except (RpcError, TimeoutError) as error:
+            log.warning("Cannot tell callers that this agent stops: error=%s", str(error) or "timeout")
 
     async def _run(self) -> None:
         loop = asyncio.get_running_loop()

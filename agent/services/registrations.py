@@ -23,6 +23,7 @@ from agent.config.settings import Config
 from agent.config.validation import LocalDefinitions, parse_definitions
 from agent.services.exposed_checks import ExposedChecks
 from agent.services.local_state import LocalState
+from mesh.central import PROXY_KINDS
 from mesh.idle_sidecars import add_advice
 from model.durations import SECOND
 from model.errors import RpcError
@@ -217,18 +218,18 @@ class Registrations:
         self.local.put_check(check, definition, persist, token)
         if self._loading and self.checks.is_active(definition):
             self._pending_checks.add(check.check_id)
-        eager = self._checks_sidecar(check, definition)  # Its callers wait for it.
+        eager = self._checks_proxy(check, definition)  # Its callers wait for it.
         self.checks.add(check.check_id, definition, check.status, ttl, self._loading, eager)
 
-    def _checks_sidecar(self, check: HealthCheck, definition: CheckType) -> bool:
-        """Return whether a check connects to the port of a sidecar."""
+    def _checks_proxy(self, check: HealthCheck, definition: CheckType) -> bool:
+        """Return whether a check connects to the port of a sidecar or a gateway."""
         service = self.local.services.get(check.service_id)
-        return service is not None and service.kind == "connect-proxy" and bool(definition.tcp)
+        return service is not None and service.kind in PROXY_KINDS and bool(definition.tcp)
 
     def _explain_result(self, check_id: str, status: str, output: str) -> str:
         """Add to the output of a sidecar's check that nobody has started the proxy, and how to."""
         check, definition = self.local.checks.get(check_id), self.local.definitions.get(check_id)
-        if status != "critical" or check is None or definition is None or not self._checks_sidecar(check, definition):
+        if status != "critical" or check is None or definition is None or not self._checks_proxy(check, definition):
             return output
         proxy = self.local.services[check.service_id].proxy
         if proxy is None or not proxy.destination_service_id or self._reads_http(check.service_id) is not None:

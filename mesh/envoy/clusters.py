@@ -14,7 +14,7 @@ from envoy.extensions.upstreams.http.v3 import http_protocol_options_pb2
 from mesh.envoy.messages import Message, ads_source, duration, named_config, pack
 from mesh.envoy.routes import hash_policy
 from mesh.envoy.tls import client_socket
-from mesh.snapshot.parts import Balancing, Cluster, Endpoint, Limits, OutlierDetection
+from mesh.snapshot.parts import Balancing, Cluster, Endpoint, OutlierDetection
 
 _DISCOVERY = {
     "endpoints": "EDS",
@@ -48,6 +48,7 @@ def cluster_message(cluster: Cluster) -> Message:
             cluster_pb2.Cluster.CustomClusterType(**named_config("envoy.clusters.aggregate", members))
         )
         message.lb_policy = cluster_pb2.Cluster.CLUSTER_PROVIDED
+        _set_limits(message, cluster)
         return message
     message.type = cluster_pb2.Cluster.DiscoveryType.Value(_DISCOVERY[cluster.discovery])
     if cluster.discovery == "endpoints":
@@ -67,8 +68,10 @@ def cluster_message(cluster: Cluster) -> Message:
     if cluster.discovery != "static":
         # Without this, Envoy sends to ejected endpoints, once half of them are ejected.
         message.common_lb_config.healthy_panic_threshold.value = 1 if cluster.last_resort else 0
-    _set_limits(message, cluster.limits)
+    _set_limits(message, cluster)
     if cluster.outliers is not None:
+        # By default an ejection waits up to a second if another change came before it, such as the instance's return.
+        message.common_lb_config.update_merge_window.SetInParent()
         _set_outlier_detection(message.outlier_detection, cluster.outliers)
     if cluster.keepalive is not None:
         probes, idle, interval = cluster.keepalive
@@ -108,14 +111,15 @@ def _hash_policy_balancer(balancing: Balancing) -> dict[str, Any]:
     return named_config("envoy.load_balancing_policies.ring_hash", ring)
 
 
-def _set_limits(message: Message, limits: Limits) -> None:
+def _set_limits(message: Message, cluster: Cluster) -> None:
+    limits = cluster.limits
     values = {
         "max_connections": limits.connections,
         "max_pending_requests": limits.pending_requests,
         "max_requests": limits.requests,
     }
     thresholds = {field: {"value": value} for field, value in values.items() if value is not None}
-    if message.type == cluster_pb2.Cluster.EDS:
+    if cluster.discovery not in ("static", "original-destination"):
         thresholds["max_retries"] = {"value": _MAX_RETRIES}
     if thresholds:
         message.circuit_breakers.thresholds.add(**thresholds)

@@ -28,6 +28,7 @@ from mesh.envoy.rbac import allowed_identities, rbac_rules
 from mesh.envoy.routes import CORS, RBAC
 from mesh.envoy.tap import tap_log
 from mesh.envoy.tls import server_socket
+from mesh.envoy.undelivered import mark_undelivered
 from mesh.snapshot.parts import FilterChain, HttpProxy, Listener, TcpProxy, Telemetry
 from mesh.snapshot.requests import Normalization
 
@@ -141,6 +142,8 @@ def _tcp_proxy(proxy: TcpProxy, stat_prefix: str, telemetry: Telemetry) -> Messa
         message.weighted_clusters.CopyFrom(tcp_proxy_pb2.TcpProxy.WeightedCluster(clusters=weighted))
     else:
         message.cluster = proxy.clusters[0].cluster if proxy.clusters else ""
+    if proxy.connect_attempts > 1:
+        message.max_connect_attempts.value = proxy.connect_attempts
     if proxy.idle_timeout is not None:
         message.idle_timeout.CopyFrom(duration(proxy.idle_timeout))
     return message
@@ -168,6 +171,8 @@ def _http_manager(proxy: HttpProxy, stat_prefix: str, telemetry: Telemetry) -> M
         message.set_current_client_cert_details.CopyFrom(
             _HttpManager.SetCurrentClientCertDetails(**_CERTIFICATE_DETAILS)
         )
+    if proxy.service:
+        message.local_reply_config.mappers.add(**mark_undelivered(proxy.service))
     if proxy.max_headers_kb:
         message.max_request_headers_kb.value = proxy.max_headers_kb
     _set_normalization(message, proxy.normalization)

@@ -7,12 +7,15 @@ from envoy.config.route.v3 import route_components_pb2, route_pb2
 from envoy.extensions.filters.http.cors.v3 import cors_pb2
 from envoy.extensions.filters.http.rbac.v3 import rbac_pb2
 from envoy.extensions.retry.host.previous_hosts.v3 import previous_hosts_pb2
+from envoy.extensions.retry.priority.previous_priorities.v3 import previous_priorities_config_pb2
 
+from mesh.envoy import undelivered
 from mesh.envoy.header_text import escape_header_value
 from mesh.envoy.matching import header_matchers
 from mesh.envoy.messages import Message, duration, named_config, pack
 from mesh.envoy.rbac import rbac_rules
 from mesh.envoy.tap import MARK_PREFIX, tap_rules
+from mesh.snapshot.redelivery import RETRIES
 from mesh.snapshot.requests import (
     NO_CLUSTER,
     CorsPolicy,
@@ -50,6 +53,7 @@ def route_table_message(table: RouteTable, taps: tuple[TapFilter, ...] = ()) -> 
         name=table.name,
         virtual_hosts=[_virtual_host(host) for host in table.hosts],
         ignore_port_in_host_matching=table.any_port,
+        response_headers_to_remove=[undelivered.HEADER],
     )
     if table.validates_clusters:
         message.validate_clusters.value = True
@@ -220,9 +224,13 @@ def _header_option(name: str, value: str, action: str) -> dict[str, Any]:
 def _retry_policy(policy: RetryPolicy) -> Message:
     # Retries prefer another endpoint: else a dead one gets its share of them, too.
     other = named_config("envoy.retry_host_predicates.previous_hosts", previous_hosts_pb2.PreviousHostsPredicate())
+    # After some attempts they go on to the next locality or failover target.
+    further = previous_priorities_config_pb2.PreviousPrioritiesConfig(update_frequency=RETRIES)
     message = route_components_pb2.RetryPolicy(
-        retry_on=",".join(policy.conditions),
+        retry_on=",".join((*policy.conditions, *(("retriable-headers",) if policy.undelivered else ()))),
+        retriable_headers=[undelivered.match_undelivered(service) for service in policy.undelivered],
         retry_host_predicate=[other],
+        retry_priority=named_config("envoy.retry_priorities.previous_priorities", further),
         host_selection_retry_max_attempts=5,
         num_retries={"value": policy.attempts},
         retriable_status_codes=policy.status_codes,

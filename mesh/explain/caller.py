@@ -15,6 +15,7 @@ from mesh.service_rules import GATEWAY_KINDS, service_problems
 from mesh.snapshot.dependencies import TERMINATING, Endpoints
 from mesh.snapshot.endpoints import direct_addresses, served_ports
 from mesh.snapshot.sidecar import PREPARED_QUERY
+from mesh.stopping_agents import is_stopping
 from model.structs.catalog import CheckServiceNode, NodeService, Upstream
 from model.structs.catalog_rpc import IndexedCheckServiceNodes
 from model.structs.config_entries import MeshConfigEntry
@@ -100,7 +101,7 @@ class _ProxyCheck:
             return None  # A gateway without anything to serve does not listen, either.
         node = self._row.node.node if self._row.node is not None else ""
         for check in self._row.checks or ():
-            if check.status != CRITICAL or is_maintenance(check) or is_alias(check):
+            if check.status != CRITICAL or is_maintenance(check) or is_alias(check) or is_stopping(check):
                 continue
             if check.check_id == NODE_CHECK:
                 self._findings.fault(

@@ -52,6 +52,11 @@ def _sort_key(finding: Finding) -> int:
     return list(Level).index(finding.level)
 
 
+def _is_weak(findings: Sequence[Finding]) -> bool:
+    """Return whether findings about a target send its calls to a failover target."""
+    return any(item.level == Level.FAULT or item.kind == "agent-stopped" for item in findings)
+
+
 class _Destination(NamedTuple):
     """The called side of one call; `way` is the path that its caller's proxy uses."""
 
@@ -110,30 +115,35 @@ class _Destination(NamedTuple):
             findings.hidden("instances-unseen", text, SRC=self.call.source, DST=self.call.destination)
 
     def _find_active_target(self, branch: Branch, findings: Findings) -> tuple[DiscoveryTarget, Rows]:
-        """Return the first target that gets traffic, and its instances; without one the first target, and none."""
+        """Return the first target that gets traffic, and its instances; without one the first target, and none.
+
+        One whose agents have stopped is the last resort.
+        """
         first, *others = branch.targets
         datacenter = self.cluster.datacenter
         first_findings = Findings()
         rows = check_target(first, self.call.source, self.cluster, first_findings)
-        if not first_findings.has_fault or not others:
-            findings.merge(first_findings)
-            return first, rows
-        for other in self._sort_failover_targets(branch, others):
+        chosen = None if first_findings.has_fault else (first, rows, first_findings)
+        for other in self._sort_failover_targets(branch, others) if _is_weak(first_findings) else ():
             other_findings = Findings()
             rows = check_target(other, self.call.source, self.cluster, other_findings)
-            if not other_findings.has_fault:
-                reasons = "; ".join(item.text for item in first_findings if item.level == Level.FAULT)
-                text = (
-                    f"Calls fail over from {describe_target(first, datacenter)} to "
-                    f"{describe_target(other, datacenter)}: {reasons}"
-                )
-                findings.warn("failover-in-use", text)
-                findings.merge(other_findings)
-                return other, rows
-        findings.merge(first_findings)
-        names = ", ".join(describe_target(item, datacenter) for item in others)
-        findings.fault("failover-dead", f"All failover targets fail, too: {names}")
-        return first, ()
+            if not _is_weak(other_findings) or (chosen is None and not other_findings.has_fault):
+                chosen = other, rows, other_findings
+            if not _is_weak(other_findings):
+                break
+        if chosen is None:
+            findings.merge(first_findings)
+            if others:
+                names = ", ".join(describe_target(item, datacenter) for item in others)
+                findings.fault("failover-dead", f"All failover targets fail, too: {names}")
+            return first, ()
+        target, rows, target_findings = chosen
+        if target is not first:
+            reasons = "; ".join(item.text for item in first_findings if _is_weak([item]))
+            text = f"Calls fail over from {describe_target(first, datacenter)} to {describe_target(target, datacenter)}"
+            findings.warn("failover-in-use", f"{text}: {reasons}")
+        findings.merge(target_findings)
+        return target, rows
 
     def _sort_failover_targets(self, branch: Branch, others: Sequence[DiscoveryTarget]) -> Sequence[DiscoveryTarget]:
         """Return the failover targets in their order."""

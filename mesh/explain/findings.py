@@ -69,6 +69,7 @@ ADVICE = {
     "check-failing": "Fix the service; it gets traffic again when the check passes.",
     "proxy-failing": "Start the proxy: lictor connect envoy -sidecar-for=ID or lictor connect proxy.",
     "node-failed": "Check whether the machine and its agent are running: lictor members.",
+    "agent-stopped": "Start the agent again; lictor members shows whether it is back.",
     "node-maintenance": "End maintenance on that machine: lictor maint -disable.",
     "service-maintenance": "End maintenance: lictor maint -disable -service=ID.",
     "weight-zero": "Give the service a weight above 0.",

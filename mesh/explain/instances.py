@@ -9,6 +9,7 @@ from mesh.intentions import WILDCARD
 from mesh.localities import UNKNOWN_LOCALITY, distance, locality_of
 from mesh.snapshot.endpoints import endpoints_of, is_reachable
 from mesh.snapshot.traffic import MESH_GATEWAY
+from mesh.stopping_agents import GRACE_PERIOD, ignore_stopping
 from model.structs.catalog import CheckServiceNode, HealthCheck, Locality, PeeringServiceMeta
 from model.structs.discovery_chain import DiscoveryTarget
 from model.structs.peering import ACTIVE
@@ -68,6 +69,12 @@ def check_target(target: DiscoveryTarget, source: str, cluster: Cluster, finding
         _check_gateways(target, cluster, datacenter if mode == "remote" else "", findings)
     only_passing = target.subset.only_passing
     usable = [row for row in rows if endpoints_of([row], is_remote, only_passing)]
+    if not usable:
+        rows = ignore_stopping(rows)
+        if usable := [row for row in rows if endpoints_of([row], is_remote, only_passing)]:
+            nodes = ", ".join(sorted({row.node.node for row in usable if row.node is not None}))
+            text = f"{words} is healthy only where the agent has stopped ({nodes})"
+            findings.warn("agent-stopped", f"{text}, and gets calls there for {GRACE_PERIOD:g} seconds at most")
     if usable:
         if target.peer:
             _check_peer(target, source, usable, findings)
@@ -119,7 +126,7 @@ def _report_unknown(target: DiscoveryTarget, unknown: Unknown, words: str, findi
 
 def _check_gateways(target: DiscoveryTarget, cluster: Cluster, datacenter: str, findings: Findings) -> None:
     gateways = cluster.instances(InstanceQuery(datacenter=datacenter, kind=MESH_GATEWAY))
-    if not isinstance(gateways, Unknown) and not endpoints_of(gateways, bool(datacenter)):
+    if not isinstance(gateways, Unknown) and not endpoints_of(ignore_stopping(gateways), bool(datacenter)):
         gateway_datacenter = datacenter or cluster.datacenter
         text = (
             f"Calls to {target.peer or target.datacenter} go through a mesh gateway, and "

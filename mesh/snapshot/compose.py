@@ -16,6 +16,7 @@ from mesh.snapshot.extensions import add_extensions
 from mesh.snapshot.gateways import compose_mesh_gateway, compose_terminating_gateway
 from mesh.snapshot.ingress import compose_ingress
 from mesh.snapshot.parts import AccessLog, Snapshot, Telemetry
+from mesh.snapshot.redelivery import add_safe_retries
 from mesh.snapshot.sidecar import add_telemetry_listener, compose_sidecar
 from model.structs.catalog import AccessLogsConfig
 
@@ -53,6 +54,7 @@ def compose(registration: Registration, results: Results) -> Composition:
     _COMPOSERS[service.kind](draft, trust_domain)
     add_telemetry_listener(draft, trust_domain)
     add_extensions(draft, trust_domain)
+    add_safe_retries(draft)
     leaf = draft.require(Identity(name, tuple(sorted(draft.dns_names))))
     routes = list(draft.routes.values())
     if routes and draft.mesh.validate_clusters:

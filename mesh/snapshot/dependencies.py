@@ -5,7 +5,7 @@ of its RPC method, and `extract(reply)` the part of the reply that snapshots use
 """
 
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, ClassVar, Generic, TypeVar
 
 from mesh.intentions import rules_of
@@ -22,6 +22,7 @@ from mesh.snapshot.endpoints import (
 )
 from mesh.snapshot.parts import Endpoint, Leaf, TrustBundle
 from mesh.snapshot.requests import Part, Rule
+from mesh.stopping_agents import ignore_stopping
 from model.structs.base import Query
 from model.structs.catalog import (
     VIRTUAL_TAG,
@@ -233,6 +234,8 @@ class Instances(Part, frozen=True):
     server_name: str = ""
     identities: tuple[str, ...] = ()
     callers: tuple[str, ...] | None = None
+    is_last_resort: bool = False
+    """Whether the endpoints are on hosts whose agents stop, as there are no others."""
 
 
 class Endpoints(Dependency[Instances], frozen=True):
@@ -263,7 +266,11 @@ class Endpoints(Dependency[Instances], frozen=True):
         )
 
     def extract(self, reply: IndexedCheckServiceNodes) -> Instances:
-        rows = reply.nodes or ()
+        rows: Sequence[CheckServiceNode] = reply.nodes or ()
+        endpoints = healthy = endpoints_of(rows, self.wan, self.only_passing, self.port)
+        if not healthy:
+            rows = ignore_stopping(rows)
+            endpoints = endpoints_of(rows, self.wan, self.only_passing, self.port)
         services = [row.service for row in rows if row.service is not None]
         gateway_tag = f"{VIRTUAL_TAG}:{self.service}"  # The tag that a terminating gateway has for a service behind it.
         assigned = _tagged_addresses(services, lambda item: gateway_tag if item.kind == TERMINATING else VIRTUAL_TAG)
@@ -272,7 +279,8 @@ class Endpoints(Dependency[Instances], frozen=True):
         metas = [item.connect.peer_meta for item in services if item.connect.peer_meta is not None]
         meta = metas[0] if metas else PeeringServiceMeta()
         return Instances(
-            endpoints=endpoints_of(rows, self.wan, self.only_passing, self.port),
+            endpoints=endpoints,
+            is_last_resort=endpoints != healthy,
             places=self._localities(rows),
             direct=direct_addresses(
                 row for row in rows if row.service and row.service.proxy.transparent_proxy.dialed_directly
@@ -345,7 +353,8 @@ class Gateways(Dependency[tuple[Endpoint, ...]], frozen=True):
         return ServiceDumpRequest(service_kind=self.kind, use_service_kind=True, datacenter=self.datacenter)
 
     def extract(self, reply: IndexedNodesWithGateways) -> tuple[Endpoint, ...]:
-        return endpoints_of(reply.nodes or (), self.wan)
+        rows = reply.nodes or ()
+        return endpoints_of(rows, self.wan) or endpoints_of(ignore_stopping(rows), self.wan)
 
 
 class RemoteGateways(Part, frozen=True):

@@ -294,7 +294,7 @@ def _service_chains(draft: Draft, link: GatewayService, trust_domain: str) -> It
             )
             draft.routes[name] = RouteTable(name, (VirtualHost(name, ("*",), (route,)),), authorization_rules)
             normalization = draft.normalization(authorization_rules.matches_paths)
-            handler = HttpProxy(name, protocol, draft.client_certificate, normalization, True)
+            handler = HttpProxy(name, protocol, draft.client_certificate, normalization, True, service=service)
         stat_prefix = f"upstream.{service}.default.default.{datacenter}"
         server_tls = ServerTls(
             certificate=service, alpn=alpn_protocols(protocol), versions=draft.tls_versions(incoming=True)

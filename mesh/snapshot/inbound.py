@@ -114,6 +114,7 @@ def _compose_chain(draft: Draft, authorization_rules: Authorization, port: str, 
             True,
             max_connections,
             min(settings.count("max_request_headers_kb") or 0, MAX_HEADERS_KB),
+            service=authorization_rules.service,
         )
         route = Route(
             destination,

@@ -195,6 +195,7 @@ class TcpProxy(Part, frozen=True, tag="tcp"):
     authorization: Authorization | None = None
     idle_timeout: float | None = None
     max_connections: int = 0
+    connect_attempts: int = 1
 
 
 class HttpProxy(Part, frozen=True, tag="http"):
@@ -214,6 +215,8 @@ class HttpProxy(Part, frozen=True, tag="http"):
     max_connections: int = 0
     max_headers_kb: int = 0
     cors: bool = False
+    service: str = ""
+    """The service behind it, if callers are to learn which requests have not reached that."""
 
 
 class FilterChain(Part, frozen=True):

@@ -109,13 +109,15 @@ class WeightedCluster(Part, frozen=True):
 class RetryPolicy(Part, frozen=True):
     """The conditions of retries. `conditions` are Envoy's names, `attempts` come after the first.
 
-    Each attempt may take `timeout` seconds; None: as long as the whole request.
+    Each attempt may take `timeout` seconds; None: as long as the whole request. A request is also repeated if the
+    proxy of one of the services in `undelivered` reports that it has not reached that service.
     """
 
     attempts: int = 1
     conditions: tuple[str, ...] = ()
     status_codes: tuple[int, ...] = ()
     timeout: float | None = None
+    undelivered: tuple[str, ...] = ()
 
 
 class HashPolicy(Part, frozen=True):

@@ -67,8 +67,6 @@ FAILOVER_PREFIX = "failover-target~"
 OUTSIDE_PREFIX = "outside~"
 _DEFAULT_RING_SIZE = 1024
 """Envoy's default minimum size of a hash ring."""
-_SAFE_RETRY_CONDITIONS = ("connect-failure", "refused-stream")
-"""Failures before a request has reached a service, so that a retry does no harm."""
 
 
 def alpn_protocols(protocol: AppProtocol) -> tuple[str, ...]:
@@ -266,10 +264,14 @@ class _ChainTranslator:
             self._add_cluster(name, first, timeout, node.load_balancer)
             return name
         members = []
-        for target in (first, *(self._targets[key] for key in others)):
+        targets = (first, *(self._targets[key] for key in others))
+        has_healthy = any(item.endpoints and not item.is_last_resort for item in map(self._instances, targets))
+        for target in targets:
             member = FAILOVER_PREFIX + self._cluster_name(target)
             own_timeout = target.connect_timeout / SECOND or timeout
             self._add_cluster(member, target, own_timeout, node.load_balancer, has_failover=True)
+            if has_healthy and self._instances(target).is_last_resort and member in self._draft.endpoints:
+                self._draft.endpoints[member] = ()
             members.append(member)
         self._draft.add_cluster(
             Cluster(
@@ -446,7 +448,7 @@ def _is_changeable(header: str) -> bool:
 
 
 def retry_policy(destination: ServiceRouteDestination) -> RetryPolicy | None:
-    """Return the retry policy of a route."""
+    """Return the retry policy that a route asks for; `mesh.snapshot.redelivery` adds the safe conditions."""
     conditions = list(destination.retry_on or ())
     if destination.retry_on_connect_failure and "connect-failure" not in conditions:
         conditions.append("connect-failure")
@@ -456,7 +458,7 @@ def retry_policy(destination: ServiceRouteDestination) -> RetryPolicy | None:
         return None
     return RetryPolicy(
         destination.num_retries or 1,
-        tuple(conditions or _SAFE_RETRY_CONDITIONS),
+        tuple(conditions),
         tuple(destination.retry_on_status_codes or ()),
         destination.per_try_timeout / SECOND or None,
     )

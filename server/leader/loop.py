@@ -152,12 +152,15 @@ class LeaderLoop:
 
     async def _process_events(self, reconciler: Reconciler, seconds: float) -> None:
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(seconds):
+            async with asyncio.timeout(seconds) as timeout:
+                loop = asyncio.get_running_loop()
+                deadline = loop.time() + seconds
                 while True:
+                    timeout.reschedule(min(deadline, loop.time() + max(RETRY, reconciler.seconds_until_removal)))
                     event = await self._events.get()
                     try:
                         if event.kind in (EventKind.LEAVE, EventKind.REAP):
-                            await reconciler.remove_member(event.member)
+                            await reconciler.remove_member(event.member, is_reaped=event.kind is EventKind.REAP)
                         else:
                             await reconciler.reconcile_member(event.member)
                     except (RaftError, RpcError) as error:

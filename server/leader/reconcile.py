@@ -6,11 +6,15 @@ What a member's state means for the catalog is decided in pure functions; `Recon
 import asyncio
 import contextlib
 import logging
+import math
 import time
 from collections.abc import Callable
 
+import msgspec
+
 from gossip.consul import ServerInfo, parse_server
 from gossip.core import Member, Status
+from mesh import stopping_agents
 from model.commands import CommandType
 from model.errors import RpcError
 from model.structs.base import Empty
@@ -124,10 +128,18 @@ class Reconciler:
         """The last known IDs of live members, by their names."""
         self._last_attempts: dict[str, float] = {}
         self._excluded: set[str] = set()
+        self._removal_times: dict[str, float] = {}
+        """When to remove the nodes of agents that have left while their proxies go on."""
+
+    @property
+    def seconds_until_removal(self) -> float:
+        """The time after which `reconcile_all` has such a node to remove."""
+        return min(self._removal_times.values(), default=math.inf) - self._clock()
 
     async def reconcile_member(self, member: Member) -> None:
         """Reconcile the catalog and Raft with one member. Raises RaftError, RpcError."""
         if member.status in (Status.ALIVE, Status.FAILED):
+            self._removal_times.pop(member.name, None)
             if member.status is Status.ALIVE:
                 await self._add_to_raft(member)
                 await self._deregister_predecessor(member)
@@ -136,11 +148,7 @@ class Reconciler:
                 log.info("member %s: %s", "joined" if member.status is Status.ALIVE else "failed", member.name)
                 await propose(self._context, CommandType.REGISTER, request)
         elif member.status is Status.LEFT:
-            await self._remove(member)
-
-    async def remove_member(self, member: Member) -> None:
-        """Remove a member that left or was reaped."""
-        await self._remove(member)
+            await self.remove_member(member)
 
     async def _add_to_raft(self, member: Member) -> None:
         server = parse_server(member)
@@ -221,7 +229,8 @@ class Reconciler:
             await asyncio.sleep(ADD_PAUSE)
         await self._raft.add_server(server, timeout=10.0)
 
-    async def _remove(self, member: Member) -> None:
+    async def remove_member(self, member: Member, is_reaped: bool = False) -> None:
+        """Remove a member that left or was reaped."""
         store = self._context.fsm.store
         if member.name == self._context.node_name:
             return  # A leader that leaves is removed by the next one.
@@ -232,10 +241,38 @@ class Reconciler:
                 await self._raft.remove_server(server.id, timeout=10.0)
             except ConfigurationError as error:
                 log.warning("cannot remove a server from Raft: name=%s error=%s", server.name, error)
+        if not is_reaped and await self._keep_for_proxies(member.name):
+            return
+        self._removal_times.pop(member.name, None)
         if store.catalog.nodes.get(member.name.lower()) is not None:
             log.info("deregistering member: member=%s reason=left", member.name)
             request = DeregisterRequest(datacenter=self._context.datacenter, node=member.name)
             await propose(self._context, CommandType.DEREGISTER, request)
+
+    async def _keep_for_proxies(self, node: str) -> bool:
+        """Return whether the node of an agent that has left stays for now; see `mesh.stopping_agents`.
+
+        Its check fails at once, which ends its sessions and frees its name.
+        """
+        catalog, now = self._context.fsm.store.catalog, self._clock()
+        row, current = catalog.nodes.get(node.lower()), catalog.check(node, SERF_CHECK_ID)
+        if row is None or catalog.check(node, stopping_agents.CHECK_ID) is None:
+            return False
+        if self._removal_times.setdefault(node, now + stopping_agents.GRACE_PERIOD) <= now:
+            return False
+        if current is None or not stopping_agents.is_stopping(current):
+            log.info("member left, keeping it for its proxies: member=%s", node)
+            check = msgspec.structs.replace(serf_check(node, alive=False), output=stopping_agents.STOPPED_OUTPUT)
+            request = RegisterRequest(
+                datacenter=self._context.datacenter,
+                node=node,
+                id=row.id,
+                address=row.address,
+                check=check,
+                skip_node_update=True,
+            )
+            await propose(self._context, CommandType.REGISTER, request)
+        return True
 
     async def reconcile_all(self, members: list[Member]) -> None:
         """Reconcile all members, and remove nodes whose members are forgotten.
@@ -250,6 +287,7 @@ class Reconciler:
         member_names = {member.name.lower() for member in members}
         nodes = (check.node for check in self._context.fsm.store.catalog.checks if check.check_id == SERF_CHECK_ID)
         now = self._clock()
+        self._removal_times = {node: due for node, due in self._removal_times.items() if node.lower() in member_names}
         self._absent = {node: self._absent.get(node, now) for node in nodes if node.lower() not in member_names}
         for node, since in self._absent.items():
             if now - since >= ABSENCE_TIMEOUT:

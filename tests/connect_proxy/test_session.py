@@ -100,13 +100,14 @@ async def test_a_connection_ends_with_its_instance(mesh: Mesh) -> None:
             await asyncio.sleep(0.05)
 
 
-async def test_an_unreachable_service_ends_the_call_and_not_the_connection(mesh: Mesh) -> None:
+async def test_calls_are_refused_only_while_the_service_is_unreachable(mesh: Mesh) -> None:
     assert await mesh.call() == b"hello"
     known = mesh.web_snapshot.clusters
     gone = Cluster("local_app", discovery="static", endpoints=(Endpoint("127.0.0.1", 1),))
     await mesh.change_web(clusters=(gone,))
+    failed = mesh.api.state.counters["unreachable"]
     assert await mesh.call() == b""
-    assert len(_sessions(mesh)) == 1
+    assert mesh.api.state.counters["unreachable"] > failed, "the caller knows that it may go elsewhere"
     await mesh.change_web(clusters=known)
     assert await mesh.call() == b"hello"
 

@@ -32,3 +32,4 @@ def test_the_unit_of_sidecars_starts_a_command_that_there_is() -> None:
     command = COMMANDS["connect envoy"]
     flags = parse(words[2:], command.flags + command.shared)
     assert flags["sidecar-for"] == "web" and not flags.arguments
+    assert "\nExecStop=-/usr/bin/lictor connect drain -admin-bind=${ADMIN_BIND}\n" in unit

@@ -249,6 +249,22 @@ fails if someone else changes the entry at the same time, or if the port already
         TENANT,
         "Error exposing the service",
     ),
+    "connect drain": Command(
+        "drain",
+        "run",
+        "Lets a sidecar Envoy finish its calls before it is stopped",
+        (
+            Flag("admin-bind", "Address of Envoy's admin interface.", default="localhost:19000"),
+            Flag("timeout", "How long to wait for calls to end.", "duration", 15 * 1_000_000_000),
+        ),
+        """
+Makes an Envoy on this host refuse new connections to its service, so that callers go to other instances, and waits
+until the calls under way have ended. Calls that the service itself makes go on. This cannot be undone: stop the Envoy
+afterwards. The exit code is 1 if calls are still open after the timeout.
+
+    $ lictor connect drain -admin-bind=127.0.0.1:19001
+""",
+    ),
     "connect envoy": Command(
         "envoy",
         "run",

@@ -18,6 +18,7 @@ ELSEWHERE = {
     "agent": "tests/support/process.py",
     "check": "tests/agent/cli/test_check.py",
     "config apply": "tests/agent/cli/test_apply.py",
+    "connect drain": "tests/mesh/running/test_failing_instances.py",
     "connect envoy": "tests/connect_proxy/test_hosts.py",
     "connect proxy": "tests/connect_proxy/test_proxy.py",
     "connect tap": "tests/mesh/running/test_tap.py",

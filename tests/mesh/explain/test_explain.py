@@ -9,6 +9,7 @@ import pytest
 from mesh.explain.explain import explain
 from mesh.explain.facts import Call, PortTest, Unknown
 from mesh.explain.findings import ADVICE
+from mesh.stopping_agents import STOPPED_OUTPUT
 from model.structs.catalog import (
     ConnectProxyConfig,
     Locality,
@@ -110,6 +111,10 @@ def only_matches(world: World, path: str) -> World:
 def failover(world: World, **to: Any) -> World:
     world.write(Kind="service-resolver", Name="db", Failover={"*": to})
     return world
+
+
+def stop_agent(world: World) -> None:
+    world.check("db-1", "serfHealth", output=STOPPED_OUTPUT)
 
 
 def extension(world: World, name: str, **arguments: Any) -> World:
@@ -350,6 +355,18 @@ FAULTS = {
     ),
     "the called proxy does not listen": Fault(lambda w: w.check(DB, f"service:{DB}:1"), "proxy-failing"),
     "the called node has failed": Fault(lambda w: w.check("db-1", "serfHealth"), "node-failed", text="node-db-1"),
+    "the called agent has stopped": Fault(
+        both(stop_agent, lambda w: w.states.pop(DB)), "agent-stopped proxy-unseen", "unknown", "node-db-1"
+    ),
+    "fail-over from a stopped agent": Fault(
+        both(lambda w: failover(w, Service="spare"), lambda w: w.sidecar("spare"), stop_agent),
+        "failover-in-use",
+        "yes",
+        "from db to spare: db is healthy only where the agent has stopped",
+    ),
+    "a stopped agent and no fail-over target": Fault(
+        both(lambda w: failover(w, Service="spare"), stop_agent), "agent-stopped", "yes"
+    ),
     "the called node rests": Fault(
         lambda w: w.check("db-1", "_node_maintenance", notes="new disk"), "node-maintenance", text="new disk"
     ),

@@ -8,6 +8,7 @@ from __future__ import annotations
 import signal
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -81,6 +82,8 @@ def surroundings(folder: Path, mesh: Mesh, network: int, wan: int, *words: str) 
         token = east.agent.json("POST", "/v1/peering/token", {"PeerName": "near"})["PeeringToken"]
         mesh.agent.json("POST", "/v1/peering/establish", {"PeerName": "east", "PeeringToken": token})
         mesh.start_gateway("exit", "terminating", f"-address={HOST}:{free_ports(1)[0]}", *words)
+        for place in ("dc=dc2", "peer=east"):
+            until(partial(mesh.agent.json, "GET", f"/v1/health/connect/web?passing&{place}"), east.logs)
         yield {"web-dc2": dc2, "east": east}
 
 

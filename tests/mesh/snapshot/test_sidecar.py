@@ -95,8 +95,9 @@ async def test_routers_splitters_and_resolvers(world: World) -> None:
     found = await world.compose(client)
     first, tried, rest = table(found, "web").hosts[0].routes
     assert (first.match.path_prefix, first.prefix_rewrite, first.clusters[0].cluster) == ("/a", "/", f"alt.{TAIL}")
-    assert first.retry == RetryPolicy(3, ("retriable-status-codes",), (503,))
-    assert tried.retry == RetryPolicy(2, ("connect-failure", "refused-stream")), "a number without conditions counts"
+    safe = ("connect-failure", "refused-stream")
+    assert first.retry == RetryPolicy(3, ("retriable-status-codes", *safe), (503,), undelivered=("alt",))
+    assert tried.retry == rest.retry == RetryPolicy(2, safe, undelivered=("web",))
     assert [(leg.cluster, leg.weight) for leg in rest.clusters] == [(f"v1.web.{TAIL}", 9000), (f"v2.web.{TAIL}", 1000)]
     assert rest.clusters[1].request_headers.set == (("x-leg", "new"),)
     assert Endpoints("web", "dc1", filter="Service.Meta.v == 2") in world.answers

@@ -1,9 +1,11 @@
 """What the leader registers for members must not undo what their agents register themselves."""
 
 import contextlib
+import math
 
 from gossip.consul import client_tags
 from gossip.core import Member, Status
+from mesh.stopping_agents import GRACE_PERIOD, is_stopping, stopping_check
 from model.commands import CommandType, encode_command
 from model.errors import RpcError
 from model.structs.catalog import NodeService
@@ -55,6 +57,33 @@ async def test_a_node_that_gossip_does_not_know_goes_only_when_that_lasts() -> N
     now += ABSENCE_TIMEOUT
     await reconciler.reconcile_all([other])
     assert server.store.catalog.nodes.get("n1") is None and server.store.catalog.nodes.get("n2") is not None
+
+
+async def test_a_node_whose_proxies_go_on_stays_for_a_while() -> None:
+    server = FakeServer()
+    now = 0.0
+    reconciler = Reconciler(server, server.raft, lambda: now)  # type: ignore[arg-type]
+    catalog, left = server.store.catalog, Member("n1", "10.0.0.1", 8301, MEMBER.tags, Status.LEFT)
+
+    async def stop() -> None:
+        await reconciler.reconcile_member(MEMBER)
+        await server.call("Catalog.Register", node="n1", id=NODE_ID, address="10.0.0.1", check=stopping_check("n1"))
+        await reconciler.remove_member(left)
+        check = catalog.check("n1", SERF_CHECK_ID)
+        assert check is not None and check.status == "critical" and is_stopping(check)
+        assert reconciler.seconds_until_removal == GRACE_PERIOD
+
+    await stop()
+    now += GRACE_PERIOD - 1
+    await reconciler.reconcile_all([left])
+    assert catalog.nodes.get("n1") is not None
+    await stop()  # It was back meanwhile, so its time begins anew.
+    now += GRACE_PERIOD
+    await reconciler.reconcile_all([left])
+    assert catalog.nodes.get("n1") is None and reconciler.seconds_until_removal == math.inf
+    await stop()
+    await reconciler.remove_member(left, is_reaped=True)
+    assert catalog.nodes.get("n1") is None
 
 
 async def test_an_agent_that_lost_its_data_replaces_the_node_that_it_was() -> None:

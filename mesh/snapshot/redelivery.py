@@ -1,0 +1,69 @@
+"""Lets callers try another instance when a call has not reached its service, which is safe for every kind of request.
+
+That is so if no connection to the instance's proxy can be made, or if that proxy reports that none to its service can.
+Requests that may have arrived are repeated only by the policies that users write.
+"""
+
+from collections.abc import Iterable, Mapping
+
+import msgspec
+
+from mesh.snapshot.draft import Draft
+from mesh.snapshot.parts import Cluster, FilterChain, TcpProxy
+from mesh.snapshot.requests import RetryPolicy, Route, WeightedCluster
+
+SAFE_CONDITIONS = ("connect-failure", "refused-stream")
+"""Failures before a request has reached a proxy."""
+RETRIES = 2
+"""Retries of a call to one target."""
+FAILOVER_CONNECT_ATTEMPTS = 8
+"""Attempts for a TCP connection with a failover. Only ejection takes it to the next target, after five failures."""
+
+
+def add_safe_retries(draft: Draft) -> None:
+    """Add the retries to all routes and TCP proxies that call other services."""
+    clusters = draft.clusters
+    for name, table in draft.routes.items():
+        if table.authorization is None:
+            hosts = tuple(
+                msgspec.structs.replace(host, routes=tuple(_retrying_route(route, clusters) for route in host.routes))
+                for host in table.hosts
+            )
+            draft.routes[name] = msgspec.structs.replace(table, hosts=hosts)
+    draft.listeners[:] = [
+        msgspec.structs.replace(listener, chains=tuple(_retrying_chain(chain, clusters) for chain in listener.chains))
+        if listener.direction != "inbound"
+        else listener
+        for listener in draft.listeners
+    ]
+
+
+def _list_targets(shares: Iterable[WeightedCluster], clusters: Mapping[str, Cluster]) -> list[list[Cluster]]:
+    """Return the targets of each share that leads to instances of a service: several for a failover."""
+    reached = [clusters[share.cluster] for share in shares if share.cluster in clusters]
+    return [
+        [clusters[name] for name in cluster.failover] or [cluster]
+        for cluster in reached
+        if cluster.service and cluster.discovery not in ("static", "original-destination")
+    ]
+
+
+def _retrying_route(route: Route, clusters: Mapping[str, Cluster]) -> Route:
+    groups = _list_targets(route.clusters, clusters)
+    if not groups:
+        return route
+    most_targets = max(map(len, groups))
+    policy = route.retry or RetryPolicy(RETRIES if most_targets == 1 else RETRIES * most_targets + 1)
+    policy = msgspec.structs.replace(
+        policy,
+        conditions=tuple(dict.fromkeys((*policy.conditions, *SAFE_CONDITIONS))),
+        undelivered=tuple(sorted({target.service for group in groups for target in group})),
+    )
+    return msgspec.structs.replace(route, retry=policy)
+
+
+def _retrying_chain(chain: FilterChain, clusters: Mapping[str, Cluster]) -> FilterChain:
+    if not isinstance(chain.proxy, TcpProxy) or not (groups := _list_targets(chain.proxy.clusters, clusters)):
+        return chain
+    attempts = FAILOVER_CONNECT_ATTEMPTS if max(map(len, groups)) > 1 else 1 + RETRIES
+    return msgspec.structs.replace(chain, proxy=msgspec.structs.replace(chain.proxy, connect_attempts=attempts))

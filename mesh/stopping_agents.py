@@ -1,0 +1,38 @@
+"""The state of a host whose agent is stopped while its proxies go on, as in a restart.
+
+The agent marks its node with a critical check before it leaves, so that callers go elsewhere first. The leader keeps
+such a node in the catalog for `GRACE_PERIOD`, and callers without another instance go on using those there.
+"""
+
+from collections.abc import Sequence
+
+import msgspec
+
+from model.structs.catalog import CheckServiceNode, HealthCheck
+
+CHECK_ID = "_agent_stopping"
+STOPPED_OUTPUT = "Agent has left, its proxies may still run"
+"""The output of the leader's check of the node once the agent has left."""
+GRACE_PERIOD = 30.0
+"""Seconds for which the node stays. Its proxies hear of no new intention meanwhile, so it is short."""
+
+
+def stopping_check(node: str) -> HealthCheck:
+    """Return the check by which an agent announces that it stops."""
+    output = "Callers use the proxies of this node only if there are no others"
+    return HealthCheck(node=node, check_id=CHECK_ID, name="Agent is stopping", status="critical", output=output)
+
+
+def is_stopping(check: HealthCheck) -> bool:
+    """Return whether a check says no more than that the agent stops, or has stopped."""
+    return check.check_id == CHECK_ID or (check.check_id == "serfHealth" and check.output == STOPPED_OUTPUT)
+
+
+def ignore_stopping(rows: Sequence[CheckServiceNode]) -> Sequence[CheckServiceNode]:
+    """Return instances with the health that they had before their agents stopped."""
+    return [
+        msgspec.structs.replace(row, checks=[check for check in row.checks or () if not is_stopping(check)])
+        if any(map(is_stopping, row.checks or ()))
+        else row
+        for row in rows
+    ]
