@@ -10,6 +10,7 @@ import gzip
 import hashlib
 import io
 import json
+import os
 import tarfile
 import tempfile
 import time
@@ -145,6 +146,12 @@ def read_archive(source: BinaryIO, max_state: int = MAX_STATE) -> tuple[ArchiveM
         raise
     spool.seek(0)
     return meta, spool
+
+
+def verify_archive(source: BinaryIO) -> ArchiveMeta:
+    """Check a whole archive and return its meta, without using a disk. Raises ArchiveError."""
+    with open(os.devnull, "wb") as nowhere:
+        return _read_members(_BoundedGunzip(source), nowhere, MAX_STATE)
 
 
 def _read_members(stream: "_BoundedGunzip", spool: IO[bytes], max_state: int) -> ArchiveMeta:

@@ -100,7 +100,7 @@ class ApiClient:
             raise ApiError(str(error)) from None
 
     def _compose_headers(self) -> list[tuple[str, str]]:
-        headers = [("X-Consul-Token", self._token)] if self._token else []
+        headers = [("X-Consul-Token", token)] if (token := self.token) else []
         login = self._env.get("CONSUL_HTTP_AUTH", "")
         if login:
             import base64

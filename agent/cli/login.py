@@ -58,6 +58,11 @@ def _read_credential(flags: Flags) -> str:
         raise CommandError("Missing '-aws-auto-bearer-token' flag")
     if not file:
         raise CommandError("Missing required '-bearer-token-file' flag")
+    return read_bearer_token(file)
+
+
+def read_bearer_token(file: str) -> str:
+    """Return the credential in a file. Raises CommandError."""
     try:
         token = Path(file).read_bytes()[:MAX_CREDENTIAL].decode().strip()
     except (OSError, UnicodeDecodeError) as error:

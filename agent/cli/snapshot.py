@@ -2,8 +2,8 @@
 
 import json
 import os
-import shutil
 from collections import Counter
+from collections.abc import Callable
 from pathlib import Path
 from typing import IO, BinaryIO
 
@@ -14,7 +14,7 @@ from agent.cli.flags import Flags, check_argument_count, fail
 from model.commands import CommandType
 from model.durable import sync_directory
 from model.goerrors import go_text
-from server.snapshot_archive import MAX_META, ArchiveError, ArchiveMeta, read_archive
+from server.snapshot_archive import MAX_META, ArchiveError, ArchiveMeta, read_archive, verify_archive
 
 CHUNK_SIZE = 1 << 20
 
@@ -75,16 +75,18 @@ def _save_verified(flags: Flags, file: Path, unverified: Path) -> int:
     return 0
 
 
-def download(api: ApiClient, target: BinaryIO) -> ArchiveMeta:
-    """Write a snapshot to an empty file and verify it. Raises ApiError, OSError, ArchiveError."""
+def download(api: ApiClient, target: BinaryIO, write: Callable[[bytes], object] | None = None) -> ArchiveMeta:
+    """Write a snapshot to an empty file, through `write` if there is one, and verify it.
+
+    Raises ApiError, OSError, ArchiveError.
+    """
     with api.open("GET", "/v1/snapshot") as response:
         if response.status != 200:
             raise error_from_response(response.status, response.read())
-        shutil.copyfileobj(response, target, CHUNK_SIZE)
+        while chunk := response.read(CHUNK_SIZE):
+            (write or target.write)(chunk)
     target.seek(0)
-    meta, state = read_archive(target)
-    state.close()
-    return meta
+    return verify_archive(target)
 
 
 def open_private(path: str, flags: int) -> int:

@@ -17,8 +17,10 @@ from agent.cli.client import ApiClient, ApiError, CommandError
 from agent.cli.flags import Flags, check_argument_count, fail
 from agent.cli.snapshot import download
 from agent.cli.snapshot_agent_settings import CONNECTION, Settings, read_settings
-from agent.cli.snapshot_storage import SnapshotStore, open_store
+from agent.cli.snapshot_login import Login, LoginClient
+from agent.cli.snapshot_storage import ReservingWriter, SnapshotStore, open_store
 from agent.clouds.errors import CloudError
+from agent.cluster.snapshot_agents import ALIVE_CHECK, SAVING_CHECK
 from agent.telemetry.log_files import SyslogHandler
 from agent.telemetry.logs import LEVELS
 from kv.client import Lock, LockError
@@ -48,8 +50,19 @@ def agent(flags: Flags) -> int:
     settings = read_settings(flags)
     _configure_logging(settings)
     connection = {flag: getattr(settings, key) for flag, key in CONNECTION.items()}
-    api = ApiClient(Flags({**flags.values, **connection, "stale": False}, [], []))
-    reader = ApiClient(Flags({**flags.values, **connection, "stale": settings.snapshot.stale}, [], []))
+    api_flags = Flags({**flags.values, **connection, "stale": False}, [], [])
+    reader_flags = Flags({**api_flags.values, "stale": settings.snapshot.stale}, [], [])
+    if not settings.login.auth_method:
+        return _run(settings, ApiClient(api_flags), ApiClient(reader_flags))
+    login = Login(settings.login, api_flags)
+    try:
+        return _run(settings, LoginClient(api_flags, login), LoginClient(reader_flags, login))
+    finally:
+        login.log_out()
+
+
+def _run(settings: Settings, api: ApiClient, reader: ApiClient) -> int:
+    """Save the snapshots that `reader` downloads; returns the exit code."""
     try:
         stores = [open_store(destination, os.environ) for destination in settings.destinations]
     except CloudError as error:
@@ -94,9 +107,10 @@ class SnapshotSaver:
         """Take a snapshot, send it to all stores and delete old ones; returns its ID. Raises SnapshotError."""
         snapshot_id = time.time_ns()
         try:
+            scratch = self._settings.local_scratch_path or tempfile.gettempdir()
             # The file has no name, so nothing is left of it, whatever happens.
-            with tempfile.TemporaryFile(dir=self._settings.local_scratch_path or None) as file:
-                download(self._api, file)
+            with tempfile.TemporaryFile(dir=scratch) as file:
+                download(self._api, file, ReservingWriter(file, scratch).write)
                 problems = [problem for store in self._stores if (problem := self._store(store, snapshot_id, file))]
         except (ApiError, ArchiveError) as error:
             raise SnapshotError(" ".join(str(error).split())) from None
@@ -158,8 +172,13 @@ class _SnapshotDaemon:
         while True:
             lock = Lock(HttpKv(self._api, retries), self._settings.snapshot.lock_key, name="Consul Snapshot Agent")
             log.info("Waiting to obtain leadership...")
+            # The check of snapshots stays critical after giving up, unless another agent has taken over.
+            standby = asyncio.get_running_loop().call_later(HEARTBEAT_INTERVAL, self._registration.stop_reporting)
             try:
-                await lock.acquire()
+                try:
+                    await lock.acquire()
+                finally:
+                    standby.cancel()
                 try:
                     log.info("Obtained leadership")
                     await self._lead(lock)
@@ -173,27 +192,25 @@ class _SnapshotDaemon:
     async def _lead(self, lock: Lock) -> None:
         """Save snapshots until the lock is lost, or too many of them fail."""
         failures, interval = 0, self._settings.interval
-        try:
-            while not lock.lost.is_set():
-                pause = interval
-                try:
-                    snapshot_id = await run_in_daemon_thread(self._saver.save)
-                    failures = 0
-                    await self._registration.report("passing", f"Saved snapshot {snapshot_id}")
-                except SnapshotError as error:
-                    failures += 1
-                    log.error("Failed to save snapshot: %s", error)
-                    await self._registration.report("critical", str(error))
-                    if failures >= self._settings.snapshot.max_failures:
-                        log.warning("Giving up leadership after %d failures", failures)
-                        return
-                    pause = min(interval, RETRY_INTERVAL)
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(pause):
-                        await lock.lost.wait()
-            log.warning("Lost leadership")
-        finally:
-            self._registration.stop_reporting()
+        while not lock.lost.is_set():
+            pause = interval
+            try:
+                snapshot_id = await run_in_daemon_thread(self._saver.save)
+                failures = 0
+                await self._registration.report("passing", f"Saved snapshot {snapshot_id}")
+            except SnapshotError as error:
+                failures += 1
+                log.error("Failed to save snapshot: %s", error)
+                await self._registration.report("critical", str(error))
+                if failures >= self._settings.snapshot.max_failures:
+                    log.warning("Giving up leadership after %d failures", failures)
+                    return
+                pause = min(interval, RETRY_INTERVAL)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(pause):
+                    await lock.lost.wait()
+        log.warning("Lost leadership")
+        self._registration.stop_reporting()
 
 
 class _Registration:
@@ -207,6 +224,8 @@ class _Registration:
         self._snapshots: tuple[str, str] | None = None
         """Status and output of the check of snapshots, while this agent saves them."""
         self._is_current = False
+        self._token = ""
+        """The token of the registration, with which the agent keeps the catalog current."""
 
     async def report(self, status: str, output: str) -> None:
         """Report whether snapshots can be saved."""
@@ -217,8 +236,9 @@ class _Registration:
 
     def stop_reporting(self) -> None:
         """Remove the check of snapshots: another agent saves them."""
-        self._snapshots = None
-        self._is_current = False
+        if self._snapshots is not None:
+            self._snapshots = None
+            self._is_current = False
 
     async def keep(self) -> None:
         """Register the service, and renew its checks."""
@@ -227,12 +247,12 @@ class _Registration:
             await asyncio.sleep(HEARTBEAT_INTERVAL)
 
     async def _update(self) -> None:
-        checks = {"alive": ("Consul Snapshot Agent Alive", "passing", "")}
+        checks = {"alive": (ALIVE_CHECK, "passing", "")}
         if self._snapshots is not None:
-            checks["snapshots"] = ("Consul Snapshot Agent Saving Snapshots", *self._snapshots)
+            checks["snapshots"] = (SAVING_CHECK, *self._snapshots)
         try:
-            if not self._is_current:
-                self._is_current = True
+            if not self._is_current or self._token != self._api.token:
+                self._is_current, self._token = True, self._api.token
                 await self._put("service/register?replace-existing-checks", self._define(checks))
             for name, (_, status, output) in checks.items():
                 await self._put(f"check/update/{self._id}:{name}", {"Status": status, "Output": output})

@@ -6,6 +6,7 @@ import msgspec
 
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
+from agent.clouds.azure_blob import AzureBlobSettings
 from agent.clouds.s3 import S3Settings
 from agent.config.schema import merge_values
 from agent.config.settings import ConfigError
@@ -63,11 +64,47 @@ class AwsStorage(_Stanza, frozen=True):
         )
 
 
+class AzureBlobStorage(_Stanza, frozen=True):
+    """A container of Azure Blob Storage."""
+
+    account_name: str = ""
+    account_key: str = ""
+    container_name: str = ""
+    environment: str = ""
+    endpoint: str = ""
+    tenant_id: str = ""
+    service_principal_id: str = ""
+    service_principal_secret: str = ""
+
+    @property
+    def container(self) -> AzureBlobSettings:
+        """The settings of the client."""
+        return AzureBlobSettings(**msgspec.structs.asdict(self))
+
+
+class GoogleStorage(_Stanza, frozen=True):
+    """A bucket of Google Cloud Storage."""
+
+    bucket: str = ""
+
+
+Destination = LocalStorage | AwsStorage | AzureBlobStorage | GoogleStorage
+
+
 class _Destinations(_Stanza, frozen=True):
     local_storage: list[LocalStorage] = []
     aws_storage: list[AwsStorage] = []
-    azure_blob_storage: list[dict[str, Any]] = []
-    google_storage: list[dict[str, Any]] = []
+    azure_blob_storage: list[AzureBlobStorage] = []
+    google_storage: list[GoogleStorage] = []
+
+
+class LoginSettings(_Stanza, frozen=True):
+    """The login that replaces a token, if it names an auth method."""
+
+    auth_method: str = ""
+    bearer_token: str = ""
+    bearer_token_file: str = ""
+    meta: dict[str, str] | None = None
 
 
 class LogSettings(_Stanza, frozen=True):
@@ -104,14 +141,14 @@ class Settings(_Stanza, frozen=True):
     license_path: str = ""
     """Accepted without effect."""
     tls_server_name: str = ""
-    login: dict[str, Any] = {}
+    login: LoginSettings = LoginSettings()
     log: LogSettings = LogSettings()
     snapshot: SnapshotSettings = SnapshotSettings()
     backup_destinations: _Destinations | None = None
     local_storage: LocalStorage | None = None
     aws_storage: AwsStorage | None = None
-    azure_blob_storage: dict[str, Any] = {}
-    google_storage: dict[str, Any] = {}
+    azure_blob_storage: AzureBlobStorage = AzureBlobStorage()
+    google_storage: GoogleStorage = GoogleStorage()
 
     @property
     def interval(self) -> float:
@@ -125,14 +162,15 @@ class Settings(_Stanza, frozen=True):
         return text if _parse_seconds("deregister_after", text) else ""
 
     @property
-    def destinations(self) -> list[LocalStorage | AwsStorage]:
+    def destinations(self) -> list[Destination]:
         """Where snapshots are stored; the working directory by default."""
         several = self.backup_destinations or _Destinations()
-        buckets = [*several.aws_storage, *([self.aws_storage] if self.aws_storage is not None else [])]
-        remote = [bucket for bucket in buckets if bucket.s3_bucket]
-        if self.backup_destinations is not None:
-            return [*several.local_storage, *remote] or [LocalStorage()]
-        return [*remote] or [self.local_storage or LocalStorage()]
+        remote: list[Destination] = [
+            *(stanza for stanza in (*several.aws_storage, self.aws_storage or AwsStorage()) if stanza.s3_bucket),
+            *(stanza for stanza in (*several.azure_blob_storage, self.azure_blob_storage) if stanza.container_name),
+            *(stanza for stanza in (*several.google_storage, self.google_storage) if stanza.bucket),
+        ]
+        return [*several.local_storage, *remote] or [self.local_storage or LocalStorage()]
 
 
 CONNECTION = {
@@ -154,6 +192,8 @@ _KEYS = {
     "syslog-facility": "log",
 }
 """The flags whose keys have the same names, and their stanzas."""
+_PREFIXES = {"aws-": "aws_storage", "azure-blob-": "azure_blob_storage", "gcs-": "google_storage", "login-": "login"}
+"""The stanzas of the flags whose keys are their names without a prefix."""
 
 
 def read_settings(flags: Flags) -> Settings:
@@ -186,21 +226,19 @@ def _read_flags(flags: Flags) -> dict[str, Any]:
     """Return the flags that are set, in the format of the files."""
     result: dict[str, Any] = {}
     for name, value in flags.values.items():
-        if value is None or value is False or value == "":
+        if value is None or value is False or value in ("", {}):
             continue
         if name in CONNECTION:
             result[CONNECTION[name]] = value
         elif name in _KEYS:
             result.setdefault(_KEYS[name], {})[name.replace("-", "_")] = value
-        elif name.startswith("aws-"):
-            result.setdefault("aws_storage", {})[name.removeprefix("aws-").replace("-", "_")] = value
+        elif prefix := next((prefix for prefix in _PREFIXES if name.startswith(prefix)), ""):
+            result.setdefault(_PREFIXES[prefix], {})[name.removeprefix(prefix).replace("-", "_")] = value
     for name, stanza, key in (
         ("log-level", "log", "level"),
         ("syslog", "log", "enable_syslog"),
         ("stale", "snapshot", "stale"),
         ("local-path", "local_storage", "path"),
-        ("azure-blob-container-name", "azure_blob_storage", "container_name"),
-        ("gcs-bucket", "google_storage", "bucket"),
     ):
         if flags[name]:
             result.setdefault(stanza, {})[key] = flags[name]
@@ -208,20 +246,13 @@ def _read_flags(flags: Flags) -> dict[str, Any]:
 
 
 def _check(settings: Settings) -> None:
-    """Raise CommandError for what is invalid or not supported."""
-    several = settings.backup_destinations
-    if several is not None and (settings.local_storage or settings.aws_storage):
+    """Raise CommandError for what is invalid."""
+    azure, google, login = settings.azure_blob_storage, settings.google_storage, settings.login
+    has_single_store = settings.local_storage or settings.aws_storage or azure.container_name or google.bucket
+    if settings.backup_destinations is not None and has_single_store:
         raise CommandError("Error: backup_destinations cannot be combined with other storage options")
-    for name, key, stanzas in (
-        ("Azure", "container_name", [settings.azure_blob_storage, *(several.azure_blob_storage if several else ())]),
-        ("Google Cloud", "bucket", [settings.google_storage, *(several.google_storage if several else ())]),
-    ):
-        if any(stanza.get(key) for stanza in stanzas):
-            raise CommandError(
-                f"Error: storage at {name} is not supported: use a directory, or a store with S3's protocol"
-            )
-    if settings.login.get("auth_method"):
-        raise CommandError("Error: login is not supported: use `lictor login` and -token-file")
+    if login.auth_method and not (login.bearer_token or login.bearer_token_file):
+        raise CommandError("Error: login needs bearer_token or bearer_token_file")
     if 0 < settings.interval < 1:
         raise CommandError("Error: interval must be 0 or at least 1s")
     _ = settings.deregister_after

@@ -1,5 +1,6 @@
-"""Where `snapshot agent` stores snapshots: directories, and buckets of S3 and similar stores. Blocking."""
+"""Where `snapshot agent` stores snapshots: directories, and buckets of S3, Azure and Google Cloud. Blocking."""
 
+import errno
 import os
 import re
 import shutil
@@ -8,12 +9,18 @@ from pathlib import Path
 from typing import BinaryIO, Protocol
 
 from agent.cli.snapshot import CHUNK_SIZE, open_private
-from agent.cli.snapshot_agent_settings import AwsStorage, LocalStorage
+from agent.cli.snapshot_agent_settings import AwsStorage, AzureBlobStorage, Destination, GoogleStorage
+from agent.clouds.azure_blob import AzureContainer
+from agent.clouds.buckets import Bucket
+from agent.clouds.google_storage import GoogleBucket
 from agent.clouds.s3 import S3Bucket
 from model.durable import sync_directory
 
-_NAME = re.compile(r"(?:.*/)?consul-([0-9]+)\.snap", re.DOTALL)
+_NAME = re.compile(r"consul-([0-9]+)\.snap")
 _PARTIAL = ".partial"
+MAX_RESERVE = 256 << 20
+RESERVE_SHARE = 0.05
+"""Snapshots leave this share of a disk free, or `MAX_RESERVE` bytes if that is less: a server may use the disk, too."""
 
 
 class SnapshotStore(Protocol):
@@ -35,12 +42,28 @@ def find_outdated(names: Iterable[str], retain: int) -> list[str]:
     return [name for _, name in by_id[: max(0, len(by_id) - retain)]]
 
 
+class ReservingWriter:
+    """Writes to a file, but does not fill its disk."""
+
+    def __init__(self, file: BinaryIO, directory: str) -> None:
+        self._file = file
+        self._directory = directory
+
+    def write(self, data: bytes) -> int:
+        """Write all bytes. Raises OSError, also if they would take from the disk's reserve."""
+        usage = shutil.disk_usage(self._directory)
+        # Some network file systems report no size.
+        if usage.total and usage.free - len(data) < min(MAX_RESERVE, usage.total * RESERVE_SHARE):
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), self._directory)
+        return self._file.write(data)
+
+
 class DirectoryStore:
     """A local directory."""
 
-    def __init__(self, settings: LocalStorage) -> None:
-        self.name = settings.path
-        self._directory = Path(settings.path)
+    def __init__(self, path: str) -> None:
+        self.name = path
+        self._directory = Path(path)
 
     def save(self, snapshot_id: int, source: BinaryIO) -> None:
         """Copy a snapshot; the file gets its name when it is complete."""
@@ -51,7 +74,7 @@ class DirectoryStore:
         source.seek(0)
         try:
             with open(partial, "wb", opener=open_private) as target:
-                shutil.copyfileobj(source, target, CHUNK_SIZE)
+                shutil.copyfileobj(source, ReservingWriter(target, str(self._directory)), CHUNK_SIZE)
                 target.flush()
                 os.fsync(target.fileno())
             partial.replace(file)
@@ -66,34 +89,43 @@ class DirectoryStore:
 
 
 class BucketStore:
-    """A bucket."""
+    """The objects of a bucket whose keys begin with `directory`; or, for a bucket that keeps versions, `static_key`."""
 
-    def __init__(self, settings: AwsStorage, env: Mapping[str, str]) -> None:
-        self._settings = settings
-        prefix = settings.s3_key_prefix.strip("/")
-        self._prefix = f"{prefix}/consul-" if prefix else "consul-"
-        self.name = f"s3://{settings.s3_bucket}/{prefix}"
-        self._bucket = S3Bucket(settings.bucket, env)
-        self._headers: dict[str, str] = {}
-        if settings.s3_enable_kms:
-            self._headers["X-Amz-Server-Side-Encryption"] = "aws:kms"
-            if settings.s3_kms_key:
-                self._headers["X-Amz-Server-Side-Encryption-Aws-Kms-Key-Id"] = settings.s3_kms_key
-        elif settings.s3_server_side_encryption:
-            self._headers["X-Amz-Server-Side-Encryption"] = "AES256"
+    def __init__(self, name: str, bucket: Bucket, directory: str = "", static_key: str = "") -> None:
+        self.name = name
+        self._bucket = bucket
+        self._directory = f"{directory}/" if directory else ""
+        self._static_key = static_key
 
     def save(self, snapshot_id: int, source: BinaryIO) -> None:
-        """Upload a snapshot in one request."""
-        key = self._settings.s3_static_snapshot_name or f"{self._prefix}{snapshot_id}.snap"
-        self._bucket.put(key, source, self._headers)
+        """Upload a snapshot."""
+        self._bucket.put(self._static_key or f"{self._directory}consul-{snapshot_id}.snap", source)
 
     def rotate(self, retain: int) -> None:
-        """Delete the oldest objects, unless the bucket keeps versions of a single one."""
-        if not self._settings.s3_static_snapshot_name:
-            for key in find_outdated(list(self._bucket.list(self._prefix)), retain):
-                self._bucket.delete(key)
+        """Delete the oldest objects. Those in other directories may be another cluster's."""
+        if not self._static_key:
+            names = (key.removeprefix(self._directory) for key in self._bucket.list(f"{self._directory}consul-"))
+            for name in find_outdated(names, retain):
+                self._bucket.delete(self._directory + name)
 
 
-def open_store(settings: LocalStorage | AwsStorage, env: Mapping[str, str]) -> SnapshotStore:
+def open_store(settings: Destination, env: Mapping[str, str]) -> SnapshotStore:
     """Create the store of a destination. Raises CloudError."""
-    return DirectoryStore(settings) if isinstance(settings, LocalStorage) else BucketStore(settings, env)
+    if isinstance(settings, AwsStorage):
+        bucket = S3Bucket(settings.bucket, env, _encryption_headers(settings))
+        directory = settings.s3_key_prefix.strip("/")
+        name = f"s3://{settings.s3_bucket}/{directory}"
+        return BucketStore(name, bucket, directory, settings.s3_static_snapshot_name)
+    if isinstance(settings, AzureBlobStorage):
+        name = f"azure://{settings.account_name}/{settings.container_name}"
+        return BucketStore(name, AzureContainer(settings.container, env))
+    if isinstance(settings, GoogleStorage):
+        return BucketStore(f"gs://{settings.bucket}", GoogleBucket(settings.bucket, env))
+    return DirectoryStore(settings.path)
+
+
+def _encryption_headers(settings: AwsStorage) -> dict[str, str]:
+    if settings.s3_enable_kms:
+        key = {"X-Amz-Server-Side-Encryption-Aws-Kms-Key-Id": settings.s3_kms_key} if settings.s3_kms_key else {}
+        return {"X-Amz-Server-Side-Encryption": "aws:kms", **key}
+    return {"X-Amz-Server-Side-Encryption": "AES256"} if settings.s3_server_side_encryption else {}

@@ -1,7 +1,8 @@
-"""Queries to cloud providers: the addresses of machines to join, and the agent's own identity.
+"""Requests to cloud providers: the addresses of machines to join, the agent's own identity, and object stores.
 
-asking       a bounded HTTP request
-auto_join    `provider=…` of retry_join: selects the provider and its settings
-aws, azure, gce, kubernetes    find the machines or pods that the settings select
-aws_account  credentials and region, as AWS's own tools find them
+api_requests    a bounded HTTP request
+auto_join       `provider=…` of retry_join: selects the provider and its settings
+aws, azure, gce, kubernetes                 find the machines or pods that the settings select
+aws_account, azure_account, google_account  credentials, as the providers' own tools find them
+buckets         the interface of object stores, which s3, azure_blob and google_storage implement
 """

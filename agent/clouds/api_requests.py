@@ -11,7 +11,7 @@ from agent.clouds.errors import CloudError
 from http_client import proxies
 from http_client.blocking import send
 from http_client.request import Request, Tls
-from http_client.response import ExchangeError
+from http_client.response import ExchangeError, Head
 
 TIMEOUT = 10.0
 """Seconds for a response of a cloud API, or of the instance metadata service."""
@@ -37,14 +37,22 @@ def send_request(
     method: str | None = None,
     tls: ssl.SSLContext | None = None,
     timeout: float = TIMEOUT,
-    source: BinaryIO | None = None,
 ) -> bytes:
-    """Send a request, whose body is continued by the file `source`; returns the response's body. Raises CloudError."""
+    """Send a request, and follow redirects; returns the response's body. Raises CloudError."""
     request = Request(method or ("GET" if body is None else "POST"), url, list(headers.items()), body or b"")
+    return exchange(request, timeout, Tls(tls) if tls is not None else None, redirects=_MAX_REDIRECTS)[1]
+
+
+def exchange(
+    request: Request, timeout: float, tls: Tls | None = None, source: BinaryIO | None = None, redirects: int = 0
+) -> tuple[Head, bytes]:
+    """Send a request, whose body is continued by the file `source`; returns a successful response.
+
+    Raises CloudError.
+    """
+    url = request.url
     try:
-        trust = Tls(tls) if tls is not None else None
-        redirects = _MAX_REDIRECTS if source is None else 0  # A file is read only once.
-        with send(request, timeout, trust, source=source, redirects=redirects) as response:
+        with send(request, timeout, tls, source=source, redirects=redirects) as response:
             data = response.read(MAX_RESPONSE + 1)
     except ExchangeError as error:
         raise CloudError(f"Error asking {_strip_query(url)}: {error}") from None
@@ -54,7 +62,7 @@ def send_request(
         raise ErrorResponse(text, response.status)
     if len(data) > MAX_RESPONSE:
         raise CloudError(f"Error asking {_strip_query(url)}: the answer has more than {MAX_RESPONSE} bytes")
-    return data
+    return response.head, data
 
 
 def request_json(

@@ -1,25 +1,27 @@
 """A client of S3, and of other stores that speak its protocol. Blocking.
 
-Source: https://docs.aws.amazon.com/AmazonS3/latest/API/ (PutObject, ListObjectsV2, DeleteObject).
+Source: https://docs.aws.amazon.com/AmazonS3/latest/API/ (PutObject, multipart uploads, ListObjectsV2, DeleteObject).
 """
 
+import contextlib
 import hashlib
 import ipaddress
+import os
 import time
 from collections.abc import Iterator, Mapping
 from typing import BinaryIO, NamedTuple
 from urllib.parse import quote, urlencode, urlsplit
-from xml.etree import ElementTree
+from xml.sax.saxutils import escape
 
-from agent.clouds.api_requests import send_request
 from agent.clouds.aws_account import assume_role, find_credentials, find_region, validate_credentials
+from agent.clouds.buckets import MAX_PAGES, check_endpoint, parse_xml, read_parts, send_to_store
 from agent.clouds.errors import CloudError
+from http_client.response import Head
 from model.aws_regions import is_region, region_domain
 from model.aws_signature import Credentials, Scope, sign_request
 
-TIMEOUT = 60.0
-"""Seconds in which a store has to take or send something."""
-MAX_PAGES = 1000
+MAX_SINGLE_UPLOAD = 5_000_000_000
+"""Bytes that S3 takes in one request. An upload in parts needs more permissions, so only larger files get one."""
 CHUNK_SIZE = 1 << 20
 
 
@@ -40,51 +42,57 @@ class S3Settings(NamedTuple):
 
 
 class S3Bucket:
-    """A bucket. All methods raise CloudError."""
+    """Implements `Bucket`."""
 
-    def __init__(self, settings: S3Settings, env: Mapping[str, str]) -> None:
+    def __init__(self, settings: S3Settings, env: Mapping[str, str], headers: Mapping[str, str] = {}) -> None:
+        """Check the settings; `headers` are those of new objects. Raises CloudError."""
         self._settings = settings
+        self._headers = headers
         self._env = env
         self._region = settings.region or find_region(env)
         if not self._region:
             raise CloudError("the S3 region is missing")
         domain = region_domain(self._region)
-        endpoint = settings.endpoint or env.get("AWS_S3_ENDPOINT") or f"https://s3.{self._region}.{domain}"
-        if "://" not in endpoint:
-            endpoint = f"https://{endpoint}"
-        parts = urlsplit(endpoint)
-        if parts.scheme not in ("http", "https") or not parts.hostname:
-            raise CloudError(f"the S3 endpoint {endpoint!r} is not a URL of http or https")
+        base = check_endpoint("S3", settings.endpoint or env.get("AWS_S3_ENDPOINT") or f"s3.{self._region}.{domain}")
+        parts = urlsplit(base)
         self._sts = settings.sts_endpoint or f"https://sts.{self._region}.{domain}/"
         if not settings.sts_endpoint and not is_region(self._region):
             self._sts = "https://sts.amazonaws.com/"  # The region is a name of another store.
-        base = endpoint.rstrip("/")
         # A name with a dot does not fit the certificate for the domain.
-        if settings.force_path_style or "." in settings.bucket or _is_address(parts.hostname):
+        if settings.force_path_style or "." in settings.bucket or _is_address(parts.hostname or ""):
             self._url = f"{base}/{quote(settings.bucket, safe='')}"
         else:
-            self._url = f"{parts.scheme}://{settings.bucket}.{parts.netloc}{parts.path.rstrip('/')}"
+            self._url = f"{parts.scheme}://{settings.bucket}.{parts.netloc}{parts.path}"
 
-    def put(self, key: str, source: BinaryIO, headers: Mapping[str, str]) -> None:
+    def put(self, key: str, source: BinaryIO) -> None:
         """Store a file, from its beginning."""
-        source.seek(0)
-        digest = hashlib.sha256()
-        while chunk := source.read(CHUNK_SIZE):
-            digest.update(chunk)
-        source.seek(0)
-        self._send("PUT", quote(key, safe="/-_.~"), dict(headers), digest.hexdigest(), source)
+        if source.seek(0, os.SEEK_END) > MAX_SINGLE_UPLOAD:
+            self._put_parts(key, source)
+        else:
+            self._send("PUT", key, {}, self._headers, source=source)
+
+    def _put_parts(self, key: str, source: BinaryIO) -> None:
+        _, response = self._send("POST", key, {"uploads": ""}, self._headers)
+        fields = dict(parse_xml(self._url, response, "InitiateMultipartUploadResult"))
+        upload = {"uploadId": fields.get("UploadId", "")}
+        try:
+            parts = []
+            for number, part in enumerate(read_parts(source), 1):
+                head, _ = self._send("PUT", key, {"partNumber": str(number), **upload}, body=part)
+                parts.append(f"<Part><PartNumber>{number}</PartNumber><ETag>{escape(head.get('etag'))}</ETag></Part>")
+            document = f"<CompleteMultipartUpload>{''.join(parts)}</CompleteMultipartUpload>"
+            _, response = self._send("POST", key, upload, {"Content-Type": "application/xml"}, document.encode())
+            parse_xml(self._url, response, "CompleteMultipartUploadResult")  # An error may have the status 200.
+        except (CloudError, OSError):
+            with contextlib.suppress(CloudError):
+                self._send("DELETE", key, upload)  # Parts are kept, and billed, until their upload is aborted.
+            raise
 
     def list(self, prefix: str) -> Iterator[str]:
         """Iterate over the keys with a prefix."""
         query = {"list-type": "2", "prefix": prefix}
         for _ in range(MAX_PAGES):
-            page = self._send("GET", f"?{urlencode(query, quote_via=quote, safe='')}", {})
-            try:
-                fields = [
-                    (item.tag.rpartition("}")[2], item.text or "") for item in ElementTree.fromstring(page).iter()
-                ]
-            except ElementTree.ParseError:
-                raise CloudError(f"{self._url}: the list of objects is malformed") from None
+            fields = parse_xml(self._url, self._send("GET", "", query)[1], "ListBucketResult")
             yield from (text for name, text in fields if name == "Key")
             token = dict(fields).get("NextContinuationToken")
             if not token:
@@ -93,18 +101,38 @@ class S3Bucket:
 
     def delete(self, key: str) -> None:
         """Delete an object."""
-        self._send("DELETE", quote(key, safe="/-_.~"), {})
+        self._send("DELETE", key, {})
 
     def _send(
-        self, method: str, path: str, headers: dict[str, str], digest: str = "", source: BinaryIO | None = None
-    ) -> bytes:
-        url = f"{self._url}/{path}"
-        headers["X-Amz-Content-Sha256"] = digest = digest or hashlib.sha256().hexdigest()
+        self,
+        method: str,
+        key: str,
+        query: Mapping[str, str],
+        headers: Mapping[str, str] = {},
+        body: bytes = b"",
+        source: BinaryIO | None = None,
+    ) -> tuple[Head, bytes]:
+        """Sign and send a request, whose body is either `body` or the whole file `source`."""
+        url = f"{self._url}/{quote(key)}" + (f"?{urlencode(query, quote_via=quote)}" if query else "")
+        digest = hashlib.sha256(body)
+        if source is not None:
+            source.seek(0)
+            while chunk := source.read(CHUNK_SIZE):
+                digest.update(chunk)
+            source.seek(0)
+        headers = {**headers, "X-Amz-Content-Sha256": digest.hexdigest()}
         timestamp = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
         signed = sign_request(
-            self._find_credentials(), Scope("s3", self._region), method, url, headers, b"", timestamp, digest
+            self._find_credentials(),
+            Scope("s3", self._region),
+            method,
+            url,
+            headers,
+            b"",
+            timestamp,
+            digest.hexdigest(),
         )
-        return send_request(url, signed, method=method, timeout=TIMEOUT, source=source)
+        return send_to_store(method, url, signed, body, source)
 
     def _find_credentials(self) -> Credentials:
         """Return valid credentials: temporary ones expire between two snapshots."""

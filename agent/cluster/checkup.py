@@ -7,6 +7,7 @@ import enum
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
+from agent.cluster.snapshot_agents import SnapshotAgent
 from gossip.consul import parse_server
 from gossip.core import Member, Status
 
@@ -81,6 +82,7 @@ class Facts(NamedTuple):
     is_encrypted: bool = False
     is_dev: bool = False
     releases: Mapping[str, str] = {}
+    snapshot_agents: Sequence[SnapshotAgent] = ()
 
 
 def judge(facts: Facts) -> list[Finding]:
@@ -95,6 +97,7 @@ def judge(facts: Facts) -> list[Finding]:
         _judge_disk,
         _judge_certificates,
         _judge_sidecars,
+        _judge_snapshots,
         _judge_encryption,
         _judge_versions,
     )
@@ -238,6 +241,24 @@ def _judge_sidecars(facts: Facts) -> Iterator[Finding]:
             f"proxies run for all {facts.sidecars} sidecars" if facts.sidecars > 1 else "the proxy of the sidecar runs"
         )
         yield Finding(Result.OK, "sidecars", text)
+
+
+def _judge_snapshots(facts: Facts) -> Iterator[Finding]:
+    for service in sorted({agent.service for agent in facts.snapshot_agents}):
+        alive = [agent for agent in facts.snapshot_agents if agent.service == service and agent.is_alive]
+        if saving := next((agent for agent in alive if agent.is_saving), None):
+            yield Finding(Result.OK, "snapshots", f"{service} saves them on {saving.node}")
+        elif failing := next((agent for agent in alive if agent.is_saving is False), None):
+            text = f"{service} cannot save them on {failing.node}: {failing.output}"
+            advice = "The snapshot agent keeps trying. Until it succeeds, save them with `lictor snapshot save FILE`."
+            yield Finding(Result.FAULT, "snapshots", text, advice)
+        elif alive:
+            text = f"no agent of {service} has saved one since it started"
+            advice = "If this lasts, look at the log of `lictor snapshot agent`: it may not get its lock."
+            yield Finding(Result.WARNING, "snapshots", text, advice)
+        else:
+            advice = "Start `lictor snapshot agent` again. If it is gone for good: `lictor services deregister -id=ID`"
+            yield Finding(Result.FAULT, "snapshots", f"no agent of {service} is running", advice)
 
 
 def _judge_encryption(facts: Facts) -> Iterator[Finding]:

@@ -4,6 +4,7 @@ All probes run at once, each with a time-out; `agent.cluster.checkup` judges wha
 """
 
 import asyncio
+import contextlib
 import random
 import shutil
 import time
@@ -13,6 +14,7 @@ from pathlib import Path
 from cryptography import x509
 
 from agent.cluster.checkup import Certificate, Facts, is_well, judge
+from agent.cluster.snapshot_agents import ALIVE_CHECK, SnapshotAgent, read_snapshot_agents
 from agent.cluster.unavailability import is_unavailability
 from agent.config.settings import Config
 from agent.config.version import VERSION
@@ -24,7 +26,7 @@ from gossip.core import Member, Status
 from model.errors import RpcError
 from model.goerrors import go_text, lookup_text
 from model.structs.base import Empty
-from model.structs.catalog_rpc import DCSpecificRequest
+from model.structs.catalog_rpc import ChecksInStateRequest, DCSpecificRequest, ServiceSpecificRequest
 from model.structs.operator import RaftStats
 
 PROBE_TIMEOUT = 4.0
@@ -57,7 +59,10 @@ async def check(request: ApiRequest) -> dict[str, object]:
     }
     _turn = _turn or asyncio.Semaphore(1)
     async with _turn:
-        findings = judge(await collect_facts(agent, members, sidecars))
+        facts, snapshot_agents = await asyncio.gather(
+            collect_facts(agent, members, sidecars), _find_snapshot_agents(request)
+        )
+    findings = judge(facts._replace(snapshot_agents=snapshot_agents))
     return {"Healthy": is_well(findings), "Findings": [finding.document() for finding in findings]}
 
 
@@ -118,6 +123,22 @@ async def _find_leader(agent: AgentContext) -> str | None:
     except RpcError as error:
         return agent.explain_unavailability() if is_unavailability(error.text) else error.text
     return "" if leader else agent.explain_unavailability()
+
+
+async def _find_snapshot_agents(request: ApiRequest) -> list[SnapshotAgent]:
+    """Return the snapshot agents that the caller may see, whatever their service; none if no server responds."""
+    datacenter = request.agent.config.datacenter
+    agents = []
+    with contextlib.suppress(RpcError, TimeoutError):
+        async with asyncio.timeout(PROBE_TIMEOUT):
+            selection = ChecksInStateRequest(
+                datacenter=datacenter, allow_stale=True, state="any", filter=f'Name == "{ALIVE_CHECK}"'
+            )
+            checks = (await request.call("Health.ChecksInState", selection)).health_checks
+            for service in {check.service_name for check in checks or () if check.service_name}:
+                args = ServiceSpecificRequest(datacenter=datacenter, allow_stale=True, service_name=service)
+                agents += read_snapshot_agents((await request.call("Health.ServiceNodes", args)).nodes or ())
+    return agents
 
 
 async def _call_server(agent: AgentContext, member: Member) -> float | str | None:

@@ -353,16 +353,27 @@ An asterisk stands for many small callers or targets together. What a server doe
             Flag("aws-session-token", "Session of -aws-access-key-id, if it is temporary."),
             Flag("aws-sts-endpoint", "URL of the service for temporary credentials."),
             Flag("aws-web-identity-token-file", "File with the token for -aws-role-arn.", names="file"),
-            Flag("azure-blob-container-name", "Not supported."),
+            Flag("azure-blob-account-key", "Key of the storage account; by default, the host's identity is used."),
+            Flag("azure-blob-account-name", "Storage account at Azure."),
+            Flag("azure-blob-container-name", "Container for snapshots; replaces -local-path."),
+            Flag("azure-blob-endpoint", "URL of the account's blobs, if it is not the one of the environment."),
+            Flag("azure-blob-environment", "Azure's cloud, such as AZURECHINACLOUD (AZUREPUBLICCLOUD)."),
+            Flag("azure-blob-service-principal-id", "Client ID of a service principal, in place of the account's key."),
+            Flag("azure-blob-service-principal-secret", "Secret of the service principal."),
+            Flag("azure-blob-tenant-id", "Tenant of the service principal."),
             Flag("config-dir", "Directory with JSON configuration files; can be repeated.", "list", names="file"),
             Flag("config-file", "JSON configuration file; can be repeated.", "list", names="file"),
             Flag("deregister-after", "Time after which the service of a dead agent is removed; 0: never (72h)."),
-            Flag("gcs-bucket", "Not supported."),
+            Flag("gcs-bucket", "Bucket of Google Cloud Storage for snapshots; replaces -local-path."),
             Flag("interval", "Time between two snapshots; 0: take a single one and exit (1h)."),
             Flag("local-path", "Directory for snapshots (the working directory).", names="file"),
             Flag("local-scratch-path", "Directory for temporary files (that of the system).", names="file"),
             Flag("lock-key", "Key of the lock that only one agent holds (consul-snapshot/lock)."),
             Flag("log-level", "Lowest level to log: trace, debug, info, warn, error (info)."),
+            Flag("login-auth-method", "Auth method to log in with, in place of a token."),
+            Flag("login-bearer-token", "Credential for the auth method. Other users may see the command line."),
+            Flag("login-bearer-token-file", "File with the credential; replaces -login-bearer-token.", names="file"),
+            Flag("login-meta", "Metadata of the login, stored with the token.", "map"),
             Flag("max-failures", "Failures after which another agent gets its turn (3).", "int", None),
             Flag("retain", "Number of snapshots to keep; 0: all (30).", "int", None),
             Flag("service", "Name of the service as which the agent registers itself (consul-snapshot)."),
@@ -370,12 +381,13 @@ An asterisk stands for many small callers or targets together. What a server doe
             Flag("syslog-facility", "Facility of syslog (LOCAL0)."),
         ),
         """
-Saves the cluster's state regularly to a directory, or to S3 and other stores with its protocol, and deletes old
-snapshots. Several agents can run: the one that holds a lock in the cluster saves snapshots, and another one takes over
-when it fails. Flags and configuration files are those of Consul Enterprise.
+Saves the cluster's state regularly to a directory, to S3 and other stores with its protocol, to Azure Blob Storage or
+to Google Cloud Storage, and deletes old snapshots. Several agents can run: the one that holds a lock in the cluster
+saves snapshots, and another one takes over when it fails. Flags and configuration files are those of Consul Enterprise.
 
     $ lictor snapshot agent -local-path=/var/backups/consul -retain=48
     $ lictor snapshot agent -interval=0 -aws-s3-region=eu-west-1 -aws-s3-bucket=backups
+    $ lictor snapshot agent -gcs-bucket=backups -login-auth-method=k8s -login-bearer-token-file=/run/token
 """,
         "",
         BOTH,

@@ -6,17 +6,18 @@ from typing import BinaryIO
 
 import pytest
 
+from agent.clouds import buckets, s3
 from agent.clouds.errors import CloudError
 from agent.clouds.s3 import S3Bucket, S3Settings
-from tests.support.s3 import KEY, REGION, SECRET, Store, s3_store, signature
+from tests.support.s3 import KEY, REGION, SECRET, S3Store, signature
 
 ENV = {"AWS_EC2_METADATA_DISABLED": "true", "HOME": "/nonexistent"}
 EMPTY = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855"
 
 
 @pytest.fixture
-def store() -> Iterator[Store]:
-    with s3_store() as running:
+def store() -> Iterator[S3Store]:
+    with S3Store() as running:
         yield running
 
 
@@ -26,7 +27,7 @@ def _file(content: bytes) -> BinaryIO:
     return file
 
 
-def _settings(store: Store) -> S3Settings:
+def _settings(store: S3Store) -> S3Settings:
     return S3Settings("backups", REGION, store.url, access_key_id=KEY, secret_access_key=SECRET)
 
 
@@ -41,25 +42,26 @@ def test_the_store_checks_signatures_as_amazon_does() -> None:
     assert signature("GET", "/test.txt", headers, "host;range;x-amz-content-sha256;x-amz-date") == expected
 
 
-def test_objects_are_stored_listed_and_deleted(store: Store) -> None:
-    bucket = S3Bucket(_settings(store), ENV)
-    keys = [f"some prefix/ä+b&c={number}" for number in range(5)]
-    for key in keys:
-        bucket.put(key, _file(key.encode()), {"X-Amz-Server-Side-Encryption": "AES256"})
-    bucket.put("other", _file(b""), {})
-    assert store.objects[f"/backups/{keys[0]}"] == keys[0].encode()
-    assert list(bucket.list("some prefix/ä+")) == keys
-    bucket.delete(keys[0])
-    assert list(bucket.list("some prefix/")) == keys[1:]
+def test_a_large_file_is_uploaded_in_parts_of_which_none_stays(store: S3Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(s3, "MAX_SINGLE_UPLOAD", 5)
+    monkeypatch.setattr(buckets, "PART_SIZE", 4)
+    bucket = S3Bucket(_settings(store), ENV, {"X-Amz-Server-Side-Encryption": "AES256"})
+    bucket.put("a", _file(b"0123456789"))
+    store.loses_parts = True
+    bucket.put("small", _file(b"01234"))
+    with pytest.raises(CloudError, match="InternalError: Try again"):
+        bucket.put("b", _file(b"0123456789"))
+    assert store.objects == {"/backups/a": b"0123456789", "/backups/small": b"01234"}
+    assert store.encryption == {"AES256"} and not store.uploads
 
 
-def test_a_wrong_secret_and_a_busy_store_are_named(store: Store) -> None:
+def test_a_wrong_secret_and_a_busy_store_are_named(store: S3Store) -> None:
     wrong = S3Bucket(_settings(store)._replace(secret_access_key="wrong"), ENV)
     with pytest.raises(CloudError, match="status 403: SignatureDoesNotMatch"):
-        wrong.put("a", _file(b"1"), {})
+        wrong.put("a", _file(b"1"))
     store.failures = 1
     with pytest.raises(CloudError, match="status 503: SlowDown: Please reduce your request rate"):
-        S3Bucket(_settings(store), ENV).put("a", _file(b"1"), {})
+        S3Bucket(_settings(store), ENV).put("a", _file(b"1"))
     assert not store.objects
 
 

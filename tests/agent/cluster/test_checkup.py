@@ -6,7 +6,9 @@ import pytest
 
 from agent.cluster.checkup import DAY, Certificate, Facts, Result, describe_offset, is_well, judge
 from agent.cluster.preinstall import HostFacts, KubernetesFacts, judge_host, judge_kubernetes
+from agent.cluster.snapshot_agents import ALIVE_CHECK, SAVING_CHECK, read_snapshot_agents
 from gossip.core import Status
+from model.structs.catalog import CheckServiceNode, HealthCheck
 from tests.agent.cluster.test_unavailability import CLIENT, server
 
 WELL: dict[str, Any] = {
@@ -122,3 +124,27 @@ def test_a_kubernetes_cluster_before_the_installation() -> None:
     findings = list(judge_kubernetes(KubernetesFacts((1, 9), (1, 28), 1, ["Namespace"])))
     assert [finding.result for finding in findings] == ["fault", "warning", "fault"]
     assert "1.28 or newer" in findings[0].text and "Namespace" in findings[2].text
+
+
+def _snapshot_agent(node: str, saving: str = "", alive: str = "passing", gossip: str = "passing") -> CheckServiceNode:
+    checks = [
+        HealthCheck(node=node, check_id="serfHealth", status=gossip),
+        HealthCheck(node=node, name=ALIVE_CHECK, service_name="backup", status=alive),
+        HealthCheck(node=node, name=SAVING_CHECK, service_name="backup", status=saving, output="status 403"),
+    ]
+    return CheckServiceNode(checks=checks if saving else checks[:2])
+
+
+@pytest.mark.parametrize(
+    ("instances", "result", "text"),
+    [
+        ([_snapshot_agent("a", "critical"), _snapshot_agent("b", "passing")], "ok", "backup saves them on b"),
+        ([_snapshot_agent("a"), _snapshot_agent("b", "critical")], "fault", "cannot save them on b: status 403"),
+        ([_snapshot_agent("a", "passing", gossip="critical"), _snapshot_agent("b")], "warning", "no agent of backup"),
+        ([_snapshot_agent("a", "critical", alive="critical")], "fault", "no agent of backup is running"),
+    ],
+)
+def test_snapshots_need_one_agent_that_saves_them(instances: list[CheckServiceNode], result: str, text: str) -> None:
+    findings = judge(Facts(**WELL, snapshot_agents=read_snapshot_agents(instances)))
+    (finding,) = [finding for finding in findings if finding.subject == "snapshots"]
+    assert finding.result == result and text in finding.text

@@ -1,0 +1,37 @@
+"""The state of snapshot agents, as their checks in the catalog show it. Pure."""
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from model.structs.catalog import CheckServiceNode
+
+ALIVE_CHECK = "Consul Snapshot Agent Alive"
+SAVING_CHECK = "Consul Snapshot Agent Saving Snapshots"
+"""The names of the checks; only an agent that has held the lock has the second one."""
+
+
+class SnapshotAgent(NamedTuple):
+    """A snapshot agent. `is_saving` is None for one that waits for the lock; else `output` has the last result."""
+
+    service: str
+    node: str
+    is_alive: bool
+    is_saving: bool | None = None
+    output: str = ""
+
+
+def read_snapshot_agents(instances: Iterable[CheckServiceNode]) -> list[SnapshotAgent]:
+    """Return the snapshot agents among instances of services."""
+    agents = []
+    for instance in instances:
+        checks = {check.name: check for check in instance.checks or ()}
+        if ALIVE_CHECK not in checks:
+            continue
+        alive, saving = checks[ALIVE_CHECK], checks.get(SAVING_CHECK)
+        # The checks of a node that has failed stay as they were.
+        has_failed = any(check.check_id == "serfHealth" and check.status != "passing" for check in checks.values())
+        agent = SnapshotAgent(alive.service_name, alive.node, alive.status == "passing" and not has_failed)
+        if saving is not None:
+            agent = agent._replace(is_saving=saving.status == "passing", output=saving.output)
+        agents.append(agent)
+    return agents
