@@ -19,7 +19,7 @@ from connect_proxy.relay import Side
 from connect_proxy.session import MuxStream, Session, negotiated_alpn
 from eventloop.tasks import Tasks
 from mesh.intentions import decide
-from mesh.snapshot.parts import FilterChain, Listener, Snapshot, TcpProxy, TrustBundle
+from mesh.snapshot.parts import PLAIN_TIMEOUT, FilterChain, Listener, Snapshot, TcpProxy, TrustBundle
 from mesh.snapshot.requests import Authorization
 from mesh.spiffe import ServiceIdentity
 from model.goerrors import accept_text, format_address, system_text
@@ -29,6 +29,8 @@ log = logging.getLogger("lictor.connect.proxy")
 HANDSHAKE_TIMEOUT = 10.0
 ACCEPT_BACKOFF = 1.0
 """Seconds until connections are accepted again after the system refused one."""
+_TLS_HANDSHAKE = b"\x16"
+"""The first byte of a caller with TLS."""
 ListenAddress = tuple[str, int]
 """Address (or path) and port of a listener, as its snapshot has them."""
 
@@ -68,6 +70,8 @@ class ProxyListener:
         """Connections that are not proxied yet."""
         self._callers: dict[Side, CallerIdentity | None] = {}
         """The accepted connections, with the identity of the caller where an intention allowed it."""
+        self._plain_callers: set[Side] = set()
+        """Those of them without TLS, at a listener that has it."""
         self._sessions: set[Session] = set()
         """Connections over which other proxies open streams."""
         self._is_service_down = False
@@ -78,8 +82,16 @@ class ProxyListener:
         """Return the chain for callers that name no port; TLS, limits and intentions are the same for all."""
         return self.listener.chains[0]
 
+    @property
+    def _plain_chain(self) -> FilterChain | None:
+        """Return the chain for callers without TLS, where they are let in beside the others."""
+        plain = (chain for chain in self.listener.chains if chain.plain_only)
+        return next((chain for chain in plain if isinstance(chain.proxy, TcpProxy) and chain.proxy.clusters), None)
+
     def _select_chain(self, caller: Caller) -> FilterChain:
         """Return the chain for a caller, by the port that it named in the handshake."""
+        if not caller.uris and (plain := self._plain_chain) is not None:
+            return plain
         return next(
             (chain for chain in self.listener.chains if caller.protocol in chain.protocols), self._default_chain
         )
@@ -114,8 +126,9 @@ class ProxyListener:
 
     async def _serve(self, connection: socket.socket, address: object) -> None:
         """Complete the handshake, then proxy the connection or its streams."""
-        is_refused = True
+        is_refused, is_plain = True, False
         try:
+            is_plain = self._plain_chain is not None and not await _begins_with_tls(connection)
             is_refused = self._is_service_down and not await self._has_service_recovered()
         finally:
             if is_refused:
@@ -123,7 +136,7 @@ class ProxyListener:
         if is_refused:
             return
         # The context is the current one, so a renewed identity needs no new socket.
-        tls = InboundTls(self.state.inbound_tls) if self._default_chain.tls is not None else None
+        tls = InboundTls(self.state.inbound_tls) if self._default_chain.tls is not None and not is_plain else None
         downstream = Side(SocketChannel(connection), tls)
         accepted = False
         try:
@@ -133,6 +146,9 @@ class ProxyListener:
                 downstream.close()
         if not accepted:
             return
+        if is_plain:
+            self._plain_callers.add(downstream)
+            downstream.when_closed(lambda: self._plain_callers.discard(downstream))
         if tls is None:
             await self._proxy_connection(downstream, Caller(address))
             return
@@ -255,8 +271,11 @@ class ProxyListener:
         proxy = self._default_chain.proxy
         if not isinstance(proxy, TcpProxy) or proxy.authorization is None:
             return
+        is_closed = self._plain_chain is None
         for downstream, source in list(self._callers.items()):
-            if source is not None and not _is_allowed(source, proxy.authorization):
+            if (is_closed and downstream in self._plain_callers) or (
+                source is not None and not _is_allowed(source, proxy.authorization)
+            ):
                 self.state.counters["ended"] += 1
                 log.info(
                     "closed a connection, now denied by intention: source=%s destination=%s", source, self.state.service
@@ -379,6 +398,22 @@ class Listeners:
         with contextlib.suppress(asyncio.CancelledError):
             await asyncio.gather(*(listener.drain(drain) for listener in listeners))
             await self.state.close()
+
+
+async def _begins_with_tls(connection: socket.socket) -> bool:
+    """Return whether a caller begins a handshake; its data stays unread."""
+    loop, is_readable = asyncio.get_running_loop(), asyncio.Event()
+    loop.add_reader(connection.fileno(), is_readable.set)
+    try:
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(is_readable.wait(), PLAIN_TIMEOUT)
+        return connection.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT) in (_TLS_HANDSHAKE, b"")
+    except BlockingIOError:
+        return False
+    except OSError:
+        return True  # It is gone, as the handshake will find.
+    finally:
+        loop.remove_reader(connection.fileno())
 
 
 def _can_serve(listener: Listener) -> bool:

@@ -14,8 +14,19 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
 from mesh.chains import L7_PROTOCOLS
-from mesh.direct_response_rules import HOST, host_problem, mirrors_problem, response_problem
+from mesh.direct_response_rules import (
+    HOST,
+    TOKEN,
+    authorities_problem,
+    backend_tls_problem,
+    fault_problem,
+    host_problem,
+    mirrors_problem,
+    persistence_problem,
+    response_problem,
+)
 from mesh.gateway_rules import check_limits
+from mesh.gateway_tokens import requirement_problem
 from mesh.header_rules import MAX_PARAMETER_BYTES, headers_problem, headers_size_problem, line_problem
 from mesh.service_ports import port_problem
 from mesh.tls_rules import check_tls
@@ -24,6 +35,7 @@ from model.errors import RpcError
 from model.structs.api_gateway import (
     APIGatewayConfigEntry,
     APIGatewayListener,
+    APIGatewayPolicy,
     FileSystemCertificateConfigEntry,
     HTTPCors,
     HTTPFilters,
@@ -46,10 +58,10 @@ from model.structs.config_entries import GatewayTLSConfig
 GATEWAY, BOUND, CERTIFICATE = "api-gateway", "bound-api-gateway", "inline-certificate"
 CERTIFICATE_KINDS = (CERTIFICATE, "file-system-certificate")
 HTTP_ROUTE, TCP_ROUTE = "http-route", "tcp-route"
+UDP = "udp"
 _HEADER_KINDS = ("present", "exact", "prefix", "suffix", "regex")
 _QUERY_KINDS = ("present", "exact", "regex")
 _ORIGIN = re.compile(r"\*|https?://(\*|(\*\.)?([a-zA-Z0-9-]+\.)*[a-zA-Z0-9-]+)(:[0-9]{1,5})?")
-_TOKEN = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]{1,256}")
 _PATH_KINDS = ("exact", "prefix", "regex", "below")
 
 
@@ -71,23 +83,50 @@ def normalize_gateway(entry: APIGatewayConfigEntry) -> APIGatewayConfigEntry:
     if entry.defaults is not None:
         check_limits("Defaults", entry.defaults)
     names, ports = set(), set()
-    first_by_port: dict[int, APIGatewayListener] = {}
+    first_by_port: dict[tuple[int, bool], APIGatewayListener] = {}
     for listener in listeners:
         if listener.name in names:
             raise RpcError(f"found multiple listeners with the name {listener.name!r}".replace("'", '"'))
         names.add(listener.name)
-        if (listener.port, listener.hostname) in ports:
+        port = listener.port, listener.protocol == UDP
+        if (port, listener.hostname) in ports:
             raise RpcError(
                 f"listener {listener.name!r} has the port and hostname of another listener".replace("'", '"')
             )
-        ports.add((listener.port, listener.hostname))
-        first = first_by_port.setdefault(listener.port, listener)
+        ports.add((port, listener.hostname))
+        first = first_by_port.setdefault(port, listener)
         if _transport_protocol(entry, first) != _transport_protocol(entry, listener):
             raise RpcError(f'listeners "{first.name}" and "{listener.name}" cannot be merged')
         _check_listener(listener)
+        if problem := _client_validation_problem(entry, listener) or _policies_problem(listener):
+            raise RpcError(f'listener "{listener.name}": {problem}')
+    client_certificate = entry.client_certificate and _with_kind(entry.client_certificate)
+    if client_certificate is not None:
+        _check_certificate_reference(client_certificate)
     # Go's client writes the section also when it is empty.
     tls = None if gateway_tls == GatewayTLSConfig() else gateway_tls
-    return msgspec.structs.replace(entry, kind=GATEWAY, tls=tls, listeners=listeners or None, status=Status())
+    return msgspec.structs.replace(
+        entry, kind=GATEWAY, tls=tls, listeners=listeners, client_certificate=client_certificate, status=Status()
+    )
+
+
+def _client_validation_problem(gateway: APIGatewayConfigEntry, listener: APIGatewayListener) -> str:
+    validation = listener.tls.client_validation
+    if validation is None:
+        return ""
+    if not listener.tls.certificates and not has_own_certificate(gateway, listener):
+        return "TLS.ClientValidation needs a listener at which TLS ends"
+    problem = authorities_problem(validation.ca_certificates)
+    return problem and f"TLS.ClientValidation.CACertificates {problem}"
+
+
+def _policies_problem(listener: APIGatewayListener) -> str:
+    for field, policy in (("Default", listener.default), ("Override", listener.override)):
+        if policy is not None and listener.protocol not in L7_PROTOCOLS:
+            return f"{field}.JWT needs a listener for HTTP"
+        if policy is not None and (problem := requirement_problem(policy.jwt)):
+            return f"{field}.{problem}"
+    return ""
 
 
 def has_own_certificate(gateway: APIGatewayConfigEntry, listener: APIGatewayListener) -> bool:
@@ -96,7 +135,7 @@ def has_own_certificate(gateway: APIGatewayConfigEntry, listener: APIGatewayList
     return (
         tls is not None
         and (tls.enabled or tls.sds is not None)
-        and listener.protocol != "tls"
+        and listener.protocol not in ("tls", UDP)
         and not listener.tls.certificates
     )
 
@@ -113,19 +152,34 @@ def _transport_protocol(gateway: APIGatewayConfigEntry, listener: APIGatewayList
 
 def _normalize_listener(listener: APIGatewayListener) -> APIGatewayListener:
     references = listener.tls.certificates
-    certificates = [
-        msgspec.structs.replace(reference, kind=reference.kind or CERTIFICATE) for reference in references or ()
-    ]
+    certificates = [_with_kind(reference) for reference in references or ()]
     tls = msgspec.structs.replace(listener.tls, certificates=certificates if references is not None else None)
-    return msgspec.structs.replace(listener, protocol=listener.protocol.lower(), tls=tls)
+    return msgspec.structs.replace(
+        listener,
+        protocol=listener.protocol.lower(),
+        tls=tls,
+        default=_unless_empty(listener.default),
+        override=_unless_empty(listener.override),
+    )
+
+
+def _with_kind(certificate: ResourceReference) -> ResourceReference:
+    return msgspec.structs.replace(certificate, kind=certificate.kind or CERTIFICATE)
+
+
+def _unless_empty(policy: APIGatewayPolicy | None) -> APIGatewayPolicy | None:
+    """Return None for a policy without providers, as consul-k8s writes for every listener."""
+    return policy if policy is not None and policy.jwt is not None and policy.jwt.providers else None
 
 
 def _check_listener(listener: APIGatewayListener) -> None:
-    if listener.protocol not in (*L7_PROTOCOLS, "tcp", "tls"):
-        protocols = "'tcp', 'tls', 'http', 'http2', or 'grpc'"
+    if listener.protocol not in (*L7_PROTOCOLS, "tcp", "tls", UDP):
+        protocols = "'tcp', 'tls', 'udp', 'http', 'http2', or 'grpc'"
         raise RpcError(f'unsupported listener protocol "{listener.protocol}", must be one of {protocols}')
     if listener.protocol == "tcp" and listener.hostname:
         raise RpcError("hostname specification is not supported when using TCP")
+    if listener.protocol == UDP and (listener.hostname or listener.tls.certificates):
+        raise RpcError("hostnames and certificates are not supported when using UDP")
     if not 1 <= listener.port <= 65535:
         raise RpcError(f"listener port {listener.port} not in the range 1-65535")
     if problem := headers_size_problem(listener.max_request_headers_kb):
@@ -135,10 +189,14 @@ def _check_listener(listener: APIGatewayListener) -> None:
         raise RpcError(f'host "{listener.hostname}" must be a valid DNS hostname')
     check_tls(listener.tls.min_version, listener.tls.max_version, listener.tls.cipher_suites or ())
     for certificate in listener.tls.certificates or ():
-        if certificate.kind not in CERTIFICATE_KINDS:
-            raise RpcError(f"unsupported certificate kind: \"{certificate.kind}\", must be '{CERTIFICATE}'")
-        if not certificate.name:
-            raise RpcError("certificate reference must have a name")
+        _check_certificate_reference(certificate)
+
+
+def _check_certificate_reference(certificate: ResourceReference) -> None:
+    if certificate.kind not in CERTIFICATE_KINDS:
+        raise RpcError(f"unsupported certificate kind: \"{certificate.kind}\", must be '{CERTIFICATE}'")
+    if not certificate.name:
+        raise RpcError("certificate reference must have a name")
 
 
 def _normalize_parents(parents: Sequence[ResourceReference] | None) -> list[ResourceReference] | None:
@@ -157,6 +215,10 @@ def normalize_tcp_route(entry: TCPRouteConfigEntry) -> TCPRouteConfigEntry:
     services = entry.services or []
     if len(services) > 1 and not all(service.weight > 0 for service in services):
         raise RpcError("tcp-route with several services needs a Weight for each")
+    if entry.protocol not in ("", UDP):
+        raise RpcError(f"Protocol must be empty or '{UDP}'")
+    if entry.protocol and (entry.server_names or not all(item.outside or item.refuse for item in services)):
+        raise RpcError("a route for UDP has no ServerNames, and its Services must be Outside")
     for service in services:
         if service.refuse and service.name:
             raise RpcError(f'service "{service.name}" has Refuse, which is for a share without a service')
@@ -199,7 +261,10 @@ def _normalize_rule(rule: HTTPRouteRule) -> HTTPRouteRule:
     services = [
         msgspec.structs.replace(item, weight=item.weight if item.weight > 0 else 1) for item in rule.services or ()
     ]
-    return msgspec.structs.replace(rule, matches=matches or None, services=services or None)
+    filters = rule.filters
+    if filters.jwt is not None and not filters.jwt.providers:
+        filters = msgspec.structs.replace(filters, jwt=None)
+    return msgspec.structs.replace(rule, filters=filters, matches=matches or None, services=services or None)
 
 
 def _rule_problem(rule: HTTPRouteRule) -> str:
@@ -209,6 +274,10 @@ def _rule_problem(rule: HTTPRouteRule) -> str:
     if problem := response_problem(filters.redirect, filters.direct_response) or mirrors_problem(filters.mirrors or ()):
         return problem
     if problem := _filters_problem(filters, rule.response_filters) or _cors_problem(filters.cors):
+        return problem
+    if problem := fault_problem(filters.fault) or persistence_problem(filters.session_persistence):
+        return problem
+    if problem := requirement_problem(filters.jwt):
         return problem
     if filters.retry_filter is not None and (problem := retry_problem(filters.retry_filter.destination)):
         return f"RetryFilter {problem}"
@@ -224,6 +293,8 @@ def _rule_problem(rule: HTTPRouteRule) -> str:
             return f'Services, "{service.name}" has Refuse, which is for a share without a service'
         if problem := port_problem(service.port) or _filters_problem(service.filters, service.response_filters):
             return f"Services, {problem}"
+        if problem := backend_tls_problem(service.tls, service.outside):
+            return f'Services, "{service.name}", {problem}'
     return ""
 
 
@@ -234,9 +305,12 @@ def _misplaced_filter(filters: HTTPFilters, has_several_services: bool) -> str:
         "DirectResponse": filters.direct_response,
         "Mirrors": filters.mirrors,
         "CORS": filters.cors,
+        "JWT": filters.jwt and filters.jwt.providers,
+        "Fault": filters.fault,
+        "SessionPersistence": filters.session_persistence,
     }
     if has_several_services:
-        # Consul accepts a URLRewrite here, too, so that only costs itself (`mesh/snapshot/api_gateway.py`).
+        # Consul accepts a URLRewrite here, too, so that only costs itself (`mesh/snapshot/gateway_routes.py`).
         values |= {"TimeoutFilter": filters.timeout_filter, "RetryFilter": filters.retry_filter}
     return next((name for name, value in values.items() if value), "")
 
@@ -251,7 +325,7 @@ def _cors_problem(cors: HTTPCors | None) -> str:
             return f'CORS, AllowOrigins, "{origin}" is not *, or an origin such as https://*.shop.example'
     for field in ("allow_methods", "allow_headers", "expose_headers"):
         values = getattr(cors, field) or ()
-        if invalid := next((value for value in values if not _TOKEN.fullmatch(value)), None):
+        if invalid := next((value for value in values if not TOKEN.fullmatch(value)), None):
             return f'CORS, "{invalid}" is not the name of a method or header'
         if "*" in values and len(values) > 1:
             return "CORS, * stands for all methods or headers, so it must be the only one"

@@ -27,6 +27,8 @@ ENVOY_EXTENSIONS = "envoy_extensions"
 """The setting of an upstream that has the extensions of the called service's defaults."""
 PORT_PROTOCOLS = "port_protocols"
 """The setting of a proxy that has the protocols of its service's named ports."""
+UPSTREAM_ROUTERS = "upstream_routers"
+"""The setting of a proxy that has the `Routers` of its service's defaults."""
 _PEER_SEPARATOR = "?peer="
 """Separates a service and its peer in the keys of settings. No service's name has it."""
 TRANSPARENT = "transparent"
@@ -96,6 +98,7 @@ def _proxy_settings(entry: ServiceConfigEntry) -> dict[str, Any]:
     settings = {
         "protocol": entry.protocol,
         PORT_PROTOCOLS: {port.name: port.protocol for port in entry.ports or ()},
+        UPSTREAM_ROUTERS: entry.upstream_config and entry.upstream_config.routers,
         "max_inbound_connections": entry.max_inbound_connections,
         "max_request_headers_kb": entry.max_request_headers_kb,
         "local_connect_timeout_ms": entry.local_connect_timeout_ms,

@@ -131,23 +131,42 @@ def compile_chain(
     """Return the chain of a service as `datacenter` sees it. Raises RpcError for contradictory entries.
 
     For a named `port` it has that port's protocol. Splitters and resolvers choose instances, so they apply to every
-    port; routers know the paths of the default one, so they apply to that.
+    port; routes know the paths of one port, so they apply to the one that they name, or else to the default one.
     """
     return _Compiler(name, lookup, datacenter, trust_domain, overrides, port).compile()
 
 
+def dialed_routes(node: DiscoveryGraphNode) -> dict[int, list[DiscoveryRoute]]:
+    """Return the routes of a router that have a `DialedPort`, by that number."""
+    routes: dict[int, list[DiscoveryRoute]] = {}
+    for route in node.dialed_routes or ():
+        routes.setdefault(match_of(route.definition).dialed_port, []).append(route)
+    return routes
+
+
+def match_of(route: ServiceRoute | None) -> ServiceRouteMatch:
+    """Return the conditions of a route."""
+    return (route and route.match) or ServiceRouteMatch()
+
+
 class _Destination(NamedTuple):
-    """The destination of a resolver, before redirects."""
+    """The destination of a resolver, before redirects. `port` is as in `DiscoveryTarget`."""
 
     service: str
     subset: str
     datacenter: str
     peer: str = ""
+    port: str | None = None
 
     @property
     def id(self) -> str:
         location = f"external.{self.peer}" if self.peer else self.datacenter
-        return f"{self.subset + '.' if self.subset else ''}{self.service}.{_SCOPE}.{location}"
+        return f"{self.subset + '.' if self.subset else ''}{self.service}.{_SCOPE}.{location}{_suffix(self.port)}"
+
+
+def _suffix(port: str | None) -> str:
+    """Return what sets a node apart that leads to another port than its chain is for."""
+    return "" if port is None else f":{port}"
 
 
 MAX_SPLITTER_DEPTH = 100
@@ -163,7 +182,7 @@ class _Compiler:
         self, name: str, lookup: Lookup, datacenter: str, trust_domain: str, overrides: Overrides, port: str
     ) -> None:
         self.name = name
-        self.port = port
+        self.port = port.lower()
         self.lookup = lookup
         self.datacenter = datacenter
         self.trust_domain = trust_domain
@@ -223,9 +242,13 @@ class _Compiler:
                 "splitting behavior"
             )
 
-    def check_same_protocol(self, service: str) -> None:
+    def other_port(self, port: str) -> str | None:
+        """Return the name of a port; None if the chain is for it."""
+        return None if port.lower() == self.port else port.lower()
+
+    def check_same_protocol(self, service: str, port: str | None = None) -> None:
         """Check that all services of a chain speak one protocol: that of the first one."""
-        protocol = protocol_of(self.lookup, service, self.port)
+        protocol = protocol_of(self.lookup, service, self.port if port is None else port)
         if not self.protocol:
             self.protocol = protocol
         elif protocol != self.protocol:
@@ -244,6 +267,7 @@ class _Compiler:
             reached.add(key)
             node = self.nodes[key]
             queue += [step.next_node for step in (*(node.routes or ()), *(node.splits or ()))]
+            queue += [route.next_node for route in node.dialed_routes or ()]
         self.nodes = {key: node for key, node in self.nodes.items() if key in reached}
         used = set()
         for node in self.nodes.values():
@@ -255,36 +279,42 @@ class _Compiler:
     # Routers
 
     def start_node(self) -> str:
-        router = self.lookup("service-router", self.name) if self.uses_routing and not self.port else None
-        if not isinstance(router, ServiceRouterConfigEntry):
+        router = self.lookup("service-router", self.name) if self.uses_routing else None
+        all_routes = (router.routes or ()) if isinstance(router, ServiceRouterConfigEntry) else ()
+        own_routes = [route for route in all_routes if match_of(route).port.lower() == self.port]
+        if router is None or (not own_routes and (self.port or all_routes)):
             return self.splitter_or_resolver_node(self.name, ())
         self.check_same_protocol(self.name)
         default_route = ServiceRoute(
             match=ServiceRouteMatch(http=ServiceRouteHTTPMatch(path_prefix="/")),
-            destination=ServiceRouteDestination(service=self.name, namespace="default", partition="default"),
+            destination=ServiceRouteDestination(
+                service=self.name, namespace="default", partition="default", port=self.port
+            ),
         )
-        routes = []
-        for route in (*(router.routes or ()), default_route):
+        routes, dialed = list[DiscoveryRoute](), list[DiscoveryRoute]()
+        for route in (*own_routes, default_route):
             destination = route.destination or ServiceRouteDestination()
             service = destination.service or self.name
+            port = self.other_port(destination.port) if destination.service or destination.port else None
             if destination.service_subset:
-                next_key = self.resolver_node(_Destination(service, destination.service_subset, self.datacenter))
+                subset = _Destination(service, destination.service_subset, self.datacenter, port=port)
+                next_key = self.resolver_node(subset)
             else:
-                next_key = self.splitter_or_resolver_node(service, ())
-            routes.append(DiscoveryRoute(definition=route, next_node=next_key))
+                next_key = self.splitter_or_resolver_node(service, (), port)
+            (dialed if match_of(route).dialed_port else routes).append(DiscoveryRoute(route, next_key))
         name = f"{self.name}.{_SCOPE}"
         key = f"router:{name}"
-        self.nodes[key] = DiscoveryGraphNode(type="router", name=name, routes=routes)
+        self.nodes[key] = DiscoveryGraphNode(type="router", name=name, routes=routes, dialed_routes=dialed or None)
         return key
 
     # Splitters
 
-    def splitter_or_resolver_node(self, service: str, ancestors: tuple[str, ...]) -> str:
+    def splitter_or_resolver_node(self, service: str, ancestors: tuple[str, ...], port: str | None = None) -> str:
         """Return the node for a service without a subset. `ancestors` are the splitters that lead here."""
         splitter = self.lookup("service-splitter", service) if self.uses_routing else None
         if not isinstance(splitter, ServiceSplitterConfigEntry):
-            return self.resolver_node(_Destination(service, "", self.datacenter))
-        name = f"{service}.{_SCOPE}"
+            return self.resolver_node(_Destination(service, "", self.datacenter, port=port))
+        name = f"{service}.{_SCOPE}{_suffix(port)}"
         key = f"splitter:{name}"
         if key in ancestors:
             raise RpcError(f"detected circular reference: [{' -> '.join((*ancestors[ancestors.index(key) :], key))}]")
@@ -295,7 +325,8 @@ class _Compiler:
         splits: list[DiscoverySplit] = []
         balancer: LoadBalancer | None = None
         for split in splitter.splits or ():
-            next_key = self.node_after_split(service, split, (*ancestors, key))
+            split_port = self.other_port(split.port) if split.port else port
+            next_key = self.node_after_split(service, split, (*ancestors, key), split_port)
             node = self.nodes[next_key]
             balancer = balancer or node.load_balancer
             if node.type == "splitter":
@@ -307,11 +338,11 @@ class _Compiler:
         self.nodes[key] = DiscoveryGraphNode(type="splitter", name=name, splits=splits, load_balancer=balancer)
         return key
 
-    def node_after_split(self, service: str, split: ServiceSplit, ancestors: tuple[str, ...]) -> str:
+    def node_after_split(self, service: str, split: ServiceSplit, ancestors: tuple[str, ...], port: str | None) -> str:
         target_service = split.service or service
         if split.service_subset or target_service == service:
-            return self.resolver_node(_Destination(target_service, split.service_subset, self.datacenter))
-        return self.splitter_or_resolver_node(target_service, ancestors)
+            return self.resolver_node(_Destination(target_service, split.service_subset, self.datacenter, port=port))
+        return self.splitter_or_resolver_node(target_service, ancestors, port)
 
     # Resolvers
 
@@ -347,7 +378,7 @@ class _Compiler:
                 raise RpcError(f"detected circular resolver redirect: [{' -> '.join((*visited, destination.id))}]")
             visited.append(destination.id)
             entry = self.lookup("service-resolver", destination.service)
-            self.check_same_protocol(destination.service)
+            self.check_same_protocol(destination.service, destination.port)
             if not isinstance(entry, ServiceResolverConfigEntry):
                 return self.validate_destination(destination, None), None
             redirected = _apply_redirect(destination, entry)
@@ -397,6 +428,7 @@ class _Compiler:
             partition="default",
             datacenter="" if destination.peer else destination.datacenter,
             peer=destination.peer,
+            port=destination.port,
             # Gateways identify services by their names in the mesh, and this one has another.
             mesh_gateway=MeshGatewayConfig(mode="" if external else self.gateway_mode(destination)),
             subset=subset_definition,
@@ -479,7 +511,9 @@ def _failover_destinations(destination: _Destination, definition: ServiceResolve
     def make_destination(service: str, subset: str, datacenter: str, peer: str = "") -> _Destination:
         service = service or destination.service
         inherited_subset = destination.subset if service == destination.service and not peer else ""
-        return _Destination(service, subset or inherited_subset, datacenter or destination.datacenter, peer)
+        return _Destination(
+            service, subset or inherited_subset, datacenter or destination.datacenter, peer, destination.port
+        )
 
     if definition.targets:
         return [

@@ -82,6 +82,8 @@ def normalize_service_defaults(entry: ServiceConfigEntry) -> ServiceConfigEntry:
         if upstreams.defaults.name:
             raise RpcError("error in upstream defaults: Name must be empty")
         _check_upstream("error in upstream defaults", upstreams.defaults)
+    if upstreams is not None and not all(name and router for name, router in (upstreams.routers or {}).items()):
+        raise RpcError("error in upstream routers: the names of an upstream and of its router are required")
     for override in (upstreams.overrides or ()) if upstreams is not None else ():
         if not override.name:
             raise RpcError("error in upstream override for : Name is required")

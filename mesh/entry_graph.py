@@ -8,7 +8,7 @@ name.
 from collections.abc import Iterable
 from typing import Any
 
-from mesh.chains import Lookup, common_protocol, compile_chain
+from mesh.chains import L7_PROTOCOLS, Lookup, common_protocol, compile_chain, match_of
 from mesh.default_rules import PERMISSIVE
 from mesh.export_rules import check_exports
 from mesh.jwt_rules import check_links
@@ -90,6 +90,7 @@ def check_change(lookup: Lookup, entries: Iterable[Any], kind: str, name: str, e
         protocols[service] = chain.protocol
         if not chain.default:
             _check_ports(lookup_after, service, datacenter)
+        _check_routed_ports(lookup_after, service, datacenter)
     for gateway in sorted(
         (item for item in after if isinstance(item, IngressGatewayConfigEntry)), key=lambda g: g.name
     ):
@@ -147,6 +148,20 @@ def _check_ports(lookup: Lookup, service: str, datacenter: str) -> None:
         except RpcError as error:
             context = f'Ports of service-defaults "{service}": port "{port.name}" has protocol "{port.protocol}"'
             raise RpcError(f"{context}, but {error.text}") from None
+
+
+def _check_routed_ports(lookup: Lookup, service: str, datacenter: str) -> None:
+    """Check that a chain compiles for each named port that its router has routes for."""
+    router = lookup("service-router", service)
+    routes = router.routes if isinstance(router, ServiceRouterConfigEntry) else None
+    for port in sorted({match_of(route).port for route in routes or ()} - {""}):
+        context = f'service-router "{service}" has routes for port "{port}"'
+        try:
+            protocol = compile_chain(service, lookup, datacenter, port=port).protocol
+        except RpcError as error:
+            raise RpcError(f"{context}, but {error.text}") from None
+        if protocol not in L7_PROTOCOLS:
+            raise RpcError(f'{context}, but that has protocol "{protocol}"')
 
 
 def _check_listeners(

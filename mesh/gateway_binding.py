@@ -11,20 +11,24 @@ from mesh.api_gateway_rules import (
     GATEWAY,
     HTTP_ROUTE,
     TCP_ROUTE,
+    UDP,
     has_local_responses,
     hosts_of,
     target_ports,
 )
 from mesh.chains import L7_PROTOCOLS, Lookup, protocol_of
 from mesh.gateway_hosts import ANY, common_hosts
+from mesh.gateway_tokens import providers_of
 from model.gotime import GoTime
 from model.structs.api_gateway import (
     APIGatewayConfigEntry,
     APIGatewayListener,
+    APIGatewayPolicy,
     BoundAPIGatewayConfigEntry,
     BoundAPIGatewayListener,
     Condition,
     HTTPRouteConfigEntry,
+    HTTPRouteRule,
     ResourceReference,
     Route,
     Status,
@@ -60,6 +64,9 @@ def bind(entries: Iterable[Any], lookup: Lookup, now: GoTime) -> Changes:
         conditions = [_accepted_condition(route, lookup)]
         for parent in route.parents or ():
             conditions += _bind_route(route, parent, gateways, bound_routes, conditions[0].status == "True")
+        if isinstance(route, HTTPRouteConfigEntry) and (text := _missing_providers(route.rules or (), lookup)):
+            # It stays bound and refuses its requests: else they would match a route that needs no token.
+            conditions.append(_condition("ResolvedRefs", False, "JWTProvidersNotFound", text))
         written += _update_status(route, conditions, now)
     for gateway in gateways.values():
         written += _update_status(gateway, list(_gateway_conditions(gateway, bound_routes, lookup)), now)
@@ -96,6 +103,13 @@ def _condition(kind: str, holds: bool, reason: str, message: str, about: Resourc
     return Condition(kind, "True" if holds else "False", reason, message, about)
 
 
+def _missing_providers(sources: Iterable[APIGatewayPolicy | HTTPRouteRule | None], lookup: Lookup) -> str:
+    """Return a message that names the required providers which do not exist, or ""."""
+    names = {provider.name for source in sources for provider in providers_of(source)}
+    missing = sorted(name for name in names if lookup("jwt-provider", name) is None)
+    return f"JWT providers not found: {', '.join(missing)}" if missing else ""
+
+
 def _accepted_condition(route: Route, lookup: Lookup) -> Condition:
     """Return the condition whether a route leads to a service that supports its protocol."""
     services = list(target_ports(route))
@@ -104,7 +118,8 @@ def _accepted_condition(route: Route, lookup: Lookup) -> Condition:
             "Accepted", False, "NoUpstreamServicesTargeted", "route must target at least one upstream service"
         )
     wants_http = isinstance(route, HTTPRouteConfigEntry)
-    if any((protocol_of(lookup, name, port) in L7_PROTOCOLS) != wants_http for name, port in services):
+    is_udp = isinstance(route, TCPRouteConfigEntry) and route.protocol == UDP
+    if not is_udp and any((protocol_of(lookup, name, port) in L7_PROTOCOLS) != wants_http for name, port in services):
         text = "route protocol does not match targeted service protocol"
         return _condition("Accepted", False, "InvalidDiscoveryChain", text)
     return _condition("Accepted", True, "Accepted", "route is valid")
@@ -123,8 +138,8 @@ def _bind_route(
         return
     failed = f"failed to bind route {route.name} to gateway {parent.name}"
     listeners = [item for item in gateway.listeners or () if parent.section_name in ("", item.name)]
-    protocol = "http" if isinstance(route, HTTPRouteConfigEntry) else "tcp"
-    protocols = L7_PROTOCOLS if protocol == "http" else ("tcp", "tls")
+    protocol = "http" if isinstance(route, HTTPRouteConfigEntry) else route.protocol or "tcp"
+    protocols = {"http": tuple(L7_PROTOCOLS), "tcp": ("tcp", "tls")}.get(protocol, (protocol,))
     compatible = [item for item in listeners if item.protocol in protocols]
     if not listeners:
         text = f"{failed} with listener '{parent.section_name}'"
@@ -175,7 +190,9 @@ def _gateway_conditions(
             valid = False
             text = f'certificate "{one.name}" not found'
             yield _condition("ResolvedRefs", False, "InvalidCertificateRef", text, reference)
-        if not missing:
+        if text := _missing_providers((listener.default, listener.override), lookup):
+            yield _condition("ResolvedRefs", False, "InvalidJWTProviderRef", text, reference)
+        elif not missing:
             yield _condition("ResolvedRefs", True, "ResolvedRefs", "resolved refs", reference)
         routes = bound_routes.get((gateway.name, listener.name), {})
         if listener.protocol == "tcp" and len(routes) > 1:
@@ -183,6 +200,9 @@ def _gateway_conditions(
             yield _condition("Conflicted", True, "RouteConflict", text, reference)
         else:
             yield _condition("Conflicted", False, "NoConflict", "listener has no route conflicts", reference)
+    if (own := gateway.client_certificate) is not None and lookup(own.kind, own.name) is None:
+        valid = False
+        yield _condition("ResolvedRefs", False, "InvalidClientCertificateRef", f'certificate "{own.name}" not found')
     if valid:
         yield _condition("Accepted", True, "Accepted", "gateway is valid")
     else:

@@ -15,6 +15,8 @@ from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.intentions import Intention, IntentionJWTRequirement, IntentionPermission, SourceIntention
 
 WILDCARD = "*"
+PLAIN_CALLERS = "plain.callers"
+"""The source by which an intention means callers without TLS, and no others."""
 DEFAULT_NAMESPACE = "default"
 
 
@@ -138,6 +140,11 @@ def decide(ordered: Iterable[J], source: str, destination: str, default_allow: b
     return Decision(default_allow, None)
 
 
+def plain_intention(ordered: Iterable[J], destination: str) -> J | None:
+    """Return the intention that decides about callers without TLS; without one they are allowed."""
+    return decide(ordered, PLAIN_CALLERS, destination, default_allow=True).by
+
+
 def rules_of(ordered: Iterable[Intention]) -> tuple[Rule, ...]:
     """Return intentions as rules for the proxy of their destination."""
     return tuple(
@@ -147,13 +154,14 @@ def rules_of(ordered: Iterable[Intention]) -> tuple[Rule, ...]:
             source_peer=intention.source_peer,
             action=intention.action,
             permissions=tuple(_permission(permission) for permission in intention.permissions or ()),
-            jwt=_requirements(intention.jwt),
+            jwt=jwt_requirements(intention.jwt),
         )
         for intention in ordered
     )
 
 
-def _requirements(requirement: IntentionJWTRequirement | None) -> tuple[JwtRequirement, ...]:
+def jwt_requirements(requirement: IntentionJWTRequirement | None) -> tuple[JwtRequirement, ...]:
+    """Return the tokens of which a request must have one."""
     providers = (requirement.providers if requirement is not None else None) or ()
     return tuple(
         JwtRequirement(
@@ -166,7 +174,7 @@ def _requirements(requirement: IntentionJWTRequirement | None) -> tuple[JwtRequi
 def _permission(permission: IntentionPermission) -> Permission:
     http = permission.http
     if http is None:
-        return Permission(permission.action, jwt=_requirements(permission.jwt))
+        return Permission(permission.action, jwt=jwt_requirements(permission.jwt))
     return Permission(
         permission.action,
         RequestMatch(
@@ -179,7 +187,7 @@ def _permission(permission: IntentionPermission) -> Permission:
                 for header in http.header or ()
             ),
         ),
-        _requirements(permission.jwt),
+        jwt_requirements(permission.jwt),
     )
 
 

@@ -14,11 +14,18 @@ from collections.abc import Sequence
 
 import msgspec
 
-from mesh.direct_response_rules import host_problem, mirrors_problem, response_problem
+from mesh.direct_response_rules import (
+    fault_problem,
+    host_problem,
+    mirrors_problem,
+    persistence_problem,
+    response_problem,
+)
 from mesh.header_rules import MAX_PARAMETER_BYTES, headers_problem, line_problem
 from mesh.localities import BY_LOCALITY, check_localities
 from mesh.number_rules import count_problem
-from model.durations import format_duration
+from mesh.service_ports import port_problem
+from model.durations import MILLISECOND, format_duration
 from model.errors import RpcError
 from model.filter import FilterError
 from model.filter.grammar import parse as parse_filter
@@ -35,6 +42,7 @@ from model.structs.routing import (
     ServiceRoute,
     ServiceRouteDestination,
     ServiceRouteHTTPMatch,
+    ServiceRouteMatch,
     ServiceRouterConfigEntry,
     ServiceSplit,
     ServiceSplitterConfigEntry,
@@ -264,9 +272,9 @@ def normalize_splitter(entry: ServiceSplitterConfigEntry) -> ServiceSplitterConf
     destinations = set()
     for split in splits:
         _check_weight(split.weight)
-        if problem := header_changes_problem(split):
+        if problem := header_changes_problem(split) or port_problem(split.port):
             raise RpcError(f'split destination "{split.service or entry.name}": {problem}')
-        destination = (split.service or entry.name, split.service_subset, split.namespace, split.partition)
+        destination = (split.service or entry.name, split.service_subset, split.namespace, split.partition, split.port)
         if split.request_headers is not None or split.response_headers is not None:
             continue  # One destination may get requests with different headers.
         if destination in destinations:
@@ -322,7 +330,7 @@ def _uppercase_methods(route: ServiceRoute) -> ServiceRoute:
 def _route_problem(route: ServiceRoute) -> str:
     http = route.match.http if route.match is not None else None
     destination = route.destination
-    problem = http_match_problem(http) if http is not None else ""
+    problem = _ports_problem(route.match or ServiceRouteMatch()) or (http_match_problem(http) if http else "")
     if problem or destination is None:
         return problem
     has_prefix = http is not None and bool(http.path_exact or http.path_prefix)
@@ -335,6 +343,12 @@ def _route_problem(route: ServiceRoute) -> str:
         or header_changes_problem(destination)
         or retry_problem(destination)
     )
+
+
+def _ports_problem(match: ServiceRouteMatch) -> str:
+    if match.dialed_port and (match.port or not 0 < match.dialed_port <= 65535):
+        return "DialedPort must be from 1 to 65535, and cannot be set with Port"
+    return port_problem(match.port)
 
 
 def header_changes_problem(changing: ServiceRouteDestination | ServiceSplit | IngressService) -> str:
@@ -360,6 +374,8 @@ def retry_problem(destination: ServiceRouteDestination) -> str:
         return problem
     if destination.per_try_timeout and not destination.has_retries:
         return "cannot make use of PerTryTimeout without NumRetries or a condition for retries"
+    if destination.retry_backoff and (destination.retry_backoff < MILLISECOND or not destination.has_retries):
+        return "a backoff must be at least 1ms, and needs NumRetries or a condition for retries"
     return ""
 
 
@@ -378,7 +394,13 @@ def _lictor_fields_problem(destination: ServiceRouteDestination, has_prefix: boo
         return problem
     if problem := host_problem(destination.host_rewrite):
         return f"HostRewrite, {problem}"
-    return response_problem(redirect, destination.direct_response) or mirrors_problem(destination.mirrors or ())
+    return (
+        response_problem(redirect, destination.direct_response)
+        or mirrors_problem(destination.mirrors or ())
+        or port_problem(destination.port)
+        or fault_problem(destination.fault)
+        or persistence_problem(destination.session_persistence)
+    )
 
 
 def http_match_problem(http: ServiceRouteHTTPMatch) -> str:

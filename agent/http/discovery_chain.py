@@ -24,7 +24,12 @@ _OVERRIDE_KEYS = frozenset(("overrideprotocol", "overrideconnecttimeout", "overr
     "/v1/discovery-chain/",
     Operation(
         "{service}",
-        (*READ, CACHED, Param("compile-dc", "Datacenter to compile the chain for.")),
+        (
+            *READ,
+            CACHED,
+            Param("compile-dc", "Datacenter to compile the chain for."),
+            Param("port", "Named port to compile the chain for, instead of the default one."),
+        ),
         OVERRIDES,
         {"Chain": CompiledDiscoveryChain},
     ),
@@ -40,6 +45,7 @@ async def read(request: ApiRequest) -> ApiResponse:
         evaluate_in_datacenter=request.param("compile-dc"),
         evaluate_in_namespace="default",
         evaluate_in_partition="default",
+        port=request.param("port"),
         **overrides,
         **request.query_options(),
     )

@@ -10,8 +10,6 @@ callers with a valid token.
 
 import base64
 import json
-import os
-import ssl
 from collections.abc import Iterator, Sequence
 from typing import Any
 from urllib.parse import urlsplit
@@ -21,6 +19,7 @@ from jwt import PyJWK
 from jwt.exceptions import PyJWTError
 
 from mesh.envoy.messages import ADS, Message, duration, pack
+from mesh.envoy.tls import system_authorities
 from mesh.snapshot.parts import ClientTls, Cluster, Endpoint
 from mesh.snapshot.requests import JwtProvider, JwtRequirement
 from model.durations import SECOND
@@ -28,8 +27,8 @@ from model.structs.jwt import JSONWebKeySet, JWKSTLSCertTrustedCA, JWTProviderCo
 from model.weak_decode import decode_ignoring_unknown
 
 FILTER = "envoy.filters.http.jwt_authn"
-_CA_BUNDLES = ("/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem")
-"""The files with the trusted authorities of several systems."""
+REQUIREMENT = "tokens"
+"""The name by which routes of gateways have tokens verified; on their other routes tokens stay untouched."""
 
 
 def _decode_entry(provider: JwtProvider) -> JWTProviderConfigEntry | None:
@@ -47,21 +46,31 @@ def jwt_filter() -> dict[str, Any]:
     return {"name": FILTER, "config_discovery": source}
 
 
-def jwt_authentication(providers: Sequence[JwtProvider]) -> Message:
-    """Compose the configuration of the filter."""
+def jwt_authentication(providers: Sequence[JwtProvider], by_route: bool = False, validates: bool = False) -> Message:
+    """Compose the configuration of the filter: for all requests, or `by_route` for those whose route asks for it.
+
+    If it `validates`, a request with a token that no provider accepts gets 401.
+    """
     entries = {provider.name: entry for provider in providers if (entry := _decode_entry(provider)) is not None}
     usable = {name: entry for name, entry in entries.items() if _has_keys(entry)}
-    requirements = [
-        {"requires_any": {"requirements": [{"provider_name": name}, {"allow_missing_or_failed": {}}]}}
-        for name in usable
-    ]
-    if not requirements:
-        return config_pb2.JwtAuthentication()
-    required = requirements[0] if len(requirements) == 1 else {"requires_all": {"requirements": requirements}}
-    return config_pb2.JwtAuthentication(
-        providers={name: _provider_message(entry) for name, entry in usable.items()},
-        rules=[{"match": {"prefix": "/"}, "requires": required}],
+    named: list[dict[str, Any]] = [{"provider_name": name} for name in usable]
+    requirements = [{"requires_any": {"requirements": [item, {"allow_missing_or_failed": {}}]}} for item in named]
+    if validates and named:  # It comes last, as it stops at the first valid token.
+        requirements.append({"requires_any": {"requirements": [*named, {"allow_missing": {}}]}})
+    required = (
+        {"requires_all": {"requirements": requirements}} if len(requirements) > 1 else next(iter(requirements), {})
     )
+    message = config_pb2.JwtAuthentication(providers={name: _provider_message(entry) for name, entry in usable.items()})
+    if by_route:
+        message.requirement_map[REQUIREMENT].CopyFrom(config_pb2.JwtRequirement(**required))
+    elif required:
+        message.rules.add(match={"prefix": "/"}, requires=required)
+    return message
+
+
+def verifying_route() -> Message:
+    """Return the filter's settings for a route that requires tokens."""
+    return config_pb2.PerRouteConfig(requirement_name=REQUIREMENT)
 
 
 def _has_keys(entry: JWTProviderConfigEntry) -> bool:
@@ -174,7 +183,7 @@ def key_clusters(providers: Sequence[JwtProvider]) -> Iterator[Cluster]:
 def _key_server_tls(host: str, trusted: JWKSTLSCertTrustedCA | None) -> ClientTls:
     """Return the TLS settings for the server of the keys; without its own authority, the system's are trusted."""
     if trusted is None:
-        return ClientTls(host, mesh=False, ca_file=_system_authorities())
+        return ClientTls(host, mesh=False, ca_file=system_authorities())
     return ClientTls(
         host,
         mesh=False,
@@ -182,15 +191,6 @@ def _key_server_tls(host: str, trusted: JWKSTLSCertTrustedCA | None) -> ClientTl
         ca_text=trusted.inline_string or (trusted.inline_bytes or b"").decode("ascii", "replace"),
         ca_variable=trusted.environment_variable,
     )
-
-
-def _system_authorities() -> str:
-    """Return the file of the system's trusted authorities.
-
-    Not every system configures OpenSSL with it. A path is returned even if the file is missing: without one Envoy
-    verifies no server, so a man in the middle could decide which tokens are valid.
-    """
-    return ssl.get_default_verify_paths().cafile or next(filter(os.path.exists, _CA_BUNDLES), _CA_BUNDLES[0])
 
 
 def require_any_token(requirements: Sequence[JwtRequirement]) -> dict[str, Any]:

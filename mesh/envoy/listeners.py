@@ -5,7 +5,6 @@ from typing import Any
 
 from envoy.config.core.v3 import protocol_pb2
 from envoy.config.listener.v3 import listener_components_pb2, listener_pb2
-from envoy.extensions.filters.http.cors.v3 import cors_pb2
 from envoy.extensions.filters.http.grpc_http1_bridge.v3 import config_pb2 as grpc_bridge_pb2
 from envoy.extensions.filters.http.grpc_stats.v3 import config_pb2 as grpc_stats_pb2
 from envoy.extensions.filters.http.rbac.v3 import rbac_pb2 as http_rbac_pb2
@@ -17,6 +16,8 @@ from envoy.extensions.filters.network.http_connection_manager.v3 import http_con
 from envoy.extensions.filters.network.rbac.v3 import rbac_pb2 as network_rbac_pb2
 from envoy.extensions.filters.network.sni_cluster.v3 import sni_cluster_pb2
 from envoy.extensions.filters.network.tcp_proxy.v3 import tcp_proxy_pb2
+from envoy.extensions.filters.udp.udp_proxy.v3 import route_pb2 as udp_route_pb2
+from envoy.extensions.filters.udp.udp_proxy.v3 import udp_proxy_pb2
 
 from mesh.envoy.clusters import address_message
 from mesh.envoy.custom import parse_message
@@ -25,13 +26,15 @@ from mesh.envoy.jwt import jwt_filter
 from mesh.envoy.logs import access_logs
 from mesh.envoy.messages import ADS, Message, ads_source, duration, named_config
 from mesh.envoy.rbac import allowed_identities, rbac_rules
-from mesh.envoy.routes import CORS, RBAC
+from mesh.envoy.route_filters import RBAC, chain_filters, unauthorized_reply
 from mesh.envoy.tap import tap_log
 from mesh.envoy.tls import server_socket
 from mesh.envoy.undelivered import mark_undelivered
-from mesh.snapshot.parts import FilterChain, HttpProxy, Listener, TcpProxy, Telemetry
+from mesh.snapshot.parts import PLAIN_TIMEOUT, FilterChain, HttpProxy, Listener, TcpProxy, Telemetry, UdpListener
 from mesh.snapshot.requests import Normalization
 
+_WHOLE_DATAGRAMS = {"max_rx_datagram_size": {"value": 9000}, "prefer_gro": {"value": False}}
+"""By default Envoy drops those above 1,500 bytes, as DNS has them."""
 _DIRECTIONS = {"inbound": "INBOUND", "outbound": "OUTBOUND", "": "UNSPECIFIED"}
 _HttpManager = http_connection_manager_pb2.HttpConnectionManager
 _CERTIFICATE_DETAILS = {"subject": {"value": True}, "cert": True, "dns": True, "uri": True, "chain": True}
@@ -53,7 +56,27 @@ def listener_message(listener: Listener, telemetry: Telemetry) -> Message:
     message.access_log.extend(access_logs(telemetry.access_log, listener=True))
     if listener.balance_connections:
         message.connection_balance_config.exact_balance.SetInParent()
+    if any(chain.plain_only and isinstance(chain.proxy, TcpProxy) for chain in listener.chains):
+        message.listener_filters_timeout.CopyFrom(duration(PLAIN_TIMEOUT))
+        message.continue_on_listener_filters_timeout = True
     return message
+
+
+def udp_listener_message(listener: UdpListener) -> Message:
+    """Translate a listener for datagrams."""
+    action = named_config("route", udp_route_pb2.Route(cluster=listener.cluster))
+    config = udp_proxy_pb2.UdpProxyConfig(
+        stat_prefix=f"ingress_upstream_udp_{listener.port}",
+        matcher={"on_no_match": {"action": action}},
+        upstream_socket_config=_WHOLE_DATAGRAMS,
+    )
+    return listener_pb2.Listener(
+        name=listener.name,
+        address={"socket_address": {"protocol": "UDP", "address": listener.address, "port_value": listener.port}},
+        udp_listener_config={"downstream_socket_config": _WHOLE_DATAGRAMS},
+        listener_filters=[named_config("envoy.filters.udp_listener.udp_proxy", config)],
+        traffic_direction="OUTBOUND",
+    )
 
 
 def _listener_filters(listener: Listener) -> Iterator[dict[str, Any]]:
@@ -160,6 +183,8 @@ def _http_manager(proxy: HttpProxy, stat_prefix: str, telemetry: Telemetry) -> M
     )
     if proxy.authorized:
         message.access_log.append(tap_log())
+    if proxy.tokens:
+        message.local_reply_config.mappers.add(**unauthorized_reply())
     if proxy.protocol in ("http2", "grpc"):
         message.http2_protocol_options.SetInParent()
     if proxy.protocol == "http":
@@ -204,8 +229,7 @@ def _http_filters(proxy: HttpProxy) -> Iterator[dict[str, Any]]:
         stats = grpc_stats_pb2.FilterConfig(stats_for_all_methods={"value": True})
         yield named_config("envoy.filters.http.grpc_stats", stats)
         yield named_config("envoy.filters.http.grpc_http1_bridge", grpc_bridge_pb2.Config())
-    if proxy.cors:
-        yield named_config(CORS, cors_pb2.Cors())
+    yield from chain_filters(proxy)
     if proxy.authorized:
         yield jwt_filter()
         # The rules come with the routes; without them, every request is denied.

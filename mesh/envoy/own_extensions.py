@@ -3,22 +3,14 @@
 from typing import Any
 
 from envoy.extensions.filters.http.cors.v3 import cors_pb2
-from envoy.extensions.filters.http.fault.v3 import fault_pb2
 from envoy.extensions.filters.http.local_ratelimit.v3 import local_rate_limit_pb2
-from envoy.extensions.filters.http.stateful_session.v3 import stateful_session_pb2
-from envoy.extensions.http.stateful_session.cookie.v3 import cookie_pb2
 
 from mesh.envoy.filters import ROUTER, add_http_filter, position_before
 from mesh.envoy.messages import Message, duration, named_config, pack
-from mesh.envoy.routes import CORS, RBAC
+from mesh.envoy.route_filters import CORS, FAULT, RBAC, SESSION, fault_config, fraction, session_config
 from mesh.extensions import own
+from mesh.snapshot.requests import Fault, Persistence
 from model.durations import SECOND
-
-_MILLION = 1_000_000
-
-
-def _fraction(percent: float) -> dict[str, Any]:
-    return {"numerator": round(percent * _MILLION / 100), "denominator": "MILLION"}
 
 
 def _add_http_filter(listener: Message, name: str, config: Message) -> None:
@@ -29,19 +21,13 @@ def _add_http_filter(listener: Message, name: str, config: Message) -> None:
 
 def add_fault(listener: Message, arguments: own.Fault) -> None:
     """Delay or refuse requests."""
-    config = fault_pb2.HTTPFault()
-    if arguments.delay:
-        config.delay.fixed_delay.CopyFrom(duration(arguments.delay / SECOND))
-        config.delay.percentage.CopyFrom(type(config.delay.percentage)(**_fraction(arguments.percent)))
-    if arguments.status:
-        config.abort.http_status = arguments.status
-        config.abort.percentage.CopyFrom(type(config.abort.percentage)(**_fraction(arguments.percent)))
+    config = fault_config(Fault(arguments.delay / SECOND, arguments.percent, arguments.status, arguments.percent))
     if arguments.header is not None:
         condition: dict[str, Any] = {"present_match": True}
         if arguments.header.value:
             condition = {"string_match": {"exact": arguments.header.value}}
         config.headers.add(name=arguments.header.name, **condition)
-    _add_http_filter(listener, "envoy.filters.http.fault", config)
+    _add_http_filter(listener, FAULT, config)
 
 
 def add_rate_limit(listener: Message, arguments: own.RateLimit) -> None:
@@ -62,12 +48,8 @@ def add_rate_limit(listener: Message, arguments: own.RateLimit) -> None:
 
 def add_stickiness(listener: Message, arguments: own.Sticky) -> None:
     """Keep clients at their instances."""
-    cookie: dict[str, Any] = {"name": arguments.cookie, "path": "/"}
-    if arguments.lifetime:
-        cookie["ttl"] = duration(arguments.lifetime / SECOND)
-    state = named_config("envoy.http.stateful_session.cookie", cookie_pb2.CookieBasedSessionState(cookie=cookie))
-    config = stateful_session_pb2.StatefulSession(session_state=state)
-    _add_http_filter(listener, "envoy.filters.http.stateful_session", config)
+    config = session_config(Persistence(arguments.cookie, lifetime=arguments.lifetime / SECOND))
+    _add_http_filter(listener, SESSION, config)
 
 
 def add_mirror(table: Message, arguments: own.Mirror, cluster: str) -> None:
@@ -76,8 +58,8 @@ def add_mirror(table: Message, arguments: own.Mirror, cluster: str) -> None:
         raise ValueError(f'"{arguments.service}" cannot be reached')
     for host in table.virtual_hosts:
         for route in host.routes:
-            fraction = {"default_value": _fraction(arguments.percent)}
-            route.route.request_mirror_policies.add(cluster=cluster, runtime_fraction=fraction)
+            share = {"default_value": fraction(arguments.percent)}
+            route.route.request_mirror_policies.add(cluster=cluster, runtime_fraction=share)
 
 
 def set_limits(cluster: Message, arguments: own.Limits) -> None:

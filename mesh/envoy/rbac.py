@@ -46,6 +46,8 @@ def _effective_rules(rules: tuple[Rule, ...]) -> Iterator[tuple[Rule, list[str]]
 
 
 def _principal(authorization: Authorization, rule: Rule, shadowed: list[str]) -> dict[str, Any]:
+    if authorization.plain:
+        return _ANY
     domain = dict(authorization.peers).get(rule.source_peer, "") if rule.source_peer else authorization.trust_domain
     source = _match_service(domain, rule.source_name)
     if not shadowed:

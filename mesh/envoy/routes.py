@@ -4,7 +4,6 @@ import re
 from typing import Any
 
 from envoy.config.route.v3 import route_components_pb2, route_pb2
-from envoy.extensions.filters.http.cors.v3 import cors_pb2
 from envoy.extensions.filters.http.rbac.v3 import rbac_pb2
 from envoy.extensions.retry.host.previous_hosts.v3 import previous_hosts_pb2
 from envoy.extensions.retry.priority.previous_priorities.v3 import previous_priorities_config_pb2
@@ -14,11 +13,11 @@ from mesh.envoy.header_text import escape_header_value
 from mesh.envoy.matching import header_matchers
 from mesh.envoy.messages import Message, duration, named_config, pack
 from mesh.envoy.rbac import rbac_rules
+from mesh.envoy.route_filters import RBAC, route_settings
 from mesh.envoy.tap import MARK_PREFIX, tap_rules
 from mesh.snapshot.redelivery import RETRIES
 from mesh.snapshot.requests import (
     NO_CLUSTER,
-    CorsPolicy,
     HashPolicy,
     HeaderChanges,
     Mirror,
@@ -33,8 +32,6 @@ from mesh.snapshot.requests import (
 )
 from mesh.taps import TapFilter
 
-CORS = "envoy.filters.http.cors"
-RBAC = "envoy.filters.http.rbac"
 _REDIRECTS = {
     301: route_components_pb2.RedirectAction.MOVED_PERMANENTLY,
     302: route_components_pb2.RedirectAction.FOUND,
@@ -80,8 +77,8 @@ def _route(route: Route) -> Message:
     message = route_components_pb2.Route(
         match=_route_match(route.match), **_header_options(route.request_headers, route.response_headers)
     )
-    if route.cors is not None:
-        message.typed_per_filter_config[CORS].CopyFrom(pack(_cors_policy(route.cors)))
+    for name, settings in route_settings(route):
+        message.typed_per_filter_config[name].CopyFrom(pack(settings))
     if route.redirect is not None:
         _set_redirect(message.redirect, route.redirect, route.match)
         return message
@@ -118,19 +115,6 @@ def _route(route: Route) -> Message:
         action.retry_policy.CopyFrom(_retry_policy(route.retry))
     action.hash_policy.extend(hash_policy(item) for item in route.hash_on)
     return message
-
-
-def _cors_policy(policy: CorsPolicy) -> Message:
-    return cors_pb2.CorsPolicy(
-        allow_origin_string_match=[{"safe_regex": {"regex": origin}} for origin in policy.origins],
-        allow_methods=",".join(policy.methods),
-        allow_headers=",".join(policy.headers),
-        expose_headers=",".join(policy.exposed_headers),
-        max_age=str(policy.max_age) if policy.max_age else "",
-        allow_credentials={"value": policy.credentials},
-        # Preflight requests from other sites do not reach the service, which might allow them.
-        forward_not_matching_preflights={"value": False},
-    )
 
 
 def _set_redirect(action: Message, redirect: Redirect, match: RequestMatch) -> None:
@@ -237,6 +221,8 @@ def _retry_policy(policy: RetryPolicy) -> Message:
     )
     if policy.timeout is not None:
         message.per_try_timeout.CopyFrom(duration(policy.timeout))
+    if policy.backoff is not None:
+        message.retry_back_off.base_interval.CopyFrom(duration(policy.backoff))
     return message
 
 

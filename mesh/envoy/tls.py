@@ -4,6 +4,8 @@ Certificates and roots are secrets of their own, not parts of listeners and clus
 no connection, and clusters are the same for all proxies that call a service alike.
 """
 
+import os
+import ssl
 from collections.abc import Iterator
 from typing import Any
 
@@ -16,6 +18,8 @@ from mesh.tls_rules import SUITES
 
 LEAF = "leaf"
 ROOTS = "roots"
+_CA_BUNDLES = ("/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem")
+"""The files with the trusted authorities of several systems."""
 _VERSIONS = {
     "TLS_AUTO": "TLS_AUTO",
     "TLSv1_0": "TLSv1_0",
@@ -72,7 +76,13 @@ def server_socket(tls: ServerTls, callers: tuple[str, ...] = ()) -> dict[str, An
         }
     elif tls.mutual:
         common["validation_context_sds_secret_config"] = _secret_config(roots_name(tls.peers))
-    context = tls_pb2.DownstreamTlsContext(common_tls_context=common, require_client_certificate={"value": tls.mutual})
+    elif tls.client_roots:
+        common["validation_context"] = {
+            "trusted_ca": _inline_source(tls.client_roots),
+            "trust_chain_verification": "ACCEPT_UNTRUSTED" if tls.any_client else "VERIFY_TRUST_CHAIN",
+        }
+    is_required = tls.mutual or bool(tls.client_roots and not tls.any_client)
+    context = tls_pb2.DownstreamTlsContext(common_tls_context=common, require_client_certificate={"value": is_required})
     return named_config("tls", context)
 
 
@@ -97,14 +107,27 @@ def client_socket(tls: ClientTls) -> dict[str, Any]:
         if tls.cert_file:
             pair = {"certificate_chain": {"filename": tls.cert_file}, "private_key": {"filename": tls.key_file}}
             common["tls_certificates"] = [pair]
-        sources = {"filename": tls.ca_file, "inline_string": tls.ca_text, "environment_variable": tls.ca_variable}
+        elif tls.certificate:
+            common["tls_certificate_sds_secret_configs"] = [_secret_config(certificate_name(tls.certificate))]
+        ca_file = system_authorities() if tls.system_roots else tls.ca_file
+        sources = {"filename": ca_file, "inline_string": tls.ca_text, "environment_variable": tls.ca_variable}
         if trusted := {kind: value for kind, value in sources.items() if value}:
-            context: dict[str, Any] = {"trusted_ca": trusted}
-            if tls.server_name:
-                name = {"san_type": "DNS", "matcher": {"exact": tls.server_name}}
-                context["match_typed_subject_alt_names"] = [name]
-            common["validation_context"] = context
+            names = [
+                {"san_type": "URI" if "://" in name else "DNS", "matcher": {"exact": name}}
+                for name in tls.identities or (tls.server_name,)
+                if name
+            ]
+            common["validation_context"] = {"trusted_ca": trusted, "match_typed_subject_alt_names": names}
     return named_config("tls", tls_pb2.UpstreamTlsContext(common_tls_context=common, sni=tls.server_name))
+
+
+def system_authorities() -> str:
+    """Return the file of the system's trusted authorities.
+
+    Not every system configures OpenSSL with it. A path is returned even if the file is missing: without one Envoy
+    verifies no server.
+    """
+    return ssl.get_default_verify_paths().cafile or next(filter(os.path.exists, _CA_BUNDLES), _CA_BUNDLES[0])
 
 
 def list_secrets(snapshot: Snapshot) -> Iterator[Message]:

@@ -18,13 +18,13 @@ from mesh.envoy.extensions import (
 from mesh.envoy.jwt import FILTER as JWT_FILTER
 from mesh.envoy.jwt import jwt_authentication, key_clusters
 from mesh.envoy.key_exchange import cluster_with_groups, listener_with_groups
-from mesh.envoy.listeners import listener_message
+from mesh.envoy.listeners import listener_message, udp_listener_message
 from mesh.envoy.messages import encode_resource, extension_config
 from mesh.envoy.name_servers import name_server_message
 from mesh.envoy.resource import CLUSTER, ENDPOINTS, FILTER, LISTENER, ORDER, ROUTES, SECRET, Resource, Resources
 from mesh.envoy.routes import route_table_message
 from mesh.envoy.tls import list_secrets
-from mesh.snapshot.parts import Cluster, Endpoint, Extension, Listener, NameServer, Snapshot, Telemetry
+from mesh.snapshot.parts import Cluster, Endpoint, Extension, Listener, NameServer, Snapshot, Telemetry, UdpListener
 from mesh.snapshot.requests import RouteTable
 from mesh.taps import TapFilter
 from model.budget import charge
@@ -65,9 +65,8 @@ def translate_snapshot(
         return _translate_listener(listener_with_groups(listener, envoy_version), snapshot.telemetry, extensions)
 
     authorizations = [table.authorization for table in snapshot.routes if table.authorization is not None]
-    issuers = sorted(
-        {item for authorization in authorizations for item in authorization.providers}, key=lambda item: item.name
-    )
+    providers = {item for authorization in authorizations for item in authorization.providers}
+    issuers = sorted(providers.union(*(table.providers for table in snapshot.routes)), key=lambda item: item.name)
     keys = key_clusters(issuers)
     for cluster in (*snapshot.clusters, *extension_clusters(extensions), *keys):
         add(CLUSTER, f"cluster {cluster.name}", functools.partial(make_cluster, cluster))
@@ -75,10 +74,14 @@ def translate_snapshot(
         add(LISTENER, f"listener {listener.name}", functools.partial(make_listener, listener))
     for server in snapshot.name_servers:
         add(LISTENER, f"DNS server {server.name}", functools.partial(_translate_name_server, server))
+    for udp in snapshot.udp_listeners:
+        add(LISTENER, f"listener {udp.name}", functools.partial(_translate_udp_listener, udp))
     for table in snapshot.routes:
         add(ROUTES, f"route table {table.name}", functools.partial(_translate_route_table, table, extensions, taps))
-    if authorizations:
-        jwt_resource = encode_resource(JWT_FILTER, extension_config(JWT_FILTER, jwt_authentication(issuers)))
+    by_route = snapshot.kind == "api-gateway"
+    if authorizations or (by_route and snapshot.routes):
+        config = jwt_authentication(issuers, by_route, any(item.validates for item in authorizations))
+        jwt_resource = encode_resource(JWT_FILTER, extension_config(JWT_FILTER, config))
         result[FILTER].append(jwt_resource._replace(comes_last=not issuers))
     by_name = {kind: {item.name: item for item in ones} for kind, ones in result.items()}
     return update_endpoints(by_name, snapshot, problem, envoy_version)
@@ -142,6 +145,10 @@ def _translate_listener(listener: Listener, telemetry: Telemetry, extensions: tu
     message.name = listener.name
     apply_extensions(message, listener, extensions)
     return encode_resource(listener.name, message)
+
+
+def _translate_udp_listener(listener: UdpListener) -> Resource:
+    return encode_resource(listener.name, udp_listener_message(listener))
 
 
 def _translate_name_server(server: NameServer) -> Resource:

@@ -158,7 +158,7 @@ class ApiCluster:
         return result
 
     def chain(self, service: str, way: CallPath) -> CompiledDiscoveryChain | Unknown:
-        params = {"compile-dc": way.datacenter}
+        params = {"compile-dc": way.datacenter, "port": way.port}
         response = self._fetch(f"/v1/discovery-chain/{service}", params, {"OverrideProtocol": way.protocol})
         return _convert(response, lambda data: _to_struct(CompiledDiscoveryChain, (data or {}).get("Chain") or {}))
 

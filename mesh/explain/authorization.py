@@ -4,7 +4,7 @@ from mesh.chains import L7_PROTOCOLS
 from mesh.explain.facts import Call, CallPath, Cluster, Unknown
 from mesh.explain.findings import Findings, Level
 from mesh.explain.requests import ALL_REQUESTS, Request, describe_match, has_token, permission_matches
-from mesh.intentions import decide, rules_of
+from mesh.intentions import PLAIN_CALLERS, decide, rules_of
 from mesh.snapshot.draft import request_normalization
 from mesh.snapshot.requests import JwtRequirement, Permission, Rule
 from model.structs.config_entries import MeshConfigEntry
@@ -20,6 +20,9 @@ def check_intentions(call: Call, service: str, cluster: Cluster, findings: Findi
             findings.hidden("not-visible", text)
         return False
     intention = decide(intentions, call.source, service, default_allow=False, peer=call.source_peer).by
+    if intention is None and call.source == PLAIN_CALLERS:
+        findings.note("allowed", f"No intention covers calls without TLS to {service}, so they are allowed")
+        return False
     if intention is None:
         reason = f"No intention covers calls from {call.source} to {service}"
         allowed = cluster.default_allow(None if call.source_peer else (call.source, service))
@@ -33,7 +36,7 @@ def check_intentions(call: Call, service: str, cluster: Cluster, findings: Findi
     elif rule.action != "allow":
         kind = "peer-source-denied" if call.source_peer else "intention-denies"
         findings.fault(kind, f"{words} denies the call", SRC=call.source, DST=service, PEER=call.source_peer)
-    elif _check_tokens(call, rule.jwt, words, cluster, findings):
+    elif check_tokens(call, rule.jwt, words, cluster, findings):
         findings.note("allowed", f"{words} allows the call")
     return bool(rule.permissions)
 
@@ -46,7 +49,7 @@ def _check_permissions(call: Call, service: str, rule: Rule, words: str, cluster
         findings.fault("permissions-need-http", text)
     elif call.request is None:
         _check_all_requests(rule, words, cluster, findings)
-    elif _check_tokens(call, rule.jwt, words, cluster, findings):
+    elif check_tokens(call, rule.jwt, words, cluster, findings):
         _check_request(call, rule, words, cluster, findings)
 
 
@@ -69,14 +72,14 @@ def _check_request(call: Call, rule: Rule, words: str, cluster: Cluster, finding
     normalizes = config is None or not config.insecure_disable_path_normalization
     matching = [permission for permission in rule.permissions if permission_matches(permission, request, normalizes)]
     applicable = [
-        permission for permission in matching if not permission.jwt or _may_have_token(request, permission.jwt, cluster)
+        permission for permission in matching if not permission.jwt or may_have_token(request, permission.jwt, cluster)
     ]
     decisive = applicable[0] if applicable else None
     allowed = decisive.action == "allow" if decisive is not None else cluster.default_allow()
     earlier = matching[: matching.index(decisive)] if decisive is not None else matching
     with_token = next((permission for permission in earlier if permission.action == "allow"), None)
     if allowed is False and with_token is not None:
-        _check_tokens(call, with_token.jwt, f"{words} for {_describe_permission(with_token)}", cluster, findings)
+        check_tokens(call, with_token.jwt, f"{words} for {_describe_permission(with_token)}", cluster, findings)
     elif decisive is None:
         reason = f"No permission of the{words[3:]} matches {description}"
         _check_default(reason, "no-permission-matches", allowed, findings)
@@ -84,7 +87,7 @@ def _check_request(call: Call, rule: Rule, words: str, cluster: Cluster, finding
         findings.fault(
             "permission-denies", f"{words} denies {description}: its permission for {_describe_permission(decisive)}"
         )
-    elif _check_tokens(call, decisive.jwt, f"{words} for {_describe_permission(decisive)}", cluster, findings):
+    elif check_tokens(call, decisive.jwt, f"{words} for {_describe_permission(decisive)}", cluster, findings):
         findings.note("allowed", f"{words} allows {description}: its permission for {_describe_permission(decisive)}")
 
 
@@ -106,7 +109,7 @@ def _describe_permission(permission: Permission) -> str:
     return describe_match(permission.match)
 
 
-def _may_have_token(request: Request, requirements: tuple[JwtRequirement, ...], cluster: Cluster) -> bool:
+def may_have_token(request: Request, requirements: tuple[JwtRequirement, ...], cluster: Cluster) -> bool:
     """Return whether a request may have a token of one of some providers; only the proxy verifies it."""
     providers = [cluster.entry("jwt-provider", item.provider) for item in requirements]
     configured = [item for item in providers if isinstance(item, JWTProviderConfigEntry)]
@@ -115,7 +118,7 @@ def _may_have_token(request: Request, requirements: tuple[JwtRequirement, ...], 
     )
 
 
-def _check_tokens(
+def check_tokens(
     call: Call, requirements: tuple[JwtRequirement, ...], words: str, cluster: Cluster, findings: Findings
 ) -> bool:
     """Return whether a call passes the JWT requirements; any one of them is enough."""
@@ -126,7 +129,7 @@ def _check_tokens(
     if all(cluster.entry("jwt-provider", name) is None for name in names):
         findings.fault("jwt-provider-missing", f"{words} requires a token from {listed}, which is not configured")
         return False
-    if call.request is not None and not _may_have_token(call.request, requirements, cluster):
+    if call.request is not None and not may_have_token(call.request, requirements, cluster):
         findings.fault("token-required", f"{words} requires a token from {listed}, and the request has none")
         return False
     findings.note("token-judged-by-proxy", f"{words} requires a token from {listed}, which the proxy verifies")

@@ -5,7 +5,9 @@ from typing import Any
 
 import msgspec
 
-from mesh.central import TRANSPARENT, resolve_defaults, upstreams_of, with_defaults
+from mesh.api_gateway_rules import GATEWAY
+from mesh.central import TRANSPARENT, UPSTREAM_ROUTERS, resolve_defaults, upstreams_of, with_defaults
+from mesh.explain.extensions import takes_plain_calls
 from mesh.explain.facts import Call, CallPath, Cluster, InstanceQuery, ProxyReport, Unknown
 from mesh.explain.findings import Findings, Level
 from mesh.explain.instances import CRITICAL, NODE_CHECK, Rows, describe_check, is_alias, is_maintenance
@@ -16,7 +18,7 @@ from mesh.snapshot.dependencies import TERMINATING, Endpoints
 from mesh.snapshot.endpoints import direct_addresses, served_ports
 from mesh.snapshot.sidecar import PREPARED_QUERY
 from mesh.stopping_agents import is_stopping
-from model.structs.catalog import CheckServiceNode, NodeService, Upstream
+from model.structs.catalog import CheckServiceNode, ConnectProxyConfig, NodeService, Upstream
 from model.structs.catalog_rpc import IndexedCheckServiceNodes
 from model.structs.config_entries import MeshConfigEntry
 
@@ -40,11 +42,15 @@ def check_caller(call: Call, cluster: Cluster, now: float, findings: Findings) -
         return CallPath()
     if services[0].kind in GATEWAY_KINDS:
         _check_proxies(call, cluster, now, rows, findings)
-        return CallPath()
+        return CallPath(api_gateway=services[0].kind == GATEWAY)
     if any(service.connect.native for service in services):
         return CallPath(place=locality_of(rows[0]))
     proxies = cluster.instances(InstanceQuery(call.source, connect=True))
     sidecars = [] if isinstance(proxies, Unknown) else [row for row in proxies if _is_sidecar(row, call.source)]
+    if not sidecars and not call.peer and takes_plain_calls(call.destination, cluster):
+        text = f"{call.source} has no sidecar: it can call those of {call.destination} at their ports, without TLS"
+        findings.note("plain-call", text)
+        return CallPath(plain=True)
     if not sidecars:
         findings.fault("source-without-sidecar", f"{call.source} has no sidecar, so it is not in the mesh")
         return CallPath()
@@ -178,10 +184,15 @@ class _ProxyCheck:
         protocol = (upstream.config or {}).get("protocol")
         peer = upstream.destination_peer
         path = CallPath(upstream.datacenter, peer, protocol if isinstance(protocol, str) else "")
-        return path._replace(gateway_mode=self._gateway_mode(upstream)) if peer else path
+        proxy = self._with_defaults(upstream)
+        if peer:
+            return path._replace(gateway_mode=(proxy.upstreams or [upstream])[0].mesh_gateway.mode)
+        routers = (proxy.config or {}).get(UPSTREAM_ROUTERS)
+        router = routers.get(upstream.destination_name) if isinstance(routers, dict) else None
+        return path._replace(port=upstream.destination_port.lower(), router=router if isinstance(router, str) else "")
 
-    def _gateway_mode(self, upstream: Upstream) -> str:
-        """Return the mode of mesh gateways for calls to a peer, from the proxy's registration or the entries."""
+    def _with_defaults(self, upstream: Upstream) -> ConnectProxyConfig:
+        """Return the proxy with one upstream, and with what the entries add to its registration."""
 
         def lookup(kind: str, name: str) -> Any:
             entry = self._cluster.entry(kind, name)
@@ -190,8 +201,7 @@ class _ProxyCheck:
         proxy = msgspec.structs.replace(self._service.proxy, upstreams=[upstream])
         service = msgspec.structs.replace(self._service, proxy=proxy)
         defaults = resolve_defaults(lookup, self._call.source, upstreams_of(service), proxy.mode)
-        resolved = with_defaults(service, defaults).proxy.upstreams or [upstream]
-        return resolved[0].mesh_gateway.mode
+        return with_defaults(service, defaults).proxy
 
     def _is_transparent_by_default(self) -> bool:
         """Return whether the entries make the proxy transparent, as its registration has no mode."""

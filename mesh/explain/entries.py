@@ -32,7 +32,7 @@ class EntriesOnly:
     def chain(self, service: str, path: CallPath) -> CompiledDiscoveryChain | Unknown:
         try:
             datacenter = path.datacenter or self.datacenter
-            return compile_chain(service, self.lookup, datacenter, overrides=Overrides(protocol=path.protocol))
+            return compile_chain(service, self.lookup, datacenter, "", Overrides(protocol=path.protocol), path.port)
         except RpcError as error:
             return Unknown("broken", error.text)
 

@@ -3,6 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
+from mesh.explain.api_gateway import list_gateway_branches
 from mesh.explain.authorization import check_intentions
 from mesh.explain.caller import check_caller
 from mesh.explain.extensions import check_extensions
@@ -11,12 +12,13 @@ from mesh.explain.findings import ELSEWHERE, Explanation, Finding, Findings, Lev
 from mesh.explain.instances import Rows, check_target, describe_target, report_locality
 from mesh.explain.proxies import check_proxy, find_report
 from mesh.explain.routing import Branch, check_protocol, list_branches, report_missing_chain
+from mesh.intentions import PLAIN_CALLERS
 from mesh.localities import UNKNOWN_LOCALITY, distance, locality_of
 from mesh.snapshot.dependencies import TERMINATING
 from mesh.snapshot.endpoints import endpoints_of
 from model.structs.catalog import CheckServiceNode, MeshGatewayConfig, NodeService
 from model.structs.config_entries import MeshConfigEntry
-from model.structs.discovery_chain import DiscoveryTarget
+from model.structs.discovery_chain import CompiledDiscoveryChain, DiscoveryTarget
 
 MAX_PROXIES = 50
 """Maximum number of instances of the called service that are checked."""
@@ -34,18 +36,37 @@ def explain(call: Call, cluster: Cluster, now: float) -> Explanation:
         target = DiscoveryTarget(service=call.destination, peer=peer, mesh_gateway=mode)
         check_target(target, call.source, cluster, findings)
     else:
-        chain = cluster.chain(call.destination, path)
-        if isinstance(chain, Unknown):
-            report_missing_chain(call, chain, findings)
-        elif chain.nodes:
-            check_protocol(call, chain, path, cluster.chain(call.destination, CallPath(path.datacenter)), findings)
-            _Destination(call, cluster, now, path).check(list_branches(call, chain, findings), findings)
+        branches = _list_branches(call, path, cluster, findings)
+        _Destination(call._replace(source=PLAIN_CALLERS) if path.plain else call, cluster, now, path).check(
+            branches, findings
+        )
     levels = {item.level for item in findings}
     decided = {Level.FAULT: "no", Level.PARTIAL: "partly", Level.HIDDEN: "unknown"}
     works = next((word for level, word in decided.items() if level in levels), "yes")
     if works == "no":  # What else there may be elsewhere does not help then.
         findings = Findings(item for item in findings if item.kind not in ELSEWHERE)
     return Explanation(call.source, call.destination, works, tuple(sorted(findings, key=_sort_key)))
+
+
+def _list_branches(call: Call, path: CallPath, cluster: Cluster, findings: Findings) -> list[Branch]:
+    """Return the branches that calls take, and report the effects of the routes on their way."""
+    if path.plain:
+        return [Branch("", (DiscoveryTarget(service=call.destination),))]
+    if path.api_gateway:
+        return list_gateway_branches(call, cluster, findings)
+    chain = cluster.chain(path.router, path) if path.router else None
+    if isinstance(chain, CompiledDiscoveryChain) and chain.has_router:
+        findings.note("own-router", f"{call.source} has routes of its own for {call.destination}: {path.router}")
+    elif not (isinstance(chain, Unknown) and chain.why == "rights"):
+        chain = cluster.chain(call.destination, path)
+    if isinstance(chain, Unknown):
+        report_missing_chain(call, chain, findings)
+        return []
+    if not chain.nodes:
+        return []
+    default_chain = cluster.chain(call.destination, CallPath(path.datacenter, port=path.port))
+    check_protocol(call, chain, path, default_chain, findings)
+    return list_branches(call, chain, findings)
 
 
 def _sort_key(finding: Finding) -> int:

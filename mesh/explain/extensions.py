@@ -4,6 +4,8 @@ from typing import Any
 
 from mesh.central import resolve_defaults
 from mesh.chains import L7_PROTOCOLS
+from mesh.default_rules import PERMISSIVE
+from mesh.explain.authorization import may_have_token
 from mesh.explain.facts import Call, CallPath, Cluster, Unknown
 from mesh.explain.findings import Findings, Level
 from mesh.explain.instances import Rows
@@ -11,19 +13,32 @@ from mesh.extensions.authorization import ExtAuthz
 from mesh.extensions.base import Arguments
 from mesh.extensions.builtin import Lua, Wasm
 from mesh.extensions.own import Fault
-from mesh.extensions.rules import KINDS, decode_arguments
+from mesh.extensions.rules import KINDS, PLAIN_CALLERS, decode_arguments, validated_providers
+from mesh.snapshot.requests import JwtRequirement
 from model.structs.catalog import EnvoyExtension
+from model.structs.config_rpc import ServiceConfigResponse
 from model.weak_decode import WeakError
 
 
-def check_extensions(call: Call, service: str, rows: Rows, cluster: Cluster, findings: Findings) -> None:
-    """Report the extensions that decide about calls to the instances of a service."""
-
+def _defaults(service: str, cluster: Cluster) -> ServiceConfigResponse:
     def lookup(kind: str, name: str) -> Any:
         entry = cluster.entry(kind, name)
         return None if isinstance(entry, Unknown) else entry
 
-    extensions = [*(resolve_defaults(lookup, service, []).envoy_extensions or ())]
+    return resolve_defaults(lookup, service, [])
+
+
+def takes_plain_calls(service: str, cluster: Cluster) -> bool:
+    """Return whether the entries let the sidecars of a service accept calls without TLS at their own ports."""
+    defaults = _defaults(service, cluster)
+    return defaults.mutual_tls_mode == PERMISSIVE and any(
+        item.name == PLAIN_CALLERS for item in defaults.envoy_extensions or ()
+    )
+
+
+def check_extensions(call: Call, service: str, rows: Rows, cluster: Cluster, findings: Findings) -> None:
+    """Report the extensions that decide about calls to the instances of a service."""
+    extensions = [*(_defaults(service, cluster).envoy_extensions or ())]
     for row in rows:
         own = row.service.proxy.envoy_extensions if row.service is not None else None
         extensions += [item for item in own or () if item not in extensions]
@@ -31,6 +46,9 @@ def check_extensions(call: Call, service: str, rows: Rows, cluster: Cluster, fin
         return
     chain = cluster.chain(service, CallPath())
     reads_http = isinstance(chain, Unknown) or chain.protocol in L7_PROTOCOLS
+    validated = tuple(map(JwtRequirement, validated_providers(extensions)))
+    if reads_http and call.request is not None and may_have_token(call.request, validated, cluster):
+        findings.note("token-judged-by-proxy", f"The proxy of {service} responds with 401 unless the token is valid")
     for extension in extensions:
         arguments = _decode(extension)
         if isinstance(arguments, Fault) and reads_http:

@@ -54,7 +54,8 @@ class CallPath(NamedTuple):
 
     A proxy that only `carries_bytes` treats the destination as a TCP service, whatever its protocol. `nodes` are
     those whose agents have reported on it. `place` is its locality. `gateway_mode` is the mode of mesh gateways for
-    calls to a peer.
+    calls to a peer. `port` is the named one that it calls, `router` the service whose routes it has for the
+    destination. Calls of an `api_gateway` take that one's routes, and `plain` ones come without any proxy.
     """
 
     datacenter: str = ""
@@ -64,6 +65,10 @@ class CallPath(NamedTuple):
     nodes: tuple[str, ...] = ()
     place: Locality = UNKNOWN_LOCALITY
     gateway_mode: str = ""
+    port: str = ""
+    router: str = ""
+    api_gateway: bool = False
+    plain: bool = False
 
 
 class ProxyState(Wire, frozen=True):

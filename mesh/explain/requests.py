@@ -31,7 +31,9 @@ class Request(NamedTuple):
 def apply_route(request: Request, match: RequestMatch, destination: ServiceRouteDestination) -> Request:
     """Return a request as a route that it matches changes it for the service."""
     path, mark, query = request.path.partition("?")
-    if destination.prefix_rewrite:
+    if destination.prefix_rewrite and match.path_below:
+        path = destination.prefix_rewrite.rstrip("/") + path[len(match.path_below.rstrip("/")) :] or "/"
+    elif destination.prefix_rewrite:
         path = destination.prefix_rewrite + path[len(match.path_exact or match.path_prefix) :]
     headers = {name.lower(): value for name, value in request.headers.items()}
     if destination.host_rewrite:
@@ -88,6 +90,8 @@ def _path_matches(match: RequestMatch, path: str, ignore_case: bool) -> bool:
     if match.path_regex:
         expression = f"(?i:{match.path_regex})" if ignore_case else match.path_regex
         return _fullmatch(expression, path)
+    if match.path_below:
+        return path == match.path_below or path.startswith(f"{match.path_below.rstrip('/')}/")
     exact, prefix = match.path_exact, match.path_prefix
     if ignore_case or match.ignores_case:
         path, exact, prefix = path.lower(), exact.lower(), prefix.lower()
@@ -123,7 +127,8 @@ def _query_matches(match: QueryMatch, query: Mapping[str, str]) -> bool:
 def describe_match(match: RequestMatch) -> str:
     """Describe the conditions, such as `GET, path prefix /api`; "all requests" without any."""
     words = [" or ".join(match.methods)] if match.methods else []
-    for label, value in (("path", match.path_exact), ("path prefix", match.path_prefix), ("path ~", match.path_regex)):
+    prefix = match.path_prefix or match.path_below
+    for label, value in (("path", match.path_exact), ("path prefix", prefix), ("path ~", match.path_regex)):
         if value and (label, value) != ("path prefix", "/"):
             words.append(f"{label} {value}{' in any case' if match.ignores_case and label != 'path ~' else ''}")
     words += [f"header {_describe_header(condition)}" for condition in match.headers]

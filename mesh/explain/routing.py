@@ -2,7 +2,7 @@
 
 from typing import NamedTuple
 
-from mesh.chains import L7_PROTOCOLS
+from mesh.chains import L7_PROTOCOLS, dialed_routes
 from mesh.explain.facts import Call, CallPath, Unknown
 from mesh.explain.findings import Findings, Level
 from mesh.explain.requests import Request, apply_route, covers, describe_match, matches
@@ -16,7 +16,7 @@ from model.structs.discovery_chain import (
     DiscoveryRoute,
     DiscoveryTarget,
 )
-from model.structs.routing import ServiceRouteDestination
+from model.structs.routing import HTTPFault, ServiceRouteDestination
 
 _BROKEN = {
     "circular resolver redirect": "redirect-loop",
@@ -55,7 +55,9 @@ def list_branches(call: Call, chain: CompiledDiscoveryChain, findings: Findings)
     nodes = chain.nodes or {}
     start = nodes[chain.start_node]
     if start.type != "router":
-        return _branches_below(chain, chain.start_node, "")
+        return branches_below(chain, chain.start_node, "")
+    if numbers := ", ".join(map(str, sorted(dialed_routes(start)))):
+        findings.note("other-ports", f"This does not hold for calls to port {numbers}, which have routes of their own")
     routes = start.routes or []
     route_matches = [_route_match(route) for route in routes]
     for number, later in enumerate(route_matches[:-1]):  # The last one is added by the compiler.
@@ -69,36 +71,54 @@ def list_branches(call: Call, chain: CompiledDiscoveryChain, findings: Findings)
         for route, match in zip(routes, route_matches, strict=True):
             if matches(match, call.request):
                 findings.note("route-taken", f"The request uses the route for {describe_match(match)}")
-                if _ends_at_proxy(route, findings):
+                destination = _destination_of(route)
+                if is_aborted(destination.fault, "requests of this route", findings) or _ends_at_proxy(route, findings):
                     return []
-                definition = route.definition
-                destination = (definition and definition.destination) or ServiceRouteDestination()
                 routed_request = apply_route(call.request, match, destination)
                 return [
-                    branch._replace(request=routed_request) for branch in _branches_below(chain, route.next_node, "")
+                    branch._replace(request=routed_request) for branch in branches_below(chain, route.next_node, "")
                 ]
         return []
     branches: list[Branch] = []
     refused = []
+    aborted = Findings()
     for number, (route, match) in enumerate(zip(routes, route_matches, strict=True)):
         if any(covers(earlier_match, match) for earlier_match in route_matches[:number]):
             continue
         description = f"requests with {describe_match(match)}" if _has_conditions(match) else "others"
+        if is_aborted(_destination_of(route).fault, description, aborted):
+            continue
         local = _local_response(route)
         if local is None:
-            branches += _branches_below(chain, route.next_node, description)
+            branches += branches_below(chain, route.next_node, description)
         elif local.direct_response is not None and local.direct_response.status >= 400:
             subject = description[0].upper() + description[1:] if _has_conditions(match) else "All other requests"
             refused.append(f"{subject} get {local.direct_response.status} from a route")
     for text in refused:
         findings.add(Level.PARTIAL if branches else Level.FAULT, "route-refuses", text)
+    findings.merge(aborted, partly=bool(branches))
     return branches
+
+
+def is_aborted(fault: HTTPFault | None, description: str, findings: Findings) -> bool:
+    """Report the status that a route's fault responds with; returns whether all of its requests get that."""
+    if fault is None or not fault.status or not fault.status_percent:
+        return False
+    is_total = fault.status_percent >= 100
+    share = description if is_total else f"{fault.status_percent:g} % of the {description}"
+    text = f"The Fault of a route answers {share} with {fault.status}"
+    findings.add(Level.FAULT if is_total else Level.PARTIAL, "route-fault", text)
+    return is_total
+
+
+def _destination_of(route: DiscoveryRoute) -> ServiceRouteDestination:
+    return (route.definition and route.definition.destination) or ServiceRouteDestination()
 
 
 def _local_response(route: DiscoveryRoute) -> ServiceRouteDestination | None:
     """Return the destination of a route if the caller's own proxy responds; None where it leads to a service."""
-    destination = route.definition.destination if route.definition is not None else None
-    return destination if destination is not None and destination.responds_directly else None
+    destination = _destination_of(route)
+    return destination if destination.responds_directly else None
 
 
 def _ends_at_proxy(route: DiscoveryRoute, findings: Findings) -> bool:
@@ -126,7 +146,7 @@ def _has_conditions(match: RequestMatch) -> bool:
     return match != RequestMatch(path_prefix="/")
 
 
-def _branches_below(chain: CompiledDiscoveryChain, key: str, description: str) -> list[Branch]:
+def branches_below(chain: CompiledDiscoveryChain, key: str, description: str) -> list[Branch]:
     """Return the branches below a splitter or resolver."""
     nodes, targets = chain.nodes or {}, chain.targets or {}
     node = nodes[key]
@@ -135,7 +155,7 @@ def _branches_below(chain: CompiledDiscoveryChain, key: str, description: str) -
         for split in node.splits or ():
             if split.weight > 0:
                 share = f"{split.weight:g} % of " + (description or "the calls")
-                branches += _branches_below(chain, split.next_node, share if split.weight < 100 else description)
+                branches += branches_below(chain, split.next_node, share if split.weight < 100 else description)
         return branches
     resolver = node.resolver or DiscoveryResolver()
     failover = resolver.failover or DiscoveryFailover()

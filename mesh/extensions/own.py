@@ -45,6 +45,19 @@ class Fault(Arguments, frozen=True):
         return result
 
 
+class Jwt(Arguments, frozen=True):
+    """Responds with 401 to requests to this service with a token that is not valid; those without any pass."""
+
+    providers: list[str] | None = None
+
+    def problems(self) -> list[str]:
+        return [] if self.providers and all(self.providers) else ["Providers must name jwt-provider entries"]
+
+
+class PlainCallers(Arguments, frozen=True):
+    """Lets a permissive sidecar take calls without TLS at its own port, too, and judges all of them by intentions."""
+
+
 class RateLimit(Arguments, frozen=True):
     """Responds with 429 to requests to an instance of this service beyond a rate."""
 

@@ -1,5 +1,6 @@
 """All extensions by name, and the validation of lists of them."""
 
+import contextlib
 import re
 from collections.abc import Sequence
 
@@ -12,7 +13,7 @@ from model.errors import RpcError
 from model.structs.catalog import EnvoyExtension
 from model.weak_decode import WeakError, decode_ignoring_unknown, format_errors
 
-TRACING = "lictor/tracing"
+JWT, PLAIN_CALLERS, TRACING = "lictor/jwt", "lictor/plain-callers", "lictor/tracing"
 KINDS: dict[str, type[Arguments]] = {
     "builtin/aws/lambda": Lambda,
     "builtin/ext-authz": ExtAuthz,
@@ -23,8 +24,10 @@ KINDS: dict[str, type[Arguments]] = {
     "lictor/cors": own.Cors,
     "lictor/ejection": own.Ejection,
     "lictor/fault": own.Fault,
+    JWT: own.Jwt,
     "lictor/limits": own.Limits,
     "lictor/mirror": own.Mirror,
+    PLAIN_CALLERS: own.PlainCallers,
     "lictor/rate-limit": own.RateLimit,
     "lictor/retry-budget": own.RetryBudget,
     "lictor/slow-start": own.SlowStart,
@@ -37,6 +40,16 @@ _CONSTRAINT = re.compile(r"\s*(=|!=|>|<|>=|<=|~>)?\s*v?(\d+(?:\.\d+)*)(?:-[0-9A-
 def decode_arguments(extension: EnvoyExtension) -> Arguments:
     """Decode the arguments of a known extension. Raises WeakError for values of a wrong type."""
     return decode_ignoring_unknown(KINDS[extension.name], extension.arguments)
+
+
+def validated_providers(extensions: Sequence[EnvoyExtension] | None) -> list[str]:
+    """Return the providers that the extensions lictor/jwt name."""
+    names: list[str] = []
+    for extension in extensions or ():
+        if extension.name == JWT:
+            with contextlib.suppress(WeakError):  # From a registration; its proxy reports it.
+                names += decode_ignoring_unknown(own.Jwt, extension.arguments).providers or ()
+    return names
 
 
 def check_extensions(extensions: Sequence[EnvoyExtension]) -> None:

@@ -85,6 +85,7 @@ def compose(registration: Registration, results: Results) -> Composition:
         extensions=tuple(draft.extensions),
         telemetry=Telemetry(logs, draft.settings.string("envoy_listener_tracing_json")),
         name_servers=tuple(draft.name_servers),
+        udp_listeners=tuple(draft.udp_listeners),
         problems=tuple(draft.problems),
     )
     return Composition(snapshot, needs)

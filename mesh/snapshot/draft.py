@@ -24,6 +24,7 @@ from mesh.snapshot.parts import (
     NameServer,
     TlsVersions,
     TrustBundle,
+    UdpListener,
 )
 from mesh.snapshot.requests import Normalization, RouteTable
 from mesh.snapshot.settings import PROXY_KEYS, Settings
@@ -97,6 +98,7 @@ class Draft:
         """By peer, the authorities of its services; for peers whose services call or are called."""
         self.extensions: list[Extension] = []
         self.name_servers: list[NameServer] = []
+        self.udp_listeners: list[UdpListener] = []
         self.problems: list[str] = []
         self.dns_names: set[str] = set()
         """Host names that the proxy's certificate must be valid for."""

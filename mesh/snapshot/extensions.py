@@ -9,7 +9,7 @@ from mesh.extensions.access_logging import AccessLogging
 from mesh.extensions.authorization import ExtAuthz
 from mesh.extensions.base import Arguments
 from mesh.extensions.builtin import Wasm
-from mesh.extensions.own import Mirror
+from mesh.extensions.own import Jwt, Mirror, PlainCallers
 from mesh.extensions.rules import KINDS, TRACING, decode_arguments, version_matches
 from mesh.snapshot.dependencies import Chain
 from mesh.snapshot.draft import Draft
@@ -50,6 +50,8 @@ def _add_extension(draft: Draft, extension: EnvoyExtension, upstream: str, trust
         target_service = _called_service(decode_arguments(extension))
     except (WeakError, ValueError) as error:
         draft.add_problem(f"extension {extension.name}: {error}")
+        return
+    if kind in (Jwt, PlainCallers):  # They are part of the inbound side itself.
         return
     if isinstance(decode_arguments(extension), Mirror):  # It need not be an upstream otherwise.
         chain_traffic(

@@ -1,9 +1,14 @@
 """The inbound side of a sidecar: calls from the mesh to each port of the service, and exposed paths."""
 
+from collections.abc import Iterator, Mapping
+
+import msgspec
+
 from mesh.central import PORT_PROTOCOLS
 from mesh.default_rules import PERMISSIVE
+from mesh.extensions.rules import PLAIN_CALLERS, validated_providers
 from mesh.header_rules import MAX_HEADERS_KB
-from mesh.snapshot.authorization import compose_authorization
+from mesh.snapshot.authorization import compose_authorization, for_plain_callers
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.endpoints import is_address
 from mesh.snapshot.parts import (
@@ -24,6 +29,7 @@ from model.structs.catalog import ExposePath
 
 LOCAL_CLUSTER = "local_app"
 PUBLIC_LISTENER = "public_listener"
+PERMISSIVE_LISTENER = "permissive_public_listener"
 _HTTP2 = ("http2", "grpc")
 
 
@@ -33,7 +39,8 @@ def add_public_listener(draft: Draft, trust_domain: str) -> None:
     address = settings.string("bind_address") or draft.bind_address
     port = int(settings.number("bind_port", 0, 65535) or draft.service.port)
     custom_listener = settings.string("envoy_public_listener_json")
-    authorization_rules = compose_authorization(draft, proxy.destination_service_name, trust_domain)
+    validated = validated_providers(proxy.envoy_extensions)
+    authorization_rules = compose_authorization(draft, proxy.destination_service_name, trust_domain, validated)
     protocols = settings.section(PORT_PROTOCOLS)
     # The default port is called without a name, and by its name, too, where it has another protocol then.
     port_numbers = {
@@ -50,11 +57,10 @@ def add_public_listener(draft: Draft, trust_domain: str) -> None:
         _add_local_cluster(draft, name, number, protocol)
         chains.append(_compose_chain(draft, authorization_rules, name, protocol))
     if proxy.mutual_tls_mode == PERMISSIVE:
-        # For services that move into the mesh: calls to their own port that are redirected here get through.
         numbers = {number: name for name, number in (*port_numbers.items(), ("", proxy.local_service_port))}
-        for number, name in numbers.items():
-            plain = TcpProxy((WeightedCluster(_local_cluster_name(name)),))
-            chains.append(FilterChain(plain, "permissive_public_listener", port=number))
+        chains += _plain_chains(
+            draft, authorization_rules, dict(zip(("", *port_numbers), chains, strict=True)), numbers
+        )
     draft.listeners.append(
         Listener(
             f"{PUBLIC_LISTENER}:{address}:{port}",
@@ -67,6 +73,39 @@ def add_public_listener(draft: Draft, trust_domain: str) -> None:
             custom=custom_listener,
         )
     )
+
+
+def _plain_chains(
+    draft: Draft, authorization: Authorization, secure: Mapping[str, FilterChain], numbers: Mapping[int, str]
+) -> Iterator[FilterChain]:
+    """Yield the chains for callers without TLS, as services have them that move into the mesh.
+
+    Calls to the service's own ports (`numbers`, with their names) that are redirected here get through. With the
+    extension for plain callers so do those to the proxy's port, and intentions apply; `secure` has the chains for TLS.
+    """
+    is_judged = any(item.name == PLAIN_CALLERS for item in draft.service.proxy.envoy_extensions or ())
+
+    def proxy_for(port: str) -> TcpProxy | HttpProxy:
+        if not is_judged:
+            return TcpProxy((WeightedCluster(_local_cluster_name(port)),))
+        return _plain_proxy(draft, for_plain_callers(authorization), secure[port].proxy)
+
+    for number, name in numbers.items():
+        yield FilterChain(proxy_for(name), PERMISSIVE_LISTENER, port=number)
+    if is_judged:
+        yield FilterChain(proxy_for(""), PERMISSIVE_LISTENER, plain_only=True)
+
+
+def _plain_proxy(draft: Draft, authorization: Authorization, secure: TcpProxy | HttpProxy) -> TcpProxy | HttpProxy:
+    """Return a proxy like one for callers with TLS, with the rules for those without."""
+    if isinstance(secure, TcpProxy):  # All such callers are one, so the decision is known here.
+        is_allowed = all(
+            rule.action == "allow" and not rule.permissions and not rule.jwt for rule in authorization.rules
+        )
+        return TcpProxy(secure.clusters if is_allowed else (), max_connections=secure.max_connections)
+    table = f"{PUBLIC_LISTENER}.plain~{secure.routes}"
+    draft.routes[table] = msgspec.structs.replace(draft.routes[secure.routes], name=table, authorization=authorization)
+    return msgspec.structs.replace(secure, routes=table, client_certificate="drop")
 
 
 def _local_cluster_name(port: str) -> str:

@@ -16,6 +16,7 @@ from mesh.snapshot.parts import (
     TlsVersions,
 )
 from mesh.snapshot.requests import RouteTable, VirtualHost
+from mesh.snapshot.route_filters import with_filters
 from mesh.snapshot.traffic import Traffic, UpstreamOptions, alpn_protocols, chain_traffic, header_changes
 from model.durations import SECOND
 from model.structs.catalog import GatewayService
@@ -85,7 +86,7 @@ def _add_listener(
                 for service, link, traffic in sorted(routed, key=lambda item: item[1].service.name)
             ),
         )
-        handler = HttpProxy(table, protocol)
+        handler = with_filters(HttpProxy(table, protocol), (item for *_, traffic in routed for item in traffic.routes))
         stat_prefix = f"ingress_upstream_{listener.port}"
         for service, link, _ in routed:
             service_sds = service.tls.sds if service.tls is not None else None

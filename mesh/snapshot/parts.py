@@ -15,6 +15,8 @@ import msgspec
 from mesh.snapshot.requests import Authorization, HashPolicy, Normalization, Part, RouteTable, WeightedCluster
 
 AppProtocol = Literal["tcp", "http", "http2", "grpc"]
+PLAIN_TIMEOUT = 1.0
+"""Seconds after which a silent caller counts as one without TLS, where both may come: some servers speak first."""
 
 
 class Leaf(Part, frozen=True):
@@ -63,7 +65,8 @@ class ServerTls(Part, frozen=True):
     """TLS for callers.
 
     `mutual`: they present a certificate of the mesh, or of one of `peers`. `certificate` is the name of a `KeyPair` to
-    present instead of the proxy's leaf; with `sds_cluster` Envoy fetches it from there under that name.
+    present instead of the proxy's leaf; with `sds_cluster` Envoy fetches it from there under that name. Callers from
+    outside the mesh must present a certificate of the `client_roots` (PEM), unless `any_client` will do.
     """
 
     mutual: bool = True
@@ -74,6 +77,8 @@ class ServerTls(Part, frozen=True):
     versions: TlsVersions = TlsVersions()
     handshake_timeout: float | None = None
     """Seconds for the handshake; None for the proxy's default."""
+    client_roots: str = ""
+    any_client: bool = False
 
 
 class ClientTls(Part, frozen=True):
@@ -83,7 +88,8 @@ class ClientTls(Part, frozen=True):
     the roots of `peer`, or by our own where that is "". `alpn` is what the proxy offers: it names a port
     (`port_protocol`). Outside the mesh (`mesh` false) there are `ca_file` to verify with, or its contents (`ca_text`)
     or the proxy's environment variable that has them (`ca_variable`), and `cert_file` and `key_file` to present; each
-    may be "".
+    may be "". With `system_roots` the authorities are the system's. There, `identities` are host names or URIs in place
+    of the server name, and `certificate` is the name of a `KeyPair` to present.
     """
 
     server_name: str
@@ -97,6 +103,8 @@ class ClientTls(Part, frozen=True):
     key_file: str = ""
     alpn: tuple[str, ...] = ()
     versions: TlsVersions = TlsVersions()
+    system_roots: bool = False
+    certificate: str = ""
 
 
 class Endpoint(Part, frozen=True):
@@ -204,7 +212,8 @@ class HttpProxy(Part, frozen=True, tag="http"):
     `client_certificate`: the caller's certificate in `x-forwarded-client-cert`. "set" replaces the header by the
     verified one, "append" adds it, "drop" removes the header. `authorized`: whether the route table has an
     authorization; without one no request is allowed. `max_headers_kb`: the size of a request's headers, 0 for the
-    proxy's default. `cors`: whether some routes have a policy for calls from other sites.
+    proxy's default. `cors`, `faults`, `persistence`: whether some routes have such settings. `tokens`: whether routes
+    may require tokens.
     """
 
     routes: str
@@ -217,6 +226,9 @@ class HttpProxy(Part, frozen=True, tag="http"):
     cors: bool = False
     service: str = ""
     """The service behind it, if callers are to learn which requests have not reached that."""
+    faults: bool = False
+    persistence: bool = False
+    tokens: bool = False
 
 
 class FilterChain(Part, frozen=True):
@@ -260,6 +272,15 @@ class Listener(Part, frozen=True):
     """Seconds to wait for route tables at first, as for the endpoints of a cluster."""
     custom: str = ""
     """A custom Envoy listener as JSON, which replaces this one (`envoy_listener_json` …)."""
+
+
+class UdpListener(Part, frozen=True):
+    """A UDP port of a gateway, which relays the datagrams of each client to one endpoint of a cluster."""
+
+    name: str
+    address: str
+    port: int
+    cluster: str
 
 
 class NameServer(Part, frozen=True):
@@ -331,5 +352,6 @@ class Snapshot(msgspec.Struct, frozen=True, omit_defaults=True):
     extensions: tuple[Extension, ...] = ()
     telemetry: Telemetry = Telemetry()
     name_servers: tuple[NameServer, ...] = ()
+    udp_listeners: tuple[UdpListener, ...] = ()
     problems: tuple[str, ...] = ()
     """Settings that could not be applied, and why; the rest works."""

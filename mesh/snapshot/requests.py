@@ -111,6 +111,7 @@ class RetryPolicy(Part, frozen=True):
 
     Each attempt may take `timeout` seconds; None: as long as the whole request. A request is also repeated if the
     proxy of one of the services in `undelivered` reports that it has not reached that service.
+    The first retry comes after up to `backoff` seconds, later ones after more.
     """
 
     attempts: int = 1
@@ -118,6 +119,7 @@ class RetryPolicy(Part, frozen=True):
     status_codes: tuple[int, ...] = ()
     timeout: float | None = None
     undelivered: tuple[str, ...] = ()
+    backoff: float | None = None
 
 
 class HashPolicy(Part, frozen=True):
@@ -170,6 +172,30 @@ class CorsPolicy(Part, frozen=True):
     max_age: int = 0
 
 
+class Fault(Part, frozen=True):
+    """A delay in seconds for some percent of the requests, and a status in place of a response; 0 for none."""
+
+    delay: float = 0.0
+    delay_percent: float = 100.0
+    status: int = 0
+    status_percent: float = 100.0
+
+
+class Persistence(Part, frozen=True):
+    """The cookie or the header that names a client's endpoint; a cookie lasts `lifetime` seconds, or the session."""
+
+    cookie: str = ""
+    header: str = ""
+    lifetime: float = 0.0
+
+
+class JwtRequirement(Part, frozen=True):
+    """A token that must come with a request: from a provider, with claims (path into the token, expected value)."""
+
+    provider: str
+    claims: tuple[tuple[tuple[str, ...], str], ...] = ()
+
+
 NO_CLUSTER = "nowhere"
 """Stands for the cluster of a missing service: the response to such requests is 500."""
 
@@ -200,6 +226,10 @@ class Route(Part, frozen=True):
     response_headers: HeaderChanges = HeaderChanges()
     hash_on: tuple[HashPolicy, ...] = ()
     cors: CorsPolicy | None = None
+    fault: Fault | None = None
+    persistence: Persistence | None = None
+    tokens: tuple[JwtRequirement, ...] = ()
+    """Requests need one of these: without a valid token they get 401, with other claims 403."""
 
 
 class VirtualHost(Part, frozen=True):
@@ -210,13 +240,6 @@ class VirtualHost(Part, frozen=True):
     routes: tuple[Route, ...]
     request_headers: HeaderChanges = HeaderChanges()
     response_headers: HeaderChanges = HeaderChanges()
-
-
-class JwtRequirement(Part, frozen=True):
-    """A token that must come with a request: from a provider, with claims (path into the token, expected value)."""
-
-    provider: str
-    claims: tuple[tuple[tuple[str, ...], str], ...] = ()
 
 
 class Permission(Part, frozen=True):
@@ -253,7 +276,8 @@ class Authorization(Part, frozen=True):
     """The rules for callers of a service: the first for a source decides, without one the default.
 
     Callers are known by the names in their certificates: those of `trust_domain`, and of the domain that each of the
-    `peers` (name, domain) has.
+    `peers` (name, domain) has. For `plain` callers, which have none, there is one rule at most. With `validates`, a
+    request with a token that none of the `providers` accepts gets 401.
     """
 
     service: str
@@ -262,6 +286,8 @@ class Authorization(Part, frozen=True):
     default_allow: bool = True
     peers: tuple[tuple[str, str], ...] = ()
     providers: tuple[JwtProvider, ...] = ()
+    plain: bool = False
+    validates: bool = False
 
     @property
     def matches_paths(self) -> bool:
@@ -286,7 +312,8 @@ class RouteTable(Part, frozen=True):
     """The routes of a listener. `authorization` is None where every caller is allowed.
 
     `any_port`: whether hosts also match with any port in the request, which need not be the listener's.
-    `validates_clusters`: whether the table is refused if it leads to a cluster that does not exist.
+    `validates_clusters`: whether the table is refused if it leads to a cluster that does not exist. `providers` are
+    those of the `tokens` of its routes.
     """
 
     name: str
@@ -294,3 +321,4 @@ class RouteTable(Part, frozen=True):
     authorization: Authorization | None = None
     any_port: bool = False
     validates_clusters: bool = False
+    providers: tuple[JwtProvider, ...] = ()

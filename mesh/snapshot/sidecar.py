@@ -7,7 +7,8 @@ from typing import NamedTuple
 import msgspec
 
 from mesh import telemetry_socket
-from mesh.central import TRANSPARENT
+from mesh.central import TRANSPARENT, UPSTREAM_ROUTERS
+from mesh.chains import dialed_routes
 from mesh.default_rules import PERMISSIVE
 from mesh.snapshot.dependencies import (
     AllowedUpstreams,
@@ -35,6 +36,7 @@ from mesh.snapshot.parts import (
     port_protocol,
 )
 from mesh.snapshot.requests import RequestMatch, Route, RouteTable, VirtualHost, WeightedCluster
+from mesh.snapshot.route_filters import with_filters
 from mesh.snapshot.settings import EXACT_BALANCE, UPSTREAM_KEYS, Settings
 from mesh.snapshot.traffic import Traffic, chain_traffic, parse_upstream_options, peer_traffic, single_cluster_traffic
 from mesh.spiffe import ServiceIdentity, destination_sni, service_sni
@@ -133,10 +135,10 @@ class _Outbound:
         )
 
     def _filter_chain(
-        self, upstream: Upstream, settings: Settings, addresses: tuple[str, ...] = ()
+        self, upstream: Upstream, settings: Settings, addresses: tuple[str, ...] = (), dialed: int = 0
     ) -> FilterChain | None:
-        """Return the chain for calls to an upstream; None while its traffic is unknown."""
-        name, label = upstream.destination_name, _label(upstream)
+        """Return the chain for calls to an upstream, or for those `dialed` at a number; None while it is unknown."""
+        name, label = upstream.destination_name, _label(upstream, dialed)
         local_datacenter = self._draft.datacenter
         datacenter = upstream.datacenter or local_datacenter
         stat_prefix = f"upstream.{name}.default.default.{datacenter}"
@@ -147,14 +149,25 @@ class _Outbound:
             stat_prefix = f"upstream_peered.{name}.default.{upstream.destination_peer}"
             traffic = peer_traffic(self._draft, upstream, self._trust_domain, settings)
         else:
-            need = self._chain_dependency(upstream, settings)
+            need = self._with_own_router(self._chain_dependency(upstream, settings))
             traffic = chain_traffic(self._draft, need, self._trust_domain, parse_upstream_options(settings))
         if traffic is None:
             return None
         if traffic.protocol == "tcp":
             return FilterChain(TcpProxy(traffic.clusters), stat_prefix, addresses=addresses)
-        self._draft.routes[label] = RouteTable(label, (VirtualHost(label, ("*",), traffic.routes),))
-        return FilterChain(HttpProxy(label, traffic.protocol), stat_prefix, addresses=addresses)
+        routes = traffic.dialed.get(dialed, traffic.routes)
+        self._draft.routes[label] = RouteTable(label, (VirtualHost(label, ("*",), routes),))
+        return FilterChain(with_filters(HttpProxy(label, traffic.protocol), routes), stat_prefix, addresses=addresses)
+
+    def _with_own_router(self, need: Chain) -> Chain:
+        """Return the chain of the router that this caller has for an upstream, if it has routes for the port."""
+        routers = (self._draft.service.proxy.config or {}).get(UPSTREAM_ROUTERS)
+        router = routers.get(need.service) if isinstance(routers, dict) else None
+        if not router or not isinstance(router, str):
+            return need
+        own = msgspec.structs.replace(need, service=router)
+        chain = self._draft.require(own)
+        return own if chain is not None and chain.has_router else need
 
     def _chain_dependency(self, upstream: Upstream, settings: Settings) -> Chain:
         return Chain(
@@ -294,6 +307,8 @@ class _Outbound:
     def _instances(self, service: _VirtualService) -> Instances:
         need = Endpoints(service.service, self._draft.datacenter, peer=service.peer)
         instances = self._draft.instances(need)
+        if not service.peer:
+            instances = self._with_routed_ports(service.service, instances)
         if not service.peer and not instances.direct and self._allows_direct_calls(service.service):
             addresses = {endpoint.address for endpoint in instances.endpoints or () if is_ip_address(endpoint.address)}
             instances = msgspec.structs.replace(instances, direct=tuple(sorted(addresses)))
@@ -301,6 +316,24 @@ class _Outbound:
             return instances
         registered = self._draft.instances(msgspec.structs.replace(need, connect=False))
         return msgspec.structs.replace(instances, ports=tuple(sorted({*instances.ports, *registered.ports})))
+
+    def _with_routed_ports(self, service: str, instances: Instances) -> Instances:
+        """Return instances with the ports that only entries reveal.
+
+        Those are the numbers with routes of their own, which get the name "", and for a service without instances
+        the ports of the one that it leads to.
+        """
+        draft, ports = self._draft, instances.ports
+        need = Chain(service, draft.datacenter, evaluate_in=draft.datacenter)
+        chain, routed = draft.require(need), draft.require(self._with_own_router(need))
+        if chain is None or routed is None or not routed.nodes:
+            return instances
+        if not instances.virtual and chain.manual_virtual_ips:
+            local = (item.service for item in (chain.targets or {}).values() if item.datacenter == draft.datacenter)
+            ports = draft.instances(Endpoints(next(local, service), draft.datacenter)).ports
+        dialed = sorted(dialed_routes(routed.nodes[routed.start_node]))
+        ports = (*ports, *(("", number) for number in dialed))
+        return instances if ports == instances.ports else msgspec.structs.replace(instances, ports=ports)
 
     def _allows_direct_calls(self, service: str) -> bool:
         """Return whether the entries allow calls to single instances, as for Pods no agent registers that."""
@@ -381,7 +414,9 @@ class _Outbound:
         config = {key: value for key, value in (upstream.config or {}).items() if key != "protocol"}
         for number, name in {number: name for name, number in reversed(instances.ports) if number in numbers}.items():
             port_upstream = msgspec.structs.replace(upstream, destination_port=name, config=config)
-            chain = self._filter_chain(port_upstream, self._settings(port_upstream), instances.virtual)
+            chain = self._filter_chain(
+                port_upstream, self._settings(port_upstream), instances.virtual, 0 if name else number
+            )
             if chain is None:  # No service at all, rather than the default port.
                 chain = FilterChain(TcpProxy(()), f"unknown.{upstream.destination_name}", addresses=instances.virtual)
             yield msgspec.structs.replace(chain, port=number)
@@ -473,11 +508,11 @@ def _may_have_virtual_address(upstream: Upstream, datacenter: str) -> bool:
     )
 
 
-def _label(upstream: Upstream) -> str:
+def _label(upstream: Upstream, dialed: int = 0) -> str:
     """Return the name of an upstream, unique among all that a proxy may have."""
     name = upstream.destination_name
     if upstream.destination_type == PREPARED_QUERY:
         name = f"{PREPARED_QUERY}:{name}"
     chosen = {"port": upstream.destination_port.lower(), "peer": upstream.destination_peer, "dc": upstream.datacenter}
-    query = "&".join(f"{key}={value}" for key, value in chosen.items() if value)
+    query = "&".join(f"{key}={value}" for key, value in (*chosen.items(), ("dialed", dialed)) if value)
     return f"{name}?{query}" if query else name

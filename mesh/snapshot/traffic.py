@@ -1,11 +1,12 @@
 """Translates discovery chains into clusters and routes, for every kind of proxy that calls services."""
 
-from collections.abc import Iterable, Iterator, Sequence
+import hashlib
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple, cast
 
 import msgspec
 
-from mesh.chains import L7_PROTOCOLS
+from mesh.chains import L7_PROTOCOLS, dialed_routes
 from mesh.localities import BY_LOCALITY
 from mesh.snapshot.dependencies import Chain, Endpoints, Gateways, Instances, PeerRoots
 from mesh.snapshot.draft import Draft
@@ -18,6 +19,7 @@ from mesh.snapshot.parts import (
     Endpoint,
     Limits,
     OutlierDetection,
+    TlsVersions,
     port_protocol,
 )
 from mesh.snapshot.requests import (
@@ -33,6 +35,7 @@ from mesh.snapshot.requests import (
     WeightedCluster,
     header_match,
 )
+from mesh.snapshot.route_filters import compose_fault, compose_persistence, pin_shares
 from mesh.snapshot.settings import HEALTH_CHECK_KEYS, LIMIT_KEYS, Settings
 from mesh.spiffe import ServiceIdentity
 from model.durations import SECOND
@@ -43,13 +46,12 @@ from model.structs.discovery_chain import (
     DiscoveryFailover,
     DiscoveryGraphNode,
     DiscoveryResolver,
+    DiscoveryRoute,
     DiscoverySplit,
     DiscoveryTarget,
 )
 from model.structs.routing import (
-    HashPolicy as HashPolicyConfig,
-)
-from model.structs.routing import (
+    BackendTLS,
     HTTPDirectResponse,
     HTTPHeaderModifiers,
     HTTPMirror,
@@ -60,6 +62,9 @@ from model.structs.routing import (
     ServiceRouteDestination,
     ServiceRouteHTTPMatch,
     ServiceRouteMatch,
+)
+from model.structs.routing import (
+    HashPolicy as HashPolicyConfig,
 )
 
 MESH_GATEWAY = "mesh-gateway"
@@ -82,7 +87,8 @@ class UpstreamOptions(NamedTuple):
     custom: str = ""
     """An Envoy cluster as JSON that replaces the one of the service itself."""
     outside: bool = False
-    """Whether instances are outside the mesh: called at their registered addresses, without TLS."""
+    """Whether instances are outside the mesh: called at their registered addresses, in plain text or with `tls`."""
+    tls: ClientTls | None = None
 
 
 def parse_upstream_options(settings: Settings) -> UpstreamOptions:
@@ -110,11 +116,30 @@ def parse_upstream_options(settings: Settings) -> UpstreamOptions:
 
 
 class Traffic(NamedTuple):
-    """The clusters for TCP connections, and the routes for HTTP requests, the first matching one first."""
+    """The clusters for TCP connections, and the routes for HTTP requests, the first matching one first.
+
+    `dialed` has other routes for calls that transparent proxies get at some port numbers.
+    """
 
     protocol: AppProtocol
     clusters: tuple[WeightedCluster, ...]
     routes: tuple[Route, ...]
+    dialed: Mapping[int, tuple[Route, ...]] = {}
+
+
+def backend_tls(config: BackendTLS | None, certificate: str = "") -> ClientTls | None:
+    """Convert the TLS to a service outside the mesh; `certificate` names the `KeyPair` to present."""
+    if config is None:
+        return None
+    return ClientTls(
+        config.sni,
+        tuple(config.subject_alt_names or ()),
+        mesh=False,
+        ca_text=config.ca_certificates,
+        system_roots=not config.ca_certificates,
+        certificate=certificate,
+        versions=TlsVersions(maximum="TLSv1_3"),
+    )
 
 
 def single_cluster_traffic(cluster: str, protocol: AppProtocol) -> Traffic:
@@ -131,8 +156,10 @@ def chain_traffic(draft: Draft, need: Chain, trust_domain: str, options: Upstrea
     return _ChainTranslator(draft, chain, trust_domain, options, need.port.lower()).traffic()
 
 
-def compose_mirrors(draft: Draft, mirrors: Iterable[HTTPMirror], trust_domain: str) -> Iterator[Mirror]:
-    """Yield the clusters that get copies of requests.
+def compose_mirrors(
+    draft: Draft, mirrors: Iterable[HTTPMirror], trust_domain: str, certificate: str = ""
+) -> Iterator[Mirror]:
+    """Yield the clusters that get copies of requests; `certificate` is as for `backend_tls`.
 
     They are services, so their own routes for some requests do not apply; nor are copies copied.
     """
@@ -140,9 +167,8 @@ def compose_mirrors(draft: Draft, mirrors: Iterable[HTTPMirror], trust_domain: s
         port = mirror.port.lower()
         chain = draft.require(Chain(mirror.name, draft.datacenter, evaluate_in=draft.datacenter, port=port))
         if chain is not None and chain.nodes:
-            for share in _ChainTranslator(
-                draft, chain, trust_domain, UpstreamOptions(outside=mirror.outside), port
-            ).default_clusters():
+            options = UpstreamOptions(outside=mirror.outside, tls=backend_tls(mirror.tls, certificate))
+            for share in _ChainTranslator(draft, chain, trust_domain, options, port).default_clusters():
                 yield Mirror(share.cluster, round(share.weight * mirror.percent / 100))
 
 
@@ -188,10 +214,9 @@ class _ChainTranslator:
     def traffic(self) -> Traffic:
         start = self._nodes[self._chain.start_node]
         if start.type == "router":
-            routes = tuple(
-                self._route(item.definition or ServiceRoute(), item.next_node) for item in start.routes or ()
-            )
-            return Traffic(self._protocol, (), routes)
+            routes = self._routes(start.routes or ())
+            dialed = {number: (*self._routes(items), routes[-1]) for number, items in dialed_routes(start).items()}
+            return Traffic(self._protocol, (), routes, dialed)
         route = self._route(ServiceRoute(), self._chain.start_node)
         return Traffic(self._protocol, route.clusters, (route,))
 
@@ -199,6 +224,9 @@ class _ChainTranslator:
         """Return the clusters of the default route."""
         start = self._nodes[self._chain.start_node]
         return self._clusters_behind(start.routes[-1].next_node if start.routes else self._chain.start_node)
+
+    def _routes(self, routes: Iterable[DiscoveryRoute]) -> tuple[Route, ...]:
+        return tuple(pin_shares(self._route(item.definition or ServiceRoute(), item.next_node) for item in routes))
 
     def _route(self, definition: ServiceRoute, next_key: str) -> Route:
         destination = definition.destination or ServiceRouteDestination()
@@ -210,6 +238,7 @@ class _ChainTranslator:
                 redirect=compose_redirect(destination.redirect) if destination.redirect is not None else None,
                 direct_response=compose_direct_response(destination.direct_response),
                 response_headers=header_changes(destination.response_headers),
+                fault=compose_fault(destination.fault),
             )
         balancer = self._nodes[next_key].load_balancer
         return Route(
@@ -225,6 +254,8 @@ class _ChainTranslator:
             request_headers=header_changes(destination.request_headers),
             response_headers=header_changes(destination.response_headers),
             hash_on=hash_policies(balancer),
+            fault=compose_fault(destination.fault),
+            persistence=compose_persistence(destination.session_persistence),
         )
 
     def _timeout(self, destination: ServiceRouteDestination, next_key: str) -> float | None:
@@ -295,16 +326,21 @@ class _ChainTranslator:
 
     def _instances(self, target: DiscoveryTarget) -> Instances:
         outside = self._options.outside and not target.peer
-        return target_instances(self._draft, target, self._port, connect=not outside)
+        return target_instances(self._draft, target, self._port_of(target), connect=not outside)
+
+    def _port_of(self, target: DiscoveryTarget) -> str:
+        return self._port if target.port is None else target.port
 
     def _cluster_name(self, target: DiscoveryTarget) -> str:
         if target.peer:
             name = f"{target.service}.default.{target.peer}.external.{self._trust_domain}"
         else:
             name = target.name or target.sni
+        if self._options.tls is not None:  # Routes may ask for different TLS to one service.
+            name = f"{hashlib.sha256(msgspec.json.encode(self._options.tls)).hexdigest()[:12]}~{name}"
         if self._options.outside:
             name = OUTSIDE_PREFIX + name
-        variant = "-".join(part for part in (self._chain.customization_hash, self._port) if part)
+        variant = "-".join(part for part in (self._chain.customization_hash, self._port_of(target)) if part)
         return f"{variant}~{name}" if variant else name
 
     def _add_cluster(
@@ -329,20 +365,11 @@ class _ChainTranslator:
             # unless there is a failover.
             max_ejection = 100 if has_failover or near_first else 50
             outliers = msgspec.structs.replace(outliers, max_ejection_percent=max_ejection)
-        identity = ServiceIdentity(self._trust_domain, "default", target.datacenter, target.service).uri
         cluster = Cluster(
             name=name,
             service=target.service,
             protocol=self._protocol,
-            tls=None
-            if self._options.outside and not target.peer
-            else ClientTls(
-                server_name=instances.server_name or target.sni,
-                identities=instances.identities or (identity,),
-                peer=target.peer,
-                alpn=(port_protocol(self._port), *alpn_protocols(self._protocol)[:1]) if self._port else (),
-                versions=self._draft.tls_versions(incoming=False),
-            ),
+            tls=self._tls(target, instances),
             connect_timeout=timeout,
             limits=self._options.limits,
             outliers=outliers,
@@ -351,6 +378,19 @@ class _ChainTranslator:
             custom=self._options.custom if self._chain.default else "",
         )
         self._draft.add_cluster(cluster, endpoints)
+
+    def _tls(self, target: DiscoveryTarget, instances: Instances) -> ClientTls | None:
+        port, alpn = self._port_of(target), alpn_protocols(self._protocol)[:1]
+        if self._options.outside and not target.peer:
+            return self._options.tls and msgspec.structs.replace(self._options.tls, alpn=alpn)
+        identity = ServiceIdentity(self._trust_domain, "default", target.datacenter, target.service).uri
+        return ClientTls(
+            server_name=instances.server_name or target.sni,
+            identities=instances.identities or (identity,),
+            peer=target.peer,
+            alpn=(port_protocol(port), *alpn) if port else (),
+            versions=self._draft.tls_versions(incoming=False),
+        )
 
 
 def target_instances(draft: Draft, target: DiscoveryTarget, port: str = "", connect: bool = True) -> Instances:
@@ -461,6 +501,7 @@ def retry_policy(destination: ServiceRouteDestination) -> RetryPolicy | None:
         tuple(conditions),
         tuple(destination.retry_on_status_codes or ()),
         destination.per_try_timeout / SECOND or None,
+        backoff=destination.retry_backoff / SECOND or None,
     )
 
 

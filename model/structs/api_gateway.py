@@ -7,7 +7,16 @@ from typing import Annotated
 from model.codec import OMIT, WIRE_OMIT, Name, ReadableDuration, Wire
 from model.gotime import ZERO_TIME, GoTime
 from model.structs.config_entries import GatewayTLSConfig, IngressServiceConfig
-from model.structs.routing import HTTPDirectResponse, HTTPMirror, HTTPRedirect, ServiceRouteDestination
+from model.structs.intentions import IntentionJWTRequirement
+from model.structs.routing import (
+    BackendTLS,
+    HTTPDirectResponse,
+    HTTPFault,
+    HTTPMirror,
+    HTTPRedirect,
+    ServiceRouteDestination,
+    SessionPersistence,
+)
 
 
 class ResourceReference(Wire, frozen=True):
@@ -35,6 +44,16 @@ class Status(Wire, frozen=True):
     conditions: list[Condition] | None = None
 
 
+class ClientValidation(Wire, frozen=True):
+    """The authorities (PEM) of the certificates that clients must present.
+
+    With `insecure_fallback` they are asked for one, and let in with any or none.
+    """
+
+    ca_certificates: Annotated[str, Name("CACertificates")] = ""
+    insecure_fallback: Annotated[bool, OMIT] = False
+
+
 class APIGatewayTLSConfiguration(Wire, frozen=True):
     """The certificates of a listener, and the limits of its TLS."""
 
@@ -42,13 +61,21 @@ class APIGatewayTLSConfiguration(Wire, frozen=True):
     max_version: str = ""
     min_version: str = ""
     cipher_suites: list[str] | None = None
+    client_validation: Annotated[ClientValidation | None, OMIT, WIRE_OMIT] = None
+
+
+class APIGatewayPolicy(Wire, frozen=True):
+    """The tokens of which requests to a listener must have one; as in Consul Enterprise since 1.17."""
+
+    jwt: Annotated[IntentionJWTRequirement | None, Name("JWT"), OMIT] = None
 
 
 class APIGatewayListener(Wire, frozen=True):
     """A port of an API gateway, or a part of it by `hostname`.
 
-    The protocol is "http", "http2", "grpc", "tcp", or "tls": then connections are routed by the server name of the
-    client's TLS. With certificates the gateway terminates TLS. Requests with larger headers are refused.
+    The protocol is "http", "http2", "grpc", "tcp", "udp", or "tls": then connections are routed by the server name of
+    the client's TLS. With certificates the gateway terminates TLS. Requests with larger headers are refused. `default`
+    is for routes without a JWT filter, `override` for all.
     """
 
     name: str = ""
@@ -57,12 +84,15 @@ class APIGatewayListener(Wire, frozen=True):
     protocol: str = ""
     tls: APIGatewayTLSConfiguration = APIGatewayTLSConfiguration()
     max_request_headers_kb: Annotated[int | None, OMIT, WIRE_OMIT] = None
+    override: Annotated[APIGatewayPolicy | None, OMIT, WIRE_OMIT] = None
+    default: Annotated[APIGatewayPolicy | None, OMIT, WIRE_OMIT] = None
 
 
 class APIGatewayConfigEntry(Wire, frozen=True):
     """api-gateway: the entry point for external clients; routes attach themselves to it.
 
     With `tls`, listeners without certificates present the gateway's own. `defaults` are for the services of its routes.
+    It presents the `client_certificate` to services outside the mesh that it calls with TLS.
     """
 
     kind: str = ""
@@ -70,6 +100,7 @@ class APIGatewayConfigEntry(Wire, frozen=True):
     listeners: list[APIGatewayListener] | None = None
     tls: Annotated[GatewayTLSConfig | None, Name("TLS"), OMIT, WIRE_OMIT] = None
     defaults: Annotated[IngressServiceConfig | None, OMIT, WIRE_OMIT] = None
+    client_certificate: Annotated[ResourceReference | None, OMIT, WIRE_OMIT] = None
     status: Status = Status()
     meta: Annotated[dict[str, str] | None, OMIT] = None
     hash: Annotated[int, OMIT] = 0
@@ -105,13 +136,14 @@ class URLRewrite(Wire, frozen=True):
 
 
 class RetryFilter(Wire, frozen=True):
-    """The retries of a request; as in Consul since 1.17, which has no timeout for each attempt."""
+    """The retries of a request; as in Consul since 1.17, which has neither `per_try_timeout` nor `backoff`."""
 
     num_retries: int = 0
     retry_on: list[str] | None = None
     retry_on_status_codes: list[int] | None = None
     retry_on_connect_failure: bool = False
     per_try_timeout: Annotated[ReadableDuration, OMIT, WIRE_OMIT] = 0
+    backoff: Annotated[ReadableDuration, OMIT, WIRE_OMIT] = 0
 
     @property
     def destination(self) -> ServiceRouteDestination:
@@ -119,6 +151,7 @@ class RetryFilter(Wire, frozen=True):
         return ServiceRouteDestination(
             num_retries=self.num_retries,
             per_try_timeout=self.per_try_timeout,
+            retry_backoff=self.backoff,
             retry_on=self.retry_on,
             retry_on_connect_failure=self.retry_on_connect_failure,
             retry_on_status_codes=self.retry_on_status_codes,
@@ -159,7 +192,7 @@ class HTTPCors(Wire, frozen=True):
 
 
 class HTTPFilters(Wire, frozen=True):
-    """Changes to requests, retries and timeouts."""
+    """Changes to requests, retries, timeouts, and the tokens that requests need."""
 
     headers: list[HTTPHeaderFilter] | None = None
     url_rewrite: Annotated[URLRewrite | None, Name("URLRewrite")] = None
@@ -169,6 +202,9 @@ class HTTPFilters(Wire, frozen=True):
     direct_response: Annotated[HTTPDirectResponse | None, OMIT, WIRE_OMIT] = None
     mirrors: Annotated[list[HTTPMirror] | None, OMIT, WIRE_OMIT] = None
     cors: Annotated[HTTPCors | None, Name("CORS"), OMIT, WIRE_OMIT] = None
+    jwt: Annotated[IntentionJWTRequirement | None, Name("JWT"), OMIT, WIRE_OMIT] = None
+    fault: Annotated[HTTPFault | None, OMIT, WIRE_OMIT] = None
+    session_persistence: Annotated[SessionPersistence | None, OMIT, WIRE_OMIT] = None
 
 
 class HTTPResponseFilters(Wire, frozen=True):
@@ -213,8 +249,8 @@ class HTTPMatch(Wire, frozen=True):
 class HTTPService(Wire, frozen=True):
     """A service with its share of the requests, sent to its named `port`, or to the default one.
 
-    One `outside` the mesh is called at its registered instances, without TLS. With `refuse` there is no service: the
-    share gets status 500.
+    One `outside` the mesh is called at its registered instances, in plain text or with `tls`. With `refuse` there is no
+    service: the share gets status 500.
     """
 
     name: str = ""
@@ -225,6 +261,7 @@ class HTTPService(Wire, frozen=True):
     refuse: Annotated[bool, OMIT, WIRE_OMIT] = False
     port: Annotated[str, OMIT, WIRE_OMIT] = ""
     limits: Annotated[IngressServiceConfig | None, OMIT, WIRE_OMIT] = None
+    tls: Annotated[BackendTLS | None, Name("TLS"), OMIT, WIRE_OMIT] = None
 
 
 class HTTPRouteRule(Wire, frozen=True):
@@ -237,7 +274,10 @@ class HTTPRouteRule(Wire, frozen=True):
 
 
 class HTTPRouteConfigEntry(Wire, frozen=True):
-    """http-route: routes requests from API gateways to services, for some hosts and all below some `subdomains`."""
+    """http-route: routes requests from API gateways to services, for some hosts and all below some `subdomains`.
+
+    Of the rules that match a request the most specific one applies, or the first one if they are `ordered`.
+    """
 
     kind: str = ""
     name: str = ""
@@ -245,6 +285,7 @@ class HTTPRouteConfigEntry(Wire, frozen=True):
     rules: list[HTTPRouteRule] | None = None
     hostnames: list[str] | None = None
     subdomains: Annotated[list[str] | None, OMIT, WIRE_OMIT] = None
+    ordered: Annotated[bool, OMIT, WIRE_OMIT] = False
     meta: Annotated[dict[str, str] | None, OMIT] = None
     status: Status = Status()
     hash: Annotated[int, OMIT] = 0
@@ -267,7 +308,8 @@ class TCPRouteConfigEntry(Wire, frozen=True):
     """tcp-route: routes connections from API gateways to services; at "tls" listeners, those for some server
     names.
 
-    `server_names` may begin with `*.`; without any the route accepts all connections of its listener.
+    `server_names` may begin with `*.`; without any the route accepts all connections of its listener. With the
+    `protocol` "udp" it is for the datagrams of such listeners instead.
     """
 
     kind: str = ""
@@ -275,6 +317,7 @@ class TCPRouteConfigEntry(Wire, frozen=True):
     parents: list[ResourceReference] | None = None
     services: list[TCPService] | None = None
     server_names: Annotated[list[str] | None, OMIT, WIRE_OMIT] = None
+    protocol: Annotated[str, OMIT, WIRE_OMIT] = ""
     meta: Annotated[dict[str, str] | None, OMIT] = None
     status: Status = Status()
     hash: Annotated[int, OMIT] = 0

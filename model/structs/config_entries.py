@@ -52,10 +52,14 @@ class UpstreamConfig(Wire, frozen=True):
 
 
 class UpstreamConfiguration(Wire, frozen=True):
-    """Defaults and overrides for upstreams."""
+    """Defaults and overrides for upstreams.
+
+    `routers` names, by upstream, the service whose service-router applies in place of the upstream's own.
+    """
 
     defaults: Annotated[UpstreamConfig | None, OMIT] = None
     overrides: Annotated[list[UpstreamConfig] | None, OMIT] = None
+    routers: Annotated[dict[str, str] | None, OMIT, WIRE_OMIT] = None
 
 
 class DestinationConfig(Wire, frozen=True):

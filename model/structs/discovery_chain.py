@@ -48,8 +48,12 @@ class DiscoverySplit(Wire, frozen=True):
 
 
 class DiscoveryGraphNode(Wire, frozen=True):
-    """A node of the chain: router, splitter or resolver."""
+    """A node of the chain: router, splitter or resolver.
 
+    Routes with a `DialedPort` stand apart, so that readers who do not know that condition apply them to nothing.
+    """
+
+    dialed_routes: Annotated[list[DiscoveryRoute] | None, OMIT, WIRE_OMIT] = None
     load_balancer: Annotated[LoadBalancer | None, OMIT] = None
     name: str = ""
     resolver: Annotated[DiscoveryResolver | None, OMIT] = None
@@ -59,7 +63,10 @@ class DiscoveryGraphNode(Wire, frozen=True):
 
 
 class DiscoveryTarget(Wire, frozen=True):
-    """A set of endpoints: service, subset, datacenter."""
+    """A set of endpoints: service, subset, datacenter.
+
+    `port` is the named one that calls go to ("": the default one); None where it is the one that the chain is for.
+    """
 
     connect_timeout: Annotated[ReadableDuration, OMIT] = 0
     datacenter: Annotated[str, OMIT] = ""
@@ -70,6 +77,7 @@ class DiscoveryTarget(Wire, frozen=True):
     namespace: str = ""
     partition: str = ""
     peer: Annotated[str, OMIT] = ""
+    port: Annotated[str | None, OMIT, WIRE_OMIT] = None
     prioritize_by_locality: Annotated[PrioritizeByLocality | None, OMIT, WIRE_OMIT] = None
     sni: Annotated[str, OMIT] = ""
     service: str = ""
@@ -95,6 +103,11 @@ class CompiledDiscoveryChain(Wire, frozen=True):
     service_name: str = ""
     start_node: Annotated[str, OMIT] = ""
     targets: Annotated[dict[str, DiscoveryTarget] | None, OMIT] = None
+
+    @property
+    def has_router(self) -> bool:
+        """Whether it begins with routes."""
+        return self.start_node.startswith("router:")
 
 
 class DiscoveryChainRequest(Query, frozen=True):

@@ -2,7 +2,7 @@
 
 from typing import Annotated
 
-from model.codec import OMIT, WIRE_OMIT, Duration, Float32, ReadableDuration, Wire
+from model.codec import OMIT, WIRE_OMIT, Duration, Float32, Name, ReadableDuration, Wire
 
 
 class HTTPHeaderModifiers(Wire, frozen=True):
@@ -47,9 +47,15 @@ class ServiceRouteHTTPMatch(Wire, frozen=True):
 
 
 class ServiceRouteMatch(Wire, frozen=True):
-    """The conditions of a route."""
+    """The conditions of a route. It is for calls to the named `port`, or else to the default one.
 
+    With a `dialed_port` it is for calls that transparent proxies get at that number, and would lead to the default
+    port; the other routes do not apply to these then.
+    """
+
+    dialed_port: Annotated[int, OMIT, WIRE_OMIT] = 0
     http: Annotated[ServiceRouteHTTPMatch | None, OMIT] = None
+    port: Annotated[str, OMIT, WIRE_OMIT] = ""
 
 
 class HTTPRedirect(Wire, frozen=True):
@@ -73,6 +79,37 @@ class HTTPDirectResponse(Wire, frozen=True):
     body: Annotated[str, OMIT] = ""
 
 
+class HTTPFault(Wire, frozen=True):
+    """Faults on purpose: some requests wait for a `delay`, and some get a `status` in place of a response."""
+
+    delay: Annotated[ReadableDuration, OMIT] = 0
+    delay_percent: float = 100.0
+    status: Annotated[int, OMIT] = 0
+    status_percent: float = 100.0
+
+
+class SessionPersistence(Wire, frozen=True):
+    """Keeps a client at one instance, by a `cookie` or by a `header` that it sends back.
+
+    Without a `lifetime` the cookie lasts until the browser is closed.
+    """
+
+    cookie: Annotated[str, OMIT] = ""
+    header: Annotated[str, OMIT] = ""
+    lifetime: Annotated[ReadableDuration, OMIT] = 0
+
+
+class BackendTLS(Wire, frozen=True):
+    """TLS to a service outside the mesh, verified by `ca_certificates` (PEM), or else by those of the system.
+
+    Its certificate must have one of the `subject_alt_names`, which are host names or URIs; without any, the `sni`.
+    """
+
+    sni: Annotated[str, Name("SNI")] = ""
+    ca_certificates: Annotated[str, Name("CACertificates"), OMIT] = ""
+    subject_alt_names: Annotated[list[str] | None, OMIT] = None
+
+
 class HTTPMirror(Wire, frozen=True):
     """A service that gets copies of requests, at its named `port` or the default one; its responses are ignored."""
 
@@ -80,6 +117,7 @@ class HTTPMirror(Wire, frozen=True):
     percent: float = 100.0
     outside: Annotated[bool, OMIT] = False
     port: Annotated[str, OMIT, WIRE_OMIT] = ""
+    tls: Annotated[BackendTLS | None, Name("TLS"), OMIT, WIRE_OMIT] = None
 
 
 class ServiceRouteDestination(Wire, frozen=True):
@@ -87,10 +125,12 @@ class ServiceRouteDestination(Wire, frozen=True):
 
     A `redirect` or a `direct_response` responds at once. `path_rewrite` replaces the whole path, `host_rewrite` the
     host; `mirrors` get copies. Each attempt may take `per_try_timeout`, and is repeated if `retry_on` has
-    gateway-error, 5xx or reset. Consul has none of these six.
+    gateway-error, 5xx or reset, after up to `retry_backoff`. `port` is a named one of the service. Consul has none of
+    these, nor `fault` and `session_persistence`.
     """
 
     direct_response: Annotated[HTTPDirectResponse | None, OMIT, WIRE_OMIT] = None
+    fault: Annotated[HTTPFault | None, OMIT, WIRE_OMIT] = None
     host_rewrite: Annotated[str, OMIT, WIRE_OMIT] = ""
     idle_timeout: Annotated[ReadableDuration, OMIT, WIRE_OMIT] = 0
     mirrors: Annotated[list[HTTPMirror] | None, OMIT, WIRE_OMIT] = None
@@ -99,16 +139,19 @@ class ServiceRouteDestination(Wire, frozen=True):
     partition: Annotated[str, OMIT] = ""
     path_rewrite: Annotated[str, OMIT, WIRE_OMIT] = ""
     per_try_timeout: Annotated[ReadableDuration, OMIT, WIRE_OMIT] = 0
+    port: Annotated[str, OMIT, WIRE_OMIT] = ""
     prefix_rewrite: Annotated[str, OMIT] = ""
     redirect: Annotated[HTTPRedirect | None, OMIT, WIRE_OMIT] = None
     request_headers: Annotated[HTTPHeaderModifiers | None, OMIT] = None
     request_timeout: Annotated[ReadableDuration, OMIT] = 0
     response_headers: Annotated[HTTPHeaderModifiers | None, OMIT] = None
+    retry_backoff: Annotated[ReadableDuration, OMIT, WIRE_OMIT] = 0
     retry_on: Annotated[list[str] | None, OMIT] = None
     retry_on_connect_failure: Annotated[bool, OMIT] = False
     retry_on_status_codes: Annotated[list[int] | None, OMIT] = None
     service: Annotated[str, OMIT] = ""
     service_subset: Annotated[str, OMIT] = ""
+    session_persistence: Annotated[SessionPersistence | None, OMIT, WIRE_OMIT] = None
 
     @property
     def responds_directly(self) -> bool:
@@ -141,10 +184,11 @@ class ServiceRouterConfigEntry(Wire, frozen=True):
 
 
 class ServiceSplit(Wire, frozen=True):
-    """One share of a service-splitter."""
+    """One share of a service-splitter; it goes to the named `port`, or else to the one that was called."""
 
     namespace: Annotated[str, OMIT] = ""
     partition: Annotated[str, OMIT] = ""
+    port: Annotated[str, OMIT, WIRE_OMIT] = ""
     request_headers: Annotated[HTTPHeaderModifiers | None, OMIT] = None
     response_headers: Annotated[HTTPHeaderModifiers | None, OMIT] = None
     service: Annotated[str, OMIT] = ""

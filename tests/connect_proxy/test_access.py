@@ -92,6 +92,7 @@ def test_no_intention_no_connection_and_no_token_no_proxy(tmp_path: Path) -> Non
             _until(lambda: answers(upstream))
             good("DELETE", allow)
             _until(lambda: not answers(upstream))
+            _let_plain_callers_in_and_out(good, first, upstream)
         assert agent.cli("connect", "proxy", "-sidecar-for=db").returncode == 1
         with agent.running("connect", "proxy", "-sidecar-for=db", f"-token={WEB}") as refused:
             said: list[str] = []
@@ -102,6 +103,24 @@ def test_no_intention_no_connection_and_no_token_no_proxy(tmp_path: Path) -> Non
             refused.kill()
     finally:
         agent.stop()
+
+
+def _let_plain_callers_in_and_out(good: Callable[..., Any], public: int, upstream: int) -> None:
+    assert not answers(public)
+    good("PUT", "/v1/config", {"Kind": "mesh", "AllowEnablingPermissiveMutualTLS": True})
+    plain = {"MutualTLSMode": "permissive", "EnvoyExtensions": [{"Name": "lictor/plain-callers"}]}
+    good("PUT", "/v1/config", {"Kind": "service-defaults", "Name": "db", **plain})
+    _until(lambda: answers(public))
+    assert not answers(upstream), "callers with TLS are judged as before"
+    with socket.create_connection(("127.0.0.1", public), timeout=60) as kept:
+        kept.sendall(b"hello")
+        assert kept.recv(16) == b"hello"
+        sources = [{"Name": "web", "Action": "allow"}, {"Name": "*", "Action": "deny"}]
+        good("PUT", "/v1/config", {"Kind": "service-intentions", "Name": "db", "Sources": sources})
+        with contextlib.suppress(ConnectionResetError):
+            assert kept.recv(16) == b""
+    _until(lambda: answers(upstream))
+    assert not answers(public)
 
 
 def _listens(port: int) -> bool:

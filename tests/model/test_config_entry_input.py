@@ -25,7 +25,6 @@ def test_keys_without_a_value_are_accepted() -> None:
 @pytest.mark.parametrize(
     ("entry", "key"),
     [
-        (route(JWT={"Providers": [{"Name": "okta"}]}), "JWT"),
         (route(ExtProc=[{"Enabled": True}]), "ExtProc"),
         (route(ExtAuthz={"Enabled": False}), "ExtAuthz"),
         ({"Kind": "http-route", "Name": "r", "JWT": None}, "JWT"),

@@ -237,3 +237,14 @@
 # Since 0.5.0
 - {PUT: operator/retention, body: {KeyHistoryBytes: 100000, KeyHistoryPrefixes: [app/], DeadNodeTimeout: 87600h}}
 - {PUT: 'kv/app/expiring?ttl=876000h', body: in a hundred years}
+- {PUT: config, body: {Kind: api-gateway, Name: guarded, ClientCertificate: {Name: site}, Listeners: [{Name: https, Port: 8445, Protocol: http, TLS: {Certificates: [
+    {Name: site}], ClientValidation: {CACertificates: '{certificate}', InsecureFallback: true}}, Default: {JWT: {Providers: [{Name: okta}]}}, Override: {JWT: {Providers: [
+    {Name: okta, VerifyClaims: [{Path: [aud], Value: shop}]}]}}}, {Name: dns, Port: 53, Protocol: udp}]}}
+- {PUT: config, body: {Kind: http-route, Name: guarded, Parents: [{Name: guarded}], Ordered: true, Rules: [{Filters: {JWT: {Providers: [{Name: okta}]}, Fault: {Delay: 1s,
+    DelayPercent: 2.5, Status: 503, StatusPercent: 1}, SessionPersistence: {Cookie: cart, Lifetime: 1h}, RetryFilter: {NumRetries: 2, Backoff: 100ms}, Mirrors: [{Name: api,
+    Outside: true, TLS: {SNI: api.example.com}}]}, Services: [{Name: web, Outside: true, TLS: {SNI: web.example.com, CACertificates: '{certificate}', SubjectAltNames: [a.example]}}]}]}}
+- {PUT: config, body: {Kind: tcp-route, Name: dns, Protocol: udp, Parents: [{Name: guarded}], Services: [{Name: dns, Outside: true}]}}
+- {PUT: config, body: {Kind: service-defaults, Name: ported, Protocol: http, UpstreamConfig: {Routers: {web: api}}}}
+- {PUT: config, body: {Kind: service-splitter, Name: ported, Splits: [{Weight: 50}, {Weight: 50, Port: admin}]}}
+- {PUT: config, body: {Kind: service-router, Name: ported, Routes: [{Match: {Port: admin}, Destination: {Port: admin, Fault: {Status: 418}, NumRetries: 1, RetryBackoff: 1s}},
+    {Match: {DialedPort: 8080}, Destination: {SessionPersistence: {Header: x-cart}}}]}}

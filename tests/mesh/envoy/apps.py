@@ -4,6 +4,7 @@ import http.client
 import json
 import shutil
 import socket
+import ssl
 import sys
 import threading
 import time
@@ -55,8 +56,10 @@ class Handler(BaseHTTPRequestHandler):
 class HttpServer:
     """A service that reads requests, in threads of its own."""
 
-    def __init__(self, handler: type[StreamRequestHandler]) -> None:
+    def __init__(self, handler: type[StreamRequestHandler], tls: ssl.SSLContext | None = None) -> None:
         self._server = ThreadingHTTPServer((HOST, 0), handler)
+        if tls is not None:
+            self._server.socket = tls.wrap_socket(self._server.socket, server_side=True)
         self._server.daemon_threads = True
         self.port = self._server.server_address[1]
         threading.Thread(target=self._server.serve_forever, daemon=True).start()
@@ -70,7 +73,7 @@ class HttpServer:
 class HttpApp(HttpServer):
     """A service that tells what it saw; `status` and `delay` (seconds) change its manner."""
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, tls: ssl.SSLContext | None = None) -> None:
         app = self
         self.status, self.delay, self.requests = 200, 0.0, 0
         self.asked: Counter[str] = Counter()
@@ -95,7 +98,7 @@ class HttpApp(HttpServer):
                 self.end_headers()
                 self.wfile.write(body.encode())
 
-        super().__init__(Telling)
+        super().__init__(Telling, tls)
 
 
 class TcpApp:

@@ -38,7 +38,7 @@ class Stand(World):
         self._root = certificates.create_root(self._key, TRUST, 7, time.time(), 3600, "test")
         self.root = certificates.to_pem(self._root)
         self._leafs: dict[Identity, Leaf] = {}
-        self.apps: dict[str, HttpApp | TcpApp] = {}
+        self.apps: dict[str, Any] = {}
         self.proxies: dict[str, NodeService] = {}
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
 

@@ -1,9 +1,7 @@
 """`EnvoyExtensions` in real Envoys."""
 
 import json
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -29,15 +27,6 @@ from tests.mesh.envoy.stand import Stand
 from tests.support.process import free_ports
 
 pytestmark = pytest.mark.skipif(envoy_binary() is None, reason="needs the extra `envoy`")
-
-
-@pytest.fixture
-def stand(tmp_path: Path) -> Iterator[Stand]:
-    found = Stand(tmp_path)
-    try:
-        yield found
-    finally:
-        found.stop()
 
 
 def extension(name: str, required: bool = True, **arguments: Any) -> dict[str, Any]:

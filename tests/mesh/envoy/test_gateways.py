@@ -4,7 +4,6 @@ import http.client
 import json
 import socket
 import ssl
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -22,15 +21,6 @@ from tests.mesh.snapshot.world import TAIL
 from tests.support.process import free_ports
 
 pytestmark = pytest.mark.skipif(envoy_binary() is None, reason="needs the extra `envoy`")
-
-
-@pytest.fixture
-def stand(tmp_path: Path) -> Iterator[Stand]:
-    found = Stand(tmp_path)
-    try:
-        yield found
-    finally:
-        found.stop()
 
 
 async def test_callers_outside_reach_services_by_host(stand: Stand) -> None:

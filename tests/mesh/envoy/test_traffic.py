@@ -4,8 +4,6 @@ import base64
 import json
 import socket
 import time
-from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -20,15 +18,6 @@ from tests.mesh.snapshot.world import TAIL, listener
 from tests.support.process import free_ports
 
 pytestmark = pytest.mark.skipif(envoy_binary() is None, reason="needs the extra `envoy`")
-
-
-@pytest.fixture
-def stand(tmp_path: Path) -> Iterator[Stand]:
-    found = Stand(tmp_path)
-    try:
-        yield found
-    finally:
-        found.stop()
 
 
 async def test_bytes_and_requests(stand: Stand) -> None:

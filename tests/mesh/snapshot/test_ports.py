@@ -119,6 +119,23 @@ async def test_transparent_proxies_tell_ports_apart_by_number(world: World) -> N
     assert (default.routes, metrics.routes) == ("web", "web?port=metrics")
 
 
+async def test_a_dialed_number_has_routes_that_no_other_call_takes(world: World) -> None:
+    await web(world)
+    routes = [{"Match": {"DialedPort": 8081}, "Destination": {"DirectResponse": {"Status": 202}}}]
+    await world.write(Kind="service-router", Name="web", Routes=routes)
+    found = await world.compose(await world.sidecar("client", Mode="transparent"))
+    responses = {
+        chain.port: table(found, chain.proxy.routes).hosts[0].routes[0].direct_response
+        for chain in listener(found, "outbound_listener").chains
+        if isinstance(chain.proxy, HttpProxy)
+    }
+    assert {port: response and response.status for port, response in responses.items()} == {
+        0: None,
+        9090: None,
+        8081: 202,
+    }
+
+
 async def test_kubernetes_services_have_numbers_of_their_own(world: World) -> None:
     instance = await web(world)
     tagged = {"virtual": {"Address": "10.96.0.1", "Port": 80}, "virtual:metrics": {"Address": "10.96.0.1", "Port": 90}}

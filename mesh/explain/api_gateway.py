@@ -1,0 +1,177 @@
+"""Follows a call through an API gateway: the rules that lead to the destination, and what they require."""
+
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from mesh.api_gateway_rules import BOUND, GATEWAY, hosts_of
+from mesh.explain.authorization import check_tokens
+from mesh.explain.facts import Call, CallPath, Cluster, InstanceQuery, Unknown
+from mesh.explain.findings import Findings
+from mesh.explain.requests import ALL_REQUESTS, Request, apply_route, describe_match, matches, normalize_path
+from mesh.explain.routing import Branch, branches_below, is_aborted, report_missing_chain
+from mesh.gateway_hosts import ANY, common_hosts, most_specific_listener
+from mesh.gateway_tokens import accepted_tokens
+from mesh.intentions import jwt_requirements
+from mesh.snapshot.endpoints import endpoints_of
+from mesh.snapshot.gateway_routes import Rank, ranked_matches
+from mesh.snapshot.requests import RequestMatch
+from model.structs.api_gateway import (
+    APIGatewayConfigEntry,
+    APIGatewayListener,
+    BoundAPIGatewayConfigEntry,
+    HTTPRouteConfigEntry,
+    HTTPRouteRule,
+    HTTPService,
+    TCPRouteConfigEntry,
+    TCPService,
+    URLRewrite,
+)
+from model.structs.intentions import IntentionJWTRequirement
+from model.structs.routing import HTTPHeaderModifiers, ServiceRouteDestination
+
+MAX_CHAINS = 50
+"""Maximum number of other services that are followed to see whether they lead to the destination."""
+
+
+class _Way(NamedTuple):
+    """Some calls to a listener and their services; for TCP and UDP, the rule and its match are empty."""
+
+    listener: APIGatewayListener
+    services: Sequence[HTTPService | TCPService]
+    rule: HTTPRouteRule = HTTPRouteRule()
+    match: RequestMatch = RequestMatch()
+    host: str = ANY
+    rank: Rank = ()
+
+
+def list_gateway_branches(call: Call, cluster: Cluster, findings: Findings) -> list[Branch]:
+    """Return the branches that calls take from a gateway into the mesh, and report what stops them before."""
+    gateway, bound = cluster.entry(GATEWAY, call.source), cluster.entry(BOUND, call.source)
+    ways: list[_Way] = []
+    hidden = [item for item in (gateway, bound) if isinstance(item, Unknown)]
+    if isinstance(gateway, APIGatewayConfigEntry) and isinstance(bound, BoundAPIGatewayConfigEntry):
+        ways = list(_list_ways(gateway, bound, cluster, hidden))
+    if hidden:
+        findings.hidden("not-visible", f"The routes of {call.source} are not visible: {hidden[0].reason}")
+        return []
+    names = _names_leading_to(call.destination, ways, cluster)
+    taken = _ways_of(call.request, ways) if call.request is not None else ways
+    leading = [way for way in taken if any(service.name in names for service in way.services)]
+    if not leading:
+        subject = "this request" if names else "any call"
+        findings.fault("no-gateway-route", f"No route of {call.source} leads {subject} to {call.destination}")
+    results = [Findings() for _ in leading]
+    branches = [
+        branch
+        for way, result in zip(leading, results, strict=True)
+        for branch in _follow(call, way, names, cluster, result)
+    ]
+    for result in results:
+        findings.merge(result, partly=not all(other.has_fault for other in results))
+    return [branch for number, branch in enumerate(branches) if branch not in branches[:number]]
+
+
+def _list_ways(
+    gateway: APIGatewayConfigEntry, bound: BoundAPIGatewayConfigEntry, cluster: Cluster, hidden: list[Unknown]
+) -> Iterator[_Way]:
+    """Yield the ways of all listeners, those of the oldest routes first; routes that cannot be read go to `hidden`."""
+    references = {item.name: item.routes or () for item in bound.listeners or ()}
+    for listener in gateway.listeners or ():
+        neighbours = [item.hostname or ANY for item in gateway.listeners or () if item.port == listener.port]
+        entries = [cluster.entry(item.kind, item.name) for item in references.get(listener.name, ())]
+        hidden += [item for item in entries if isinstance(item, Unknown)]
+        routes = [item for item in entries if isinstance(item, HTTPRouteConfigEntry | TCPRouteConfigEntry)]
+        routes.sort(key=lambda route: route.create_index)
+        own_host = listener.hostname or ANY
+        for route in routes[:1] if listener.protocol in ("tcp", "udp") else routes:
+            if isinstance(route, TCPRouteConfigEntry):
+                yield _Way(listener, route.services or ())
+                continue
+            for host in common_hosts(own_host, hosts_of(route)):
+                if most_specific_listener(host, neighbours) == own_host:
+                    for rank, match, rule in ranked_matches(route):
+                        yield _Way(listener, rule.services or (), rule, match, host, rank)
+
+
+def _names_leading_to(destination: str, ways: Sequence[_Way], cluster: Cluster) -> set[str]:
+    """Return the services of routes that are the destination, or else those whose chains lead to it."""
+    names = sorted({service.name for way in ways for service in way.services if service.name})
+    if destination in names:
+        return {destination}
+    chains = {name: cluster.chain(name, CallPath()) for name in names[:MAX_CHAINS]}
+    return {
+        name
+        for name, chain in chains.items()
+        if not isinstance(chain, Unknown)
+        and any(item.service == destination for item in (chain.targets or {}).values())
+    }
+
+
+def _ways_of(request: Request, ways: Sequence[_Way]) -> Iterator[_Way]:
+    """Yield the way that a request takes at each port; without a host, that for each host of the port."""
+    by_host: dict[tuple[int, str], list[_Way]] = {}
+    for way in ways:
+        if way.rank:
+            by_host.setdefault((way.listener.port, way.host), []).append(way)
+        else:
+            yield way
+    host = (request.header("host") or "").lower().partition(":")[0]
+    guarded_ports = {way.listener.port for way in ways if accepted_tokens(way.listener, way.rule)}
+    path, mark, query = request.path.partition("?")
+    for (port, pattern), candidates in by_host.items():
+        if host and most_specific_listener(host, (item for number, item in by_host if number == port)) != pattern:
+            continue
+        seen = request._replace(path=normalize_path(path) + mark + query) if port in guarded_ports else request
+        if matching := [way for way in candidates if matches(way.match, seen)]:
+            yield min(matching, key=lambda way: way.rank)
+
+
+def _follow(call: Call, way: _Way, names: set[str], cluster: Cluster, findings: Findings) -> Iterator[Branch]:
+    """Report what a way requires, and yield its branches in the mesh."""
+    listener, described = way.listener, describe_match(way.match)
+    words = f"The listener {listener.name} of {call.source}"
+    validation = listener.tls.client_validation
+    if validation is not None and not validation.insecure_fallback:
+        findings.note("client-certificate-required", f"{words} takes only clients with a certificate that it trusts")
+    tokens = jwt_requirements(IntentionJWTRequirement(list(accepted_tokens(listener, way.rule))))
+    which = described if described == ALL_REQUESTS else f"requests with {described}"
+    if not check_tokens(call, tokens, f"{words}, for {which},", cluster, findings):
+        return
+    if is_aborted(way.rule.filters.fault, which, findings):
+        return
+    for service in (item for item in way.services if item.name in names):
+        chain = cluster.chain(service.name, CallPath(port=service.port.lower()))
+        if service.outside:
+            _check_outside(call, service, cluster, findings)
+        elif isinstance(chain, Unknown):
+            report_missing_chain(call, chain, findings)
+        elif chain.nodes:  # The gateway does the routing, so of the service's own routes only the default one applies.
+            routes = chain.nodes[chain.start_node].routes
+            request = call.request and _rewrite(call.request, way, service)
+            for branch in branches_below(chain, routes[-1].next_node if routes else chain.start_node, ""):
+                yield branch._replace(request=request)
+
+
+def _check_outside(call: Call, service: HTTPService | TCPService, cluster: Cluster, findings: Findings) -> None:
+    rows = cluster.instances(InstanceQuery(service.name))
+    if not isinstance(rows, Unknown) and not endpoints_of(rows, wan=False, port_name=service.port.lower()):
+        findings.fault("check-failing" if rows else "destination-unknown", f"{service.name} has no healthy instance")
+        return
+    has_tls = isinstance(service, HTTPService) and service.tls is not None
+    unseen = "whether that responds" + (", with a certificate that the gateway trusts," if has_tls else "")
+    text = f"{call.source} calls {service.name} outside the mesh: {unseen} cannot be seen here"
+    findings.hidden("gateway-calls-directly", text)
+
+
+def _rewrite(request: Request, way: _Way, service: HTTPService | TCPService) -> Request:
+    """Return a request as the gateway passes it on."""
+    if not isinstance(service, HTTPService):
+        return request
+    rewrite = (len(way.services) == 1 and service.filters.url_rewrite) or way.rule.filters.url_rewrite or URLRewrite()
+    path, prefix = (rewrite.path, "") if rewrite.whole else ("", rewrite.path)
+    changes = ServiceRouteDestination(host_rewrite=rewrite.host, path_rewrite=path, prefix_rewrite=prefix)
+    request = apply_route(request, way.match, changes)
+    for change in (*(way.rule.filters.headers or ()), *(service.filters.headers or ())):
+        headers = HTTPHeaderModifiers(change.add, change.remove, change.set)
+        request = apply_route(request, way.match, ServiceRouteDestination(request_headers=headers))
+    return request

@@ -1,0 +1,264 @@
+"""The routes of an API gateway: its rules, their order, and the clusters of their services."""
+
+import itertools
+import re
+from collections.abc import Iterable, Iterator
+from typing import TypeVar
+
+import msgspec
+
+from mesh.api_gateway_rules import responds_locally
+from mesh.snapshot.dependencies import Chain, Entry
+from mesh.snapshot.draft import Draft
+from mesh.snapshot.ingress import compose_upstream_options
+from mesh.snapshot.requests import (
+    NO_CLUSTER,
+    CorsPolicy,
+    HeaderChanges,
+    HeaderMatch,
+    QueryMatch,
+    Redirect,
+    RequestMatch,
+    Route,
+    WeightedCluster,
+)
+from mesh.snapshot.route_filters import compose_fault, compose_persistence
+from mesh.snapshot.traffic import (
+    Traffic,
+    backend_tls,
+    chain_traffic,
+    compose_direct_response,
+    compose_mirrors,
+    compose_redirect,
+    header_changes,
+    retry_policy,
+    single_cluster_traffic,
+    timeout_seconds,
+)
+from model.durations import SECOND
+from model.structs.api_gateway import (
+    APIGatewayConfigEntry,
+    BoundAPIGatewayConfigEntry,
+    HTTPCors,
+    HTTPFilters,
+    HTTPHeaderMatch,
+    HTTPMatch,
+    HTTPQueryMatch,
+    HTTPResponseFilters,
+    HTTPRouteConfigEntry,
+    HTTPRouteRule,
+    HTTPService,
+    TCPRouteConfigEntry,
+    TCPService,
+    URLRewrite,
+)
+from model.structs.config_entries import IngressServiceConfig
+from model.structs.routing import HTTPRedirect
+
+Condition = TypeVar("Condition", HeaderMatch, QueryMatch)
+Rank = tuple[int, ...]
+"""Of the rules that match a request the one with the lowest applies; among equals, the first."""
+_PORTS = {"http": 80, "https": 443}
+_NO_SERVICE = single_cluster_traffic(NO_CLUSTER, "http")
+
+
+def ranked_matches(route: HTTPRouteConfigEntry) -> Iterator[tuple[Rank, RequestMatch, HTTPRouteRule]]:
+    """Yield the conditions of a route, each with its rank and its rule."""
+    pairs = [(_request_match(match), rule) for rule in route.rules or () for match in rule.matches or (HTTPMatch(),)]
+    ranks: Iterable[Rank] = (_specificity(match) for match, _ in pairs)
+    if route.ordered:  # None gets ahead of an earlier one.
+        ranks = itertools.accumulate(ranks, max)
+    return ((rank, match, rule) for rank, (match, rule) in zip(ranks, pairs, strict=True))
+
+
+class RouteComposer:
+    """Composes the routes of one gateway, and adds their clusters to the draft."""
+
+    def __init__(
+        self,
+        draft: Draft,
+        trust_domain: str,
+        gateway: APIGatewayConfigEntry,
+        bound: BoundAPIGatewayConfigEntry,
+        certificate: str,
+    ) -> None:
+        """`certificate` names the `KeyPair` for services outside the mesh, if there is one."""
+        self._draft = draft
+        self._trust_domain = trust_domain
+        self._gateway = gateway
+        self._certificate = certificate
+        self._limits = _collect_limits(draft, bound)
+        self._traffic_by_target: dict[object, Traffic | None] = {}
+        """Many routes have the same target."""
+
+    def traffic(self, service: HTTPService | TCPService) -> Traffic | None:
+        """Return the traffic for a share of a route; None while it is unknown."""
+        if service.refuse:
+            return _NO_SERVICE
+        tls = backend_tls(service.tls, self._certificate) if isinstance(service, HTTPService) else None
+        key, datacenter = (service.name, service.port.lower(), service.outside, tls), self._draft.datacenter
+        if key not in self._traffic_by_target:
+            need = Chain(service.name, datacenter, evaluate_in=datacenter, port=service.port.lower())
+            limits = self._limits.get(service.name, IngressServiceConfig())
+            options = compose_upstream_options(limits, self._gateway.defaults)._replace(
+                outside=service.outside, tls=tls
+            )
+            self._traffic_by_target[key] = chain_traffic(self._draft, need, self._trust_domain, options)
+        return self._traffic_by_target[key]
+
+    def route(self, rule: HTTPRouteRule, port: int) -> Route | None:
+        """Return the route of a rule at a port, without conditions; None while none of its services is known."""
+        fault = compose_fault(rule.filters.fault)
+        responses = _merge_header_changes((rule.response_filters,))
+        cors = _compose_cors(rule.filters.cors) if rule.filters.cors is not None else None
+        if responds_locally(rule):
+            target = _compose_redirect(rule.filters.redirect, port) if rule.filters.redirect is not None else None
+            response = compose_direct_response(rule.filters.direct_response)
+            return Route((), RequestMatch(), target, response, response_headers=responses, cors=cors, fault=fault)
+        reached = [(item, self.traffic(item)) for item in rule.services or ()]
+        # The gateway does the routing, so of the services' own routes only the default one applies.
+        reachable = [(item, traffic.routes[-1]) for item, traffic in reached if traffic is not None and traffic.routes]
+        total = sum(item.weight for item, _ in reachable)
+        if not total:
+            return None
+        clusters = [
+            WeightedCluster(
+                share.cluster,
+                max(1, round(share.weight * service.weight / total)),
+                _merge_header_changes((service.filters,), share.request_headers),
+                _merge_header_changes((service.response_filters,), share.response_headers),
+            )
+            for service, service_route in reachable
+            for share in service_route.clusters
+        ]
+        first, filters = reachable[0][1], rule.filters
+        service_filters = HTTPFilters()
+        if len(rule.services or ()) == 1:  # A service's filters win over those of its rule.
+            service_filters = reachable[0][0].filters
+        elif ignored := next((item.name for item in rule.services or () if item.filters.url_rewrite is not None), ""):
+            self._draft.add_problem(
+                f"the URLRewrite of {ignored} is ignored, as its rule divides requests among services"
+            )
+        rewrite = service_filters.url_rewrite or filters.url_rewrite or URLRewrite()
+        timeouts = service_filters.timeout_filter or filters.timeout_filter
+        retries = service_filters.retry_filter or filters.retry_filter
+        timeout = first.timeout
+        if timeouts is not None and (timeouts.request_timeout or not timeouts.idle_timeout):
+            timeout = max(timeouts.request_timeout, 0) / SECOND
+        return Route(
+            clusters=tuple(clusters),
+            prefix_rewrite="" if rewrite.whole else rewrite.path,
+            path_rewrite=rewrite.path if rewrite.whole else "",
+            host=rewrite.host,
+            copies=tuple(compose_mirrors(self._draft, filters.mirrors or (), self._trust_domain, self._certificate)),
+            timeout=timeout,
+            idle_timeout=timeout_seconds(timeouts.idle_timeout) if timeouts is not None else None,
+            retry=(retry_policy(retries.destination) if retries is not None else None) or first.retry,
+            request_headers=_merge_header_changes((filters,)),
+            response_headers=responses,
+            hash_on=first.hash_on,
+            cors=cors,
+            fault=fault,
+            persistence=compose_persistence(filters.session_persistence),
+        )
+
+
+def _collect_limits(draft: Draft, bound: BoundAPIGatewayConfigEntry) -> dict[str, IngressServiceConfig]:
+    """Return the limits of the services of all routes: the lowest, as the routes share their clusters."""
+    result: dict[str, IngressServiceConfig] = {}
+    references = dict.fromkeys(reference for listener in bound.listeners or () for reference in listener.routes or ())
+    for reference in references:
+        route = draft.require(Entry(reference.kind, reference.name, draft.datacenter))
+        services: Iterable[HTTPService | TCPService] = ()
+        if isinstance(route, TCPRouteConfigEntry):
+            services = route.services or ()
+        elif isinstance(route, HTTPRouteConfigEntry):
+            services = (service for rule in route.rules or () for service in rule.services or ())
+        for service in services:
+            if service.limits is not None:
+                known = result.get(service.name, service.limits)
+                result[service.name] = _merge_limits(known, service.limits)
+    return result
+
+
+def _merge_limits(first: IngressServiceConfig, second: IngressServiceConfig) -> IngressServiceConfig:
+    def lowest(one: int, other: int) -> int:
+        return min(one, other) if one > 0 and other > 0 else max(one, other)
+
+    return IngressServiceConfig(
+        lowest(first.max_concurrent_requests, second.max_concurrent_requests),
+        lowest(first.max_connections, second.max_connections),
+        lowest(first.max_pending_requests, second.max_pending_requests),
+        first.passive_health_check or second.passive_health_check,
+    )
+
+
+def _compose_cors(config: HTTPCors) -> CorsPolicy:
+    """Return the policy of a route. A `*` in the host of an origin stands for any number of labels."""
+    return CorsPolicy(
+        origins=tuple(
+            ".*" if origin == "*" else re.escape(origin).replace(r"\*", "[^/:]+")
+            for origin in config.allow_origins or ()
+        ),
+        methods=tuple(config.allow_methods or ()),
+        headers=tuple(config.allow_headers or ()),
+        exposed_headers=tuple(config.expose_headers or ()),
+        credentials=config.allow_credentials,
+        max_age=config.max_age // SECOND,
+    )
+
+
+def _specificity(match: RequestMatch) -> Rank:
+    """Return a rank that is lowest for the most particular requests."""
+    kind = 0 if match.path_exact else 1 if match.path_regex else 2
+    return kind, -len(match.path_prefix or match.path_below), not match.methods, -len(match.headers), -len(match.query)
+
+
+def _request_match(match: HTTPMatch) -> RequestMatch:
+    kind, value = match.path.match, match.path.value
+    return RequestMatch(
+        path_exact=value if kind == "exact" else "",
+        path_prefix=value if kind == "prefix" else "" if kind else "/",
+        path_below=(value.rstrip("/") or "/") if kind == "below" else "",
+        path_regex=value if kind == "regex" else "",
+        methods=(match.method,) if match.method else (),
+        headers=tuple(item for condition in match.headers or () for item in _header_matches(condition)),
+        query=tuple(_with_condition(QueryMatch(condition.name), condition) for condition in match.query or ()),
+    )
+
+
+def _header_matches(config: HTTPHeaderMatch) -> Iterable[HeaderMatch]:
+    """Yield the conditions for a header. An inverted comparison is only met by requests that have the header."""
+    if config.invert and config.match != "present":
+        yield HeaderMatch(config.name, present=True)
+    yield msgspec.structs.replace(_with_condition(HeaderMatch(config.name), config), invert=config.invert)
+
+
+def _with_condition(part: Condition, config: HTTPHeaderMatch | HTTPQueryMatch) -> Condition:
+    """Return the part with the condition that an entry names."""
+    return msgspec.structs.replace(part, **{config.match: config.match == "present" or config.value})
+
+
+def _compose_redirect(config: HTTPRedirect, port: int) -> Redirect:
+    """Return a redirect at a listener of some port: callers stay at it, unless the scheme has a port of its own."""
+    if port in _PORTS.values():
+        port = 0  # These are the defaults of callers.
+    elif config.scheme or not config.host:
+        port = _PORTS.get(config.scheme, 0)
+    return compose_redirect(msgspec.structs.replace(config, port=config.port or port))
+
+
+def _merge_header_changes(
+    filters: Iterable[HTTPFilters | HTTPResponseFilters | None], first: HeaderChanges | None = None
+) -> HeaderChanges:
+    """Return the changes of several filters as one."""
+    if not any(filter_ is not None and filter_.headers for filter_ in filters):
+        return first or HeaderChanges()
+    parts = [first or HeaderChanges()]
+    parts += [header_changes(header) for filter_ in filters if filter_ is not None for header in filter_.headers or ()]
+    return msgspec.structs.replace(
+        parts[0],
+        add=tuple(pair for part in parts for pair in part.add),
+        set=tuple(pair for part in parts for pair in part.set),
+        remove=tuple(name for part in parts for name in part.remove),
+    )

@@ -1,0 +1,154 @@
+"""The TLS of an API gateway's listeners: the certificates that they present, and those that they ask for."""
+
+import functools
+from collections.abc import Iterable
+
+import msgspec
+from cryptography import x509
+
+from mesh.api_gateway_rules import CERTIFICATE, has_own_certificate, hosts_of
+from mesh.gateway_hosts import ANY, covers
+from mesh.snapshot.dependencies import Entry
+from mesh.snapshot.draft import Draft
+from mesh.snapshot.parts import AppProtocol, FilterChain, HttpProxy, KeyPair, ServerTls, TcpProxy, TlsVersions
+from mesh.snapshot.traffic import alpn_protocols
+from model.structs.api_gateway import (
+    APIGatewayConfigEntry,
+    APIGatewayListener,
+    BoundAPIGatewayListener,
+    FileSystemCertificateConfigEntry,
+    HTTPRouteConfigEntry,
+    InlineCertificateConfigEntry,
+    ResourceReference,
+)
+from model.structs.config_entries import GatewayTLSConfig
+
+
+def add_key_pair(draft: Draft, reference: ResourceReference) -> KeyPair | None:
+    """Add the certificate of an entry to the draft, and return it; None if there is no such entry."""
+    entry = draft.require(Entry(reference.kind or CERTIFICATE, reference.name, draft.datacenter))
+    if isinstance(entry, InlineCertificateConfigEntry):
+        pair = KeyPair(entry.name, entry.certificate, entry.private_key)
+    elif isinstance(entry, FileSystemCertificateConfigEntry):  # An inline one may have the same name.
+        pair = KeyPair(f"{entry.kind}/{entry.name}", entry.certificate, entry.private_key, in_files=True)
+    else:
+        return None
+    draft.certificates[pair.name] = pair
+    return pair
+
+
+class PortChains:
+    """Collects the filter chains of one port."""
+
+    def __init__(self, draft: Draft, gateway: APIGatewayConfigEntry) -> None:
+        self._draft = draft
+        self._gateway = gateway
+        self._chains: list[FilterChain] = []
+        self._extra_chains: list[FilterChain] = []
+        """Chains for the other names of certificates, where no listener or route has them."""
+
+    def finish(self) -> tuple[FilterChain, ...]:
+        """Return all chains, each server name in one only: else an Envoy refuses the whole port."""
+        chains = list(self._chains)
+        used_names = {name for chain in chains for name in chain.server_names}
+        for chain in self._extra_chains:
+            unused_names = tuple(name for name in chain.server_names if name not in used_names)
+            used_names.update(unused_names)
+            if unused_names:
+                chains.append(msgspec.structs.replace(chain, server_names=unused_names))
+        return tuple(dict.fromkeys(chains))
+
+    def add(
+        self,
+        listener: APIGatewayListener,
+        bound: BoundAPIGatewayListener,
+        handler: TcpProxy | HttpProxy,
+        hosts: tuple[str, ...] = (),
+    ) -> None:
+        """Add a chain for each certificate: callers get the one for their server name, or else the first.
+
+        Without `hosts` it is for those of the listener. Chains for the other names of certificates are added at the
+        end.
+
+        A listener whose certificates are all missing has no chain, rather than one in plain text.
+        """
+        draft, tls = self._draft, listener.tls
+        stat_prefix = f"ingress_upstream_{listener.port}"
+        only = handler.clusters[0].cluster if isinstance(handler, TcpProxy) and len(handler.clusters) == 1 else ""
+        if only in draft.clusters:  # Metrics name the service by it.
+            stat_prefix = f"upstream.{draft.clusters[only].service}.default.default.{draft.datacenter}"
+        own_hosts = hosts or ((listener.hostname,) if listener.hostname not in ("", ANY) else ())
+        if has_own_certificate(self._gateway, listener):
+            context = _validating_clients(self._own_tls(listener, bound), listener)
+            self._chains.append(FilterChain(handler, stat_prefix, context, server_names=own_hosts))
+            return
+        if not tls.certificates:
+            names = own_hosts if listener.protocol == "tls" else ()
+            self._chains.append(FilterChain(handler, stat_prefix, server_names=names))
+            return
+        versions = TlsVersions(tls.min_version, tls.max_version, tuple(tls.cipher_suites or ()))
+        pairs = [pair for item in bound.certificates or () if (pair := add_key_pair(draft, item)) is not None]
+        valid = [_certificate_names(pair.certificate) if len(pairs) > 1 and not pair.in_files else () for pair in pairs]
+        best_certificates = {
+            host: next((at for at, names in enumerate(valid) if _any_covers(names, host)), 0) for host in own_hosts
+        }
+        for number, pair in enumerate(pairs):
+            offered = _offered_protocols(draft.protocol(listener.protocol))
+            context = _validating_clients(ServerTls(False, (), pair.name, "", offered, versions), listener)
+            names = tuple(host for host in own_hosts if best_certificates[host] == number)
+            if names or not (own_hosts or number):
+                self._chains.append(FilterChain(handler, stat_prefix, context, server_names=names))
+            others = tuple(name for name in valid[number] if not hosts or _any_covers(hosts, name))
+            if number and others:
+                self._extra_chains.append(FilterChain(handler, stat_prefix, context, server_names=others))
+
+    def _own_tls(self, listener: APIGatewayListener, bound: BoundAPIGatewayListener) -> ServerTls:
+        """Return TLS with the certificate of the gateway, which is valid for the hosts of the listener."""
+        draft, common, own = self._draft, self._gateway.tls or GatewayTLSConfig(), listener.tls
+        versions = TlsVersions(
+            own.min_version or common.tls_min_version,
+            own.max_version or common.tls_max_version,
+            tuple(own.cipher_suites or common.cipher_suites or ()),
+        )
+        protocols = _offered_protocols(draft.protocol(listener.protocol))
+        if common.sds is not None:
+            return ServerTls(False, (), common.sds.cert_resource, common.sds.cluster_name, protocols, versions)
+        for domain in draft.registration.domains:
+            draft.dns_names.update((f"*.api-gateway.{domain}", f"*.api-gateway.{draft.datacenter}.{domain}"))
+        draft.dns_names.update(host for host in (listener.hostname,) if host not in ("", ANY))
+        for reference in bound.routes or ():
+            route = draft.require(Entry(reference.kind, reference.name, draft.datacenter))
+            if isinstance(route, HTTPRouteConfigEntry):
+                draft.dns_names.update(hosts_of(route))
+        return ServerTls(False, alpn=protocols, versions=versions)
+
+
+def _validating_clients(tls: ServerTls, listener: APIGatewayListener) -> ServerTls:
+    validation = listener.tls.client_validation
+    if validation is None:
+        return tls
+    return msgspec.structs.replace(
+        tls, client_roots=validation.ca_certificates, any_client=validation.insecure_fallback
+    )
+
+
+def _offered_protocols(protocol: AppProtocol) -> tuple[str, ...]:
+    """Return what a listener offers to clients: those of HTTP may choose HTTP/2, whatever the services speak."""
+    return alpn_protocols("http2" if protocol == "http" else protocol)
+
+
+def _any_covers(names: Iterable[str], host: str) -> bool:
+    return any(covers(name, host) for name in names)
+
+
+@functools.lru_cache(1024)
+def _certificate_names(certificate: str) -> tuple[str, ...]:
+    """Return the host names for which a certificate is valid, as far as an Envoy can tell callers apart by them."""
+    try:
+        extension = x509.load_pem_x509_certificate(certificate.encode()).extensions.get_extension_for_class(
+            x509.SubjectAlternativeName
+        )
+    except (ValueError, x509.ExtensionNotFound, x509.DuplicateExtension, x509.UnsupportedGeneralNameType):
+        return ()
+    names = dict.fromkeys(name.lower() for name in extension.value.get_values_for_type(x509.DNSName))
+    return tuple(name for name in names if name and "*" not in name.removeprefix("*."))

@@ -1,0 +1,63 @@
+"""Faults and session persistence, which routes of gateways and routes in the mesh have alike."""
+
+import hashlib
+import re
+from collections.abc import Iterable, Iterator
+
+import msgspec
+
+from mesh.snapshot.parts import HttpProxy
+from mesh.snapshot.requests import NO_CLUSTER, Fault, HeaderMatch, Persistence, Route
+from model.durations import SECOND
+from model.structs.routing import HTTPFault, SessionPersistence
+
+
+def compose_fault(config: HTTPFault | None) -> Fault | None:
+    """Convert the faults of an entry."""
+    if config is None:
+        return None
+    return Fault(config.delay / SECOND, config.delay_percent, config.status, config.status_percent)
+
+
+def compose_persistence(config: SessionPersistence | None) -> Persistence | None:
+    """Convert the session persistence of an entry."""
+    if config is None:
+        return None
+    return Persistence(config.cookie, config.header, config.lifetime / SECOND)
+
+
+def with_filters(proxy: HttpProxy, routes: Iterable[Route]) -> HttpProxy:
+    """Return a proxy with the filters that its routes need."""
+    routes = list(routes)
+    return msgspec.structs.replace(
+        proxy,
+        cors=any(route.cors is not None for route in routes),
+        faults=any(route.fault is not None for route in routes),
+        persistence=any(route.persistence is not None for route in routes),
+    )
+
+
+def pin_shares(routes: Iterable[Route]) -> Iterator[Route]:
+    """Yield the routes, and before each that divides persistent sessions, one for the sessions of each share.
+
+    A proxy chooses the cluster first, and only then looks at a session's endpoint. So a second cookie names the share.
+    """
+    for route in routes:
+        persistence = route.persistence
+        if persistence is None or not persistence.cookie or len(route.clusters) < 2:
+            yield route
+            continue
+        attributes = "; Path=/; HttpOnly" + (f"; Max-Age={persistence.lifetime:.0f}" if persistence.lifetime else "")
+        shares = []
+        for share in route.clusters:
+            if share.cluster != NO_CLUSTER:
+                cookie = f"{persistence.cookie}-share={hashlib.sha256(share.cluster.encode()).hexdigest()[:12]}"
+                has_cookie = HeaderMatch("cookie", regex=f"(.*; ?)?{re.escape(cookie)}(;.*)?")
+                match = msgspec.structs.replace(route.match, headers=(*route.match.headers, has_cookie))
+                yield msgspec.structs.replace(route, match=match, clusters=(share,))
+                added = (*share.response_headers.add, ("set-cookie", cookie + attributes))
+                share = msgspec.structs.replace(
+                    share, response_headers=msgspec.structs.replace(share.response_headers, add=added)
+                )
+            shares.append(share)
+        yield msgspec.structs.replace(route, clusters=tuple(shares))
