@@ -42,6 +42,7 @@ RETRY_IN = "retry in "
 TOO_MANY_READS = "rate limit exceeded, try again later or against a different server"
 TOO_MANY_WRITES = "rate limit exceeded for operation that can only be performed by the leader, try again later"
 ACL_NOT_FOUND = "ACL not found"
+AUDIT_UNAVAILABLE = "The request is refused, as the audit log cannot record it"
 TOKEN_NOT_FOUND = f"token does not exist: {ACL_NOT_FOUND}"
 NOT_BOOTSTRAPPED = (
     f"ACL system must be bootstrapped before making any requests that require authorization: {ACL_NOT_FOUND}"

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from agent.cli.client import ApiClient, ApiError, CommandError
 from agent.cli.flags import Flags, fail
+from model.errors import AUDIT_UNAVAILABLE
 
 if TYPE_CHECKING:
     from agent.cluster.preinstall import KubernetesFacts
@@ -58,6 +59,11 @@ def _check_agent(flags: Flags) -> list[dict[str, str]]:
     try:
         findings: list[dict[str, str]] = api.get("/v1/internal/ui/check")["Findings"]
     except ApiError as error:
+        _, is_audit_failure, reason = str(error).partition(AUDIT_UNAVAILABLE)
+        if is_audit_failure:  # This request is no exception.
+            from agent.cluster.checkup import judge_audit_failure
+
+            return [judge_audit_failure(f"all requests are refused{reason.removesuffix(')')}").document()]
         if error.status:
             raise
         reason, _, advice = str(error).partition("\n")

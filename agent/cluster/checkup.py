@@ -53,6 +53,14 @@ class Certificate(NamedTuple):
     problem: str = ""
 
 
+class AuditSinkState(NamedTuple):
+    """A sink of the audit log: why it cannot write now ("" if it can), and how many events it has dropped."""
+
+    name: str
+    problem: str = ""
+    dropped: int = 0
+
+
 class Facts(NamedTuple):
     """What was found out; None stands for what could not be.
 
@@ -83,6 +91,7 @@ class Facts(NamedTuple):
     is_dev: bool = False
     releases: Mapping[str, str] = {}
     snapshot_agents: Sequence[SnapshotAgent] = ()
+    audit_sinks: Sequence[AuditSinkState] = ()
 
 
 def judge(facts: Facts) -> list[Finding]:
@@ -98,6 +107,7 @@ def judge(facts: Facts) -> list[Finding]:
         _judge_certificates,
         _judge_sidecars,
         _judge_snapshots,
+        _judge_audit_log,
         _judge_encryption,
         _judge_versions,
     )
@@ -259,6 +269,23 @@ def _judge_snapshots(facts: Facts) -> Iterator[Finding]:
         else:
             advice = "Start `lictor snapshot agent` again. If it is gone for good: `lictor services deregister -id=ID`"
             yield Finding(Result.FAULT, "snapshots", f"no agent of {service} is running", advice)
+
+
+def _judge_audit_log(facts: Facts) -> Iterator[Finding]:
+    for sink in facts.audit_sinks:
+        if sink.problem:
+            yield judge_audit_failure(f"events are lost: sink {sink.name}: {sink.problem}")
+        elif sink.dropped:
+            text = f"sink {sink.name} writes again, but has dropped {sink.dropped} events since the agent started"
+            yield Finding(Result.WARNING, "audit log", text, "The agent's log says when and why.")
+        else:
+            yield Finding(Result.OK, "audit log", f"sink {sink.name} has dropped no events")
+
+
+def judge_audit_failure(text: str) -> Finding:
+    """Return the finding about a sink that cannot write."""
+    advice = "Make room on its disk: it then continues by itself. `rotate_max_files` limits its files."
+    return Finding(Result.FAULT, "audit log", text, advice)
 
 
 def _judge_encryption(facts: Facts) -> Iterator[Finding]:

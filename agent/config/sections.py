@@ -59,7 +59,7 @@ def read_audit_sinks(read: SettingsReader) -> list[AuditSink]:
 def _read_audit_sink(read: SettingsReader, name: str) -> AuditSink:
     read.one_of("type", ("file",), "file")
     read.one_of("format", ("json",), "json")
-    read.one_of("delivery_guarantee", ("best-effort",), "best-effort")
+    delivery = read.one_of("delivery_guarantee", ("best-effort", "enforced"), "best-effort")
     if not read.string("path"):
         raise ConfigError(f"audit.sink.{name}.path cannot be empty")
     mode = read.string("mode", "0600")
@@ -72,7 +72,7 @@ def _read_audit_sink(read: SettingsReader, name: str) -> AuditSink:
         rotate_seconds=seconds if seconds > 0 else 24 * 3600.0,
         max_files=read.bounded_number("rotate_max_files", -1, 0),
     )
-    return AuditSink(name, file, int(mode, 8))
+    return AuditSink(name, file, int(mode, 8), delivery == "enforced")
 
 
 def read_raft_limits(read: SettingsReader) -> RaftLimits:

@@ -99,6 +99,8 @@ class AuditSink(msgspec.Struct, frozen=True):
     name: str
     file: LogFile
     mode: int = 0o600
+    is_enforced: bool = False
+    """Whether a request is refused when its event cannot be written."""
 
 
 class RaftLimits(msgspec.Struct, frozen=True):

@@ -109,6 +109,7 @@ async def collect_facts(agent: AgentContext, members: Sequence[Member], sidecars
         sidecars=len(sidecars),
         is_encrypted=config.gossip.is_encrypted,
         is_dev=config.dev,
+        audit_sinks=agent.http.audit_log.states if agent.http.audit_log is not None else (),
         releases={member.name: read_release(member) for member in members if member.status is Status.ALIVE},
     )
 

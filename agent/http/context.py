@@ -16,7 +16,16 @@ from agent.security.leaf_certificates import LeafCertificates
 from agent.security.tokens import AgentTokens
 from agent.services.local_state import LocalState
 from agent.services.registrations import Registrations
+from agent.telemetry.audit_log import AuditLog
 from agent.telemetry.driver import TelemetryDriver
+
+
+class ApiServer(Protocol):
+    """The server of an agent's API."""
+
+    @property
+    def audit_log(self) -> AuditLog | None:
+        """Where requests are recorded, if anywhere."""
 
 
 class AgentContext(Protocol):
@@ -89,6 +98,10 @@ class AgentContext(Protocol):
     @property
     def telemetry(self) -> TelemetryDriver:
         """The metrics of this process."""
+
+    @property
+    def http(self) -> ApiServer:
+        """The server of this API."""
 
     def explain_unavailability(self, may_name: bool = True) -> str:
         """Return why there is no server or no leader, and what to do, for when there is none."""

@@ -126,10 +126,11 @@ class HttpServer:
         limit = agent.config.http.max_header_bytes
         self._max_head = (limit if limit > 0 else MAX_HEADER_BYTES) + HEADER_SLACK
         self.clients = ConnectionLimiter()
-        self._audit_log = AuditLog(agent.config.audit_sinks) if agent.config.audit_sinks else None
+        self.audit_log = AuditLog(agent.config.audit_sinks) if agent.config.audit_sinks else None
         respond = self.respond
-        if self._audit_log is not None:
-            respond = Auditor(agent, self._audit_log, _find_token, self.respond).respond
+        if self.audit_log is not None:
+            respond = Auditor(agent, self.audit_log, _find_token, self).respond
+        self._record_and_respond = respond
         bodies = Bodies()
         self._fallback = Fallback(
             respond, lambda protocol: self._connections.handed.get(protocol), self._max_head, bodies
@@ -138,7 +139,7 @@ class HttpServer:
             respond, _within_limit, self._fallback, self._max_head, self.clients, bodies=bodies
         )
         self.responses = ResponseCache(agent, replies, self)
-        if self._audit_log is None:  # Cached responses are not recorded.
+        if self.audit_log is None:  # Cached responses are not recorded.
             self._connections.respond_at_once = self.responses.respond
         self._connections.slow_addresses = slow_addresses
         self._listening = Listening(self._connections, agent.config.unix_sockets, early or {})
@@ -171,8 +172,8 @@ class HttpServer:
 
     def update_gauges(self, metrics: Metrics) -> None:
         """Set the gauges of the audit log, if there is one."""
-        if self._audit_log is not None:
-            metrics.set_gauge("audit.dropped", float(self._audit_log.dropped))
+        if self.audit_log is not None:
+            metrics.set_gauge("audit.dropped", float(self.audit_log.dropped))
 
     def _tls_context(self) -> ssl.SSLContext | None:
         return self._context
@@ -182,8 +183,8 @@ class HttpServer:
         self._listening.close()
         self._fallback.pre_shutdown()
         await asyncio.gather(self._connections.close(SHUTDOWN_TIMEOUT), self._fallback.shutdown(SHUTDOWN_TIMEOUT))
-        if self._audit_log is not None:
-            await asyncio.to_thread(self._audit_log.close)
+        if self.audit_log is not None:
+            await asyncio.to_thread(self.audit_log.close)
 
     async def respond(self, request: Incoming) -> Outgoing:
         """Return the response to any request; raise only CancelledError and ConnectionError."""
@@ -254,7 +255,8 @@ class HttpServer:
             return b""
 
         headers = {"X-Consul-Token": token} if token else {}
-        response, response_headers, _ = await self.respond(Incoming("GET", target, headers, "127.0.0.1", no_body))
+        request = Incoming("GET", target, headers, "127.0.0.1", no_body)
+        response, response_headers, _ = await self._record_and_respond(request)
         index = response_headers.get("X-Consul-Index", "")
         if response.stream is not None:
             try:

@@ -1,21 +1,27 @@
-"""Writes audit events to files, in a thread of its own: requests never wait for a disk.
+"""Writes audit events to files, each in a thread of its own: the event loop never waits for a disk.
 
-Delivery is `best-effort`, as in Consul Enterprise: events that cannot be written, or not fast enough, are dropped,
-counted and logged.
+A `best-effort` sink, as in Consul Enterprise, drops the events that it cannot write, or not fast enough; they are
+counted and logged. For an `enforced` sink, as in Nomad, a request waits until its first event is written, and is
+refused if that fails.
 """
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import json
 import logging
 import os
 import queue
 import threading
 import time
-from typing import TYPE_CHECKING, Any, Protocol
+from collections import deque
+from concurrent.futures import Future
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
+from agent.cluster.checkup import AuditSinkState
 from agent.telemetry.log_files import RotatingFile
-from model.goerrors import go_text
+from model.goerrors import system_text
 
 if TYPE_CHECKING:
     from agent.config.settings import AuditSink
@@ -26,12 +32,27 @@ MAX_QUEUED = 10_000
 """Events that wait to be written; further ones are dropped."""
 GATHER_TIME = 0.05
 """Seconds in which events gather, so that not each of them wakes the thread, which would slow the event loop."""
+WRITE_TIMEOUT = 5.0
+"""Seconds that a request waits for an enforced sink."""
 CLOSE_TIMEOUT = 5.0
 """Seconds for writing the queued events when the agent stops."""
 
 _STANDARD_STREAMS = {"/dev/stdout": 1, "/dev/stderr": 2}
+_TOO_SLOW = "events come faster than they can be written"
 
 Event = dict[str, Any]
+
+
+class AuditError(Exception):
+    """An enforced sink lacks an event; the text names the sink and the reason, and no path."""
+
+
+class _Queued(NamedTuple):
+    """An event; `result` gets the reason why it was not written, or "". One that `is_owed` is never dropped."""
+
+    event: Event
+    result: Future[str] | None = None
+    is_owed: bool = False
 
 
 class _Output(Protocol):
@@ -50,74 +71,123 @@ def _open_output(sink: AuditSink) -> _Output:
 
 
 class _Sink:
-    """A sink and its failures."""
+    """A sink, its queue and its thread."""
 
     def __init__(self, settings: AuditSink) -> None:
-        self._name = settings.name
+        self.name = settings.name
+        self.is_enforced = settings.is_enforced
         self._output = _open_output(settings)
-        self._dropped = 0
-
-    def write(self, line: bytes) -> bool:
-        """Write an event, or log that it is dropped; only the first of a series is logged."""
-        try:
-            self._output.write(line)
-        except OSError as error:
-            if not self._dropped:
-                log.error("cannot write audit events, dropping them: sink=%s error=%s", self._name, go_text(error))
-            self._dropped += 1
-            return False
-        if self._dropped:
-            log.warning("writing audit events again: sink=%s dropped=%d", self._name, self._dropped)
-            self._dropped = 0
-        return True
-
-    def close(self) -> None:
-        """Close the file, and log how many events are missing at its end."""
-        if self._dropped:
-            log.error("audit events are missing: sink=%s dropped=%d", self._name, self._dropped)
-        self._output.close()
-
-
-class AuditLog:
-    """The sinks of an agent. `dropped` counts the events that a sink lacks, since the start."""
-
-    def __init__(self, sinks: list[AuditSink]) -> None:
-        """Open all files. Raises OSError."""
-        self._sinks = [_Sink(sink) for sink in sinks]
-        self._queue: queue.SimpleQueue[Event | None] = queue.SimpleQueue()
+        self._queue: queue.SimpleQueue[_Queued | None] = queue.SimpleQueue()
+        self._owed: deque[bytes] = deque()
+        """Lines that wait for room on the disk: at most one for each request that was in progress."""
+        self._problem = ""
+        # Each counter has one writer: the event loop, and the thread.
         self._overflow = 0
         self._unwritten = 0
         self._thread = threading.Thread(target=self._write_events, name="audit", daemon=True)
         self._thread.start()
 
     @property
-    def dropped(self) -> int:
-        """The number of events that were dropped."""
-        return self._overflow + self._unwritten
+    def state(self) -> AuditSinkState:
+        """Whether events are written, and how many were not."""
+        problem = self._problem or (_TOO_SLOW if self._queue.qsize() >= MAX_QUEUED else "")
+        return AuditSinkState(self.name, problem, self._overflow + self._unwritten)
 
-    def add(self, event: Event) -> None:
+    def add(self, queued: _Queued) -> None:
         """Queue an event; called from the event loop."""
-        if self._queue.qsize() < MAX_QUEUED:
-            self._queue.put(event)
+        if queued.is_owed or self._queue.qsize() < MAX_QUEUED:
+            self._queue.put(queued)
             return
         self._overflow += 1
         if self._overflow & (self._overflow - 1) == 0:  # At 1, 2, 4, 8 …
-            log.error("audit events come faster than they can be written: dropped=%d", self._overflow)
+            log.error("audit %s: sink=%s dropped=%d", _TOO_SLOW, self.name, self._overflow)
+        if queued.result is not None:
+            queued.result.set_result(_TOO_SLOW)
 
     def _write_events(self) -> None:
-        while (event := self._queue.get()) is not None:
-            line = json.dumps(event, separators=(",", ":")).encode() + b"\n"
-            for sink in self._sinks:
-                if not sink.write(line):
-                    self._unwritten += 1
-            if self._queue.empty():
+        while (queued := self._queue.get()) is not None:
+            self._write(json.dumps(queued.event, separators=(",", ":")).encode() + b"\n", queued.is_owed)
+            if queued.result is not None and queued.result.set_running_or_notify_cancel():
+                queued.result.set_result(self._problem)
+            if self._queue.empty() and not self.is_enforced:
                 time.sleep(GATHER_TIME)
-        for sink in self._sinks:
-            sink.close()
+        with contextlib.suppress(OSError):
+            self._write_owed()
+        if self._problem and (missing := self._unwritten + len(self._owed)):
+            log.error("audit events are missing: sink=%s dropped=%d", self.name, missing)
+        self._output.close()
+
+    def _write_owed(self) -> None:
+        while self._owed:
+            self._output.write(self._owed[0])
+            self._owed.popleft()
+
+    def _write(self, line: bytes, is_owed: bool) -> None:
+        """Write a line, or note the problem; only the first failure of a series is logged."""
+        try:
+            self._write_owed()
+            self._output.write(line)
+        except OSError as error:
+            if not self._problem:
+                action = "refusing requests" if self.is_enforced else "dropping them"
+                log.error("cannot write audit events, %s: sink=%s error=%s", action, self.name, system_text(error))
+            self._problem = system_text(error)
+            if is_owed:
+                self._owed.append(line)
+            else:
+                self._unwritten += 1
+            return
+        if self._problem:
+            log.warning("writing audit events again: sink=%s dropped=%d", self.name, self._unwritten)
+            self._problem = ""
 
     def close(self) -> None:
-        """Write what is queued, and close the files."""
+        """Write what is queued, and close the file."""
         self._queue.put(None)
         self._thread.join(CLOSE_TIMEOUT)
         if self._thread.is_alive():
-            log.error("audit events are missing, the disk is too slow: dropped=%d", self._queue.qsize())
+            log.error(
+                "audit events are missing, the disk is too slow: sink=%s dropped=%d", self.name, self._queue.qsize()
+            )
+
+
+class AuditLog:
+    """The sinks of an agent."""
+
+    def __init__(self, sinks: list[AuditSink]) -> None:
+        """Open all files. Raises OSError."""
+        self._sinks = [_Sink(sink) for sink in sinks]
+
+    @property
+    def states(self) -> list[AuditSinkState]:
+        """The state of each sink."""
+        return [sink.state for sink in self._sinks]
+
+    @property
+    def dropped(self) -> int:
+        """The number of events that a sink lacks, since the start."""
+        return sum(state.dropped for state in self.states)
+
+    def add(self, event: Event, is_owed: bool = False) -> None:
+        """Queue an event. With `is_owed`, enforced sinks keep it until they can write it, and write no other before."""
+        for sink in self._sinks:
+            sink.add(_Queued(event, None, is_owed and sink.is_enforced))
+
+    async def record(self, event: Event) -> None:
+        """Queue an event, and wait until all enforced sinks have written it. Raises AuditError."""
+        results: dict[str, Future[str]] = {sink.name: Future() for sink in self._sinks if sink.is_enforced}
+        for sink in self._sinks:
+            sink.add(_Queued(event, results.get(sink.name)))
+        for name, result in results.items():
+            try:
+                async with asyncio.timeout(WRITE_TIMEOUT):
+                    problem = await asyncio.wrap_future(result)
+            except TimeoutError:
+                problem = f"the disk has not responded within {WRITE_TIMEOUT:g} seconds"
+            if problem:
+                raise AuditError(f"sink {name}: {problem}")
+
+    def close(self) -> None:
+        """Write what is queued, and close the files."""
+        for sink in self._sinks:
+            sink.close()

@@ -36,8 +36,9 @@ class RotatingFile:
         self._open()
 
     def _open(self) -> None:
-        self.path = self._directory / f"{self._stem}{time.time_ns()}{self._extension}"
-        self._file = open(self.path, "ab", buffering=0, opener=self._create)  # noqa: SIM115 (closed by close)
+        path = self._directory / f"{self._stem}{time.time_ns()}{self._extension}"
+        self._file = open(path, "ab", buffering=0, opener=self._create)  # noqa: SIM115 (closed by close)
+        self.path = path
         self._size = 0
         self._opened = time.monotonic()
 
@@ -48,7 +49,9 @@ class RotatingFile:
         """Write a whole line, or raise OSError and leave none of it in the file."""
         limit = self._settings.rotate_bytes
         is_full = bool(limit) and self._size > 0 and self._size + len(line) > limit
-        if is_full or time.monotonic() - self._opened >= self._settings.rotate_seconds:
+        is_old = time.monotonic() - self._opened >= self._settings.rotate_seconds
+        # A file that was deleted, perhaps to make room, would keep its space and take lines that cannot be read.
+        if is_full or is_old or not os.path.exists(self.path):
             self._rotate()
         written = 0
         try:
@@ -56,7 +59,7 @@ class RotatingFile:
                 written += self._file.write(line[written:] if written else line)
         except OSError:
             if written:
-                self._file.truncate(self._size)
+                self._file.truncate(self._file.tell() - written)
             raise
         self._size += written
 

@@ -35,13 +35,14 @@ def _sinks(folder: Path, text: str) -> list[AuditSink]:
 def test_a_stanza_is_read(tmp_path: Path) -> None:
     file = LogFile(path="/var/log/audit.json", rotate_bytes=25165824, rotate_seconds=3600.0, max_files=15)
     assert _sinks(tmp_path, STANZA) == [AuditSink("My sink", file, 0o640)]
+    assert _sinks(tmp_path, STANZA.replace("best-effort", "enforced")) == [AuditSink("My sink", file, 0o640, True)]
     assert _sinks(tmp_path, STANZA.replace("enabled = true", "enabled = false")) == []
 
 
 @pytest.mark.parametrize(
     ("old", "new", "problem"),
     [
-        ('"best-effort"', '"enforced"', "delivery_guarantee: invalid value 'enforced': it must be one of best-effort"),
+        ('"best-effort"', '"always"', "delivery_guarantee: invalid value 'always': it must be one of best-effort"),
         ('"/var/log/audit.json"', '""', "audit.sink.My sink.path cannot be empty"),
         ('"0640"', '"rw"', "'rw' is not an octal file mode"),
         ("rotate_bytes", "rotate_byte", "invalid config key audit.sink.My sink.rotate_byte"),

@@ -1,5 +1,6 @@
 """The queue and the sinks of audit events."""
 
+import asyncio
 import logging
 import os
 import resource
@@ -10,7 +11,7 @@ import pytest
 
 from agent.config.settings import AuditSink, LogFile
 from agent.telemetry import audit_log
-from agent.telemetry.audit_log import AuditLog
+from agent.telemetry.audit_log import AuditError, AuditLog
 
 
 @pytest.fixture
@@ -55,11 +56,40 @@ def test_a_slow_disk_never_holds_up_the_caller(
     events = AuditLog([_sink(tmp_path)])
     large = {"text": "x" * (1 << 20)}  # More than a pipe holds, so that the thread waits in the first event.
     events.add(large)
-    while events._queue.qsize():
+    while events._sinks[0]._queue.qsize():
         threading.Event().wait(0.001)
     for _ in range(5):
         events.add(large)
     assert events.dropped == 3
-    assert "audit events come faster than they can be written: dropped=1" in log.text
+    assert "audit events come faster than they can be written: sink=one dropped=1" in log.text
     os.close(reader)  # Ends the thread's writes.
     events.close()
+
+
+async def test_a_disk_that_hangs_holds_up_neither_the_event_loop_nor_other_sinks(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    reader, writer = os.pipe()
+    hanging = AuditSink("hanging", LogFile(path=f"/dev/fd/{writer}"))
+    enforced = AuditSink("enforced", LogFile(path=f"{tmp_path}/audit.json"), is_enforced=True)
+    large = {"text": "x" * (1 << 20)}  # More than a pipe holds.
+    tolerant, strict = AuditLog([hanging, enforced]), AuditLog([AuditSink("strict", hanging.file, is_enforced=True)])
+    monkeypatch.setattr(audit_log, "WRITE_TIMEOUT", 60.0)
+    waiting = asyncio.create_task(strict.record(large))
+    await tolerant.record(large)
+    assert _count_lines(tmp_path) == 1 and not waiting.done()
+    monkeypatch.setattr(audit_log, "WRITE_TIMEOUT", 0.01)
+    with pytest.raises(AuditError, match="sink strict: the disk has not responded"):
+        await strict.record({})
+    monkeypatch.setattr(audit_log, "MAX_QUEUED", 1)
+    with pytest.raises(AuditError, match="sink strict: events come faster"):
+        await strict.record({})
+    waiting.cancel()
+    os.close(reader)  # Ends the threads' writes.
+    os.close(writer)
+    tolerant.close()
+    strict.close()
+
+
+def _count_lines(folder: Path) -> int:
+    return sum(file.read_text().count("\n") for file in folder.glob("audit-*.json"))
