@@ -4,18 +4,25 @@ request   {Seq, ServiceMethod}  arguments      and maybe the fields of `Forwardi
 reply     {Error, Seq, ServiceMethod}  reply, or {} after an error
 """
 
+from collections import deque
 from typing import Any, NamedTuple
 
 import msgpack
+import msgspec
 
 from model.budget import charge
 from model.codec import Wire, WireError, decoded_size, from_wire, pack_builtins, to_wire
+from model.structs.catalog import CheckServiceNode
+from model.structs.catalog_rpc import IndexedCheckServiceNodes
 
 MAX_MESSAGE = 64 << 20
 MAX_CLIENT = 64
 """Characters of a client's address."""
 ESTIMATE_THRESHOLD = 64 << 10
 """Bytes above which the size of a value in memory is estimated."""
+MAX_SHARED_ROWS = 2000
+_NO_NODES = pack_builtins({"Nodes": None})[1:]
+_recent_instances: deque[tuple[list[CheckServiceNode], bytes]] = deque(maxlen=4)
 
 
 class ForwardingInfo(NamedTuple):
@@ -63,18 +70,19 @@ class ValueReader:
         self.buffered = 0
         """Bytes received for an incomplete value."""
         self._size = 0
-        self._unpacker = self._make_unpacker()
+        self._unpacker: Any = None
+        """None between two values: it takes 40 KB and its buffer, and thousands of streams are idle."""
+        self._fed = 0
 
-    def _make_unpacker(self) -> Any:
+    def _make_unpacker(self, size: int) -> Any:
+        sizes = {"max_buffer_size": self._limit, "read_size": max(1, min(size, self._limit))}
         if self._raw:
-            return msgpack.Unpacker(raw=True, strict_map_key=False, max_buffer_size=self._limit)
-        return msgpack.Unpacker(
-            raw=False, unicode_errors="surrogateescape", strict_map_key=False, max_buffer_size=self._limit
-        )
+            return msgpack.Unpacker(raw=True, strict_map_key=False, **sizes)
+        return msgpack.Unpacker(raw=False, unicode_errors="surrogateescape", strict_map_key=False, **sizes)
 
     def read_rest(self) -> bytes:
         """Return the bytes after the last value, which are not msgpack."""
-        data: bytes = self._unpacker.read_bytes(self._limit)
+        data: bytes = self._unpacker.read_bytes(self._limit) if self._unpacker is not None else b""
         return data
 
     def feed(self, data: bytes) -> None:
@@ -84,6 +92,9 @@ class ValueReader:
             self._size += decoded_size(data)
             if self._size > self._max_size:
                 raise WireError(f"a message takes more than {self._max_size} bytes of memory")
+        if self._unpacker is None:
+            self._unpacker, self._fed = self._make_unpacker(len(data)), 0
+        self._fed += len(data)
         try:
             self._unpacker.feed(data)
         except msgpack.BufferFull:
@@ -91,6 +102,8 @@ class ValueReader:
 
     def next_value(self) -> Any:
         """Return the next value; raises `msgpack.OutOfData` while it is incomplete, WireError for invalid data."""
+        if self._unpacker is None:
+            raise OutOfData
         try:
             value = self._unpacker.unpack()
         except msgpack.OutOfData:
@@ -98,6 +111,8 @@ class ValueReader:
         except (msgpack.exceptions.UnpackException, ValueError, TypeError, RecursionError) as error:
             raise WireError(f"not a msgpack value: {str(error) or type(error).__name__}") from None
         self.buffered = self._size = 0
+        if self._unpacker.tell() == self._fed:
+            self._unpacker = None
         return value
 
 
@@ -106,11 +121,24 @@ OutOfData = msgpack.OutOfData
 
 def encode_body(value: Any) -> bytes:
     """Encode an argument or reply."""
+    if isinstance(value, IndexedCheckServiceNodes) and value.nodes:
+        return _encode_instances(value, value.nodes)
     if isinstance(value, Wire):
         return pack_builtins(to_wire(value))
     if isinstance(value, list):
         return pack_builtins([to_wire(item) if isinstance(item, Wire) else item for item in value])
     return pack_builtins(value)
+
+
+def _encode_instances(reply: IndexedCheckServiceNodes, rows: list[CheckServiceNode]) -> bytes:
+    """Encode the instances of a service once for all agents that a change of them wakes: these get the same list."""
+    encoded = next((data for recent, data in _recent_instances if recent is rows), None)
+    if encoded is None:
+        encoded = pack_builtins([to_wire(row) for row in rows])
+        if len(rows) <= MAX_SHARED_ROWS:
+            _recent_instances.appendleft((rows, encoded))
+    before, _, after = pack_builtins(to_wire(msgspec.structs.replace(reply, nodes=None))).rpartition(_NO_NODES)
+    return b"".join((before, _NO_NODES[:-1], encoded, after))
 
 
 def encode_request(sequence: int, method: str, args: Wire, passed: ForwardingInfo = NOT_FORWARDED) -> bytes:

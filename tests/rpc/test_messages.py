@@ -1,0 +1,45 @@
+"""Values on streams: what an idle stream keeps, and replies that many agents get."""
+
+import contextlib
+import tracemalloc
+
+import msgpack
+from hypothesis import given
+from hypothesis import strategies as st
+
+from model.codec import pack
+from model.structs.catalog import CheckServiceNode, Node
+from model.structs.catalog_rpc import IndexedCheckServiceNodes
+from rpc.messages import OutOfData, ValueReader, encode_body
+
+
+@given(st.lists(st.lists(st.text(max_size=40), max_size=3), max_size=5), st.integers(1, 30))
+def test_values_are_read_however_their_bytes_arrive(values: list[list[str]], size: int) -> None:
+    data, reader, read = b"".join(map(msgpack.packb, values)), ValueReader(), []
+    for start in range(0, len(data), size):
+        reader.feed(data[start : start + size])
+        with contextlib.suppress(OutOfData):
+            while True:
+                read.append(reader.next_value())
+    assert read == values
+
+
+def test_an_idle_stream_keeps_no_buffer() -> None:
+    tracemalloc.start()
+    readers = [ValueReader() for _ in range(100)]
+    for reader in readers:
+        reader.feed(msgpack.packb("x" * 5000))
+        reader.next_value()
+    size = tracemalloc.get_traced_memory()[0]
+    tracemalloc.stop()
+    assert size < 1000 * len(readers)
+
+
+def test_replies_with_the_same_instances_keep_their_own_metadata() -> None:
+    rows = [CheckServiceNode(node=Node(node="Nodes", meta=None))]
+    for reply in (
+        IndexedCheckServiceNodes(nodes=rows, index=5),
+        IndexedCheckServiceNodes(nodes=rows, index=6, last_contact=7),
+        IndexedCheckServiceNodes(nodes=[CheckServiceNode()], index=6),
+    ):
+        assert encode_body(reply) == pack(reply)
