@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import time
 from typing import Any, Final
 
 THRESHOLDS: Final = (3000, 2, 2)
@@ -18,6 +19,8 @@ CHECK_INTERVAL: Final = 600.0
 GROWTH: Final = 2.0
 """By how much they must have grown since all were looked at, or that is not done again. So an agent that grows pauses
 for it a few times in its life, and garbage takes no more memory than what is in use."""
+BUSY: Final = 0.03
+"""Seconds of CPU time after which new objects are looked at in any case."""
 AT_ONCE: Final = 2000
 _OLDEST_GENERATION: Final = 2
 
@@ -47,6 +50,23 @@ async def keep_collecting() -> None:
         if gc.get_freeze_count() > GROWTH * last_count:
             collect()
             last_count = gc.get_freeze_count()
+
+
+async def keep_young_few() -> None:
+    """Look at new objects while the program is busy, also if their number does not grow; never returns.
+
+    Python counts those that are made less those that are freed. Where new ones replace old ones, as when thousands of
+    agents ask again, a hundred thousand would gather for a single look.
+    """
+    pause, last = 1.0, time.thread_time()
+    while True:
+        await asyncio.sleep(pause)
+        is_busy = time.thread_time() - last >= BUSY
+        if is_busy:
+            counts = gc.get_count()
+            gc.collect(max(age for age in range(len(counts)) if not age or counts[age] > THRESHOLDS[age]))
+            last = time.thread_time()
+        pause = 0.1 if is_busy else min(1.0, 2 * pause)
 
 
 def collect() -> None:

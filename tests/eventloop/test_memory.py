@@ -71,3 +71,17 @@ async def test_old_garbage_goes_by_itself_once_there_is_much_of_it(monkeypatch: 
             await asyncio.sleep(0.01)
     collecting.cancel()
     assert len(kept) > 0
+
+
+async def test_new_objects_are_looked_at_although_as_many_old_ones_go(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(memory, "BUSY", 0.0)
+    rows = [[number] for number in range(5000)]
+    gc.collect()
+    collecting = asyncio.create_task(memory.keep_young_few())
+    for number in range(len(rows)):
+        rows[number] = [number]
+    assert len(gc.get_objects(0)) >= len(rows)
+    async with asyncio.timeout(60):
+        while len(gc.get_objects(0)) >= len(rows):
+            await asyncio.sleep(0.2)
+    collecting.cancel()
