@@ -124,6 +124,7 @@ class Agent:
             config.check_update_interval,
             tokens,
             self.explain_unavailability,
+            lambda: self.delegate.gossip.size,
         )
         self.registrations = Registrations(config, self.local, self.node_id, self.agent_caller, self._reads_http)
         self.checks = self.registrations.checks
@@ -315,9 +316,9 @@ class Agent:
 
     def explain_unavailability(self, may_name: bool = True) -> str:
         """Return why there is no server or no leader, and what to do, for when there is none."""
-        delegate, is_joining = self.delegate, bool(self.config.retry_join)
+        gossip, is_joining = self.delegate.gossip, bool(self.config.retry_join)
         return explain_unavailability(
-            Outlook(delegate.members(), is_joining, self._join_failure, delegate.namesake, may_name)
+            Outlook(gossip.servers(), is_joining, self._join_failure, gossip.namesake, may_name)
         )
 
     async def ask(self, target: str, token: str) -> tuple[int, bytes, int]:
@@ -334,7 +335,7 @@ class Agent:
         """
         self.proxies.freeze()
         await self.local.stop()
-        is_alone = len(self.delegate.members()) < 2
+        is_alone = self.delegate.gossip.size < 2
         if may_return and not is_alone and any(self._reads_http(key) is not None for key in self.local.services):
             await self.local.announce_stop()
         await self.delegate.leave()

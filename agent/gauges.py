@@ -59,10 +59,9 @@ def _update_leader_gauges(server: Server, metrics: Metrics) -> None:
     """Set the gauges of the cluster, which only the leader reports."""
     datacenter = server.datacenter
     store = server.fsm.store
-    alive = [member for member in server.members() if member.status is Status.ALIVE]
-    servers = sum(member.tags.get("role") == "consul" for member in alive)
+    servers = sum(member.status is Status.ALIVE for member in server.lan_servers())
     metrics.set_gauge("members.servers", float(servers), datacenter=datacenter)
-    metrics.set_gauge("members.clients", float(len(alive) - servers), datacenter=datacenter)
+    metrics.set_gauge("members.clients", float(max(0, server.gossip.size - servers)), datacenter=datacenter)
     catalog = store.catalog
     for name, count in (
         ("nodes", len(catalog.nodes)),

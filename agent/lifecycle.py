@@ -58,6 +58,7 @@ async def run_agent(config: Config, warnings: Iterable[str], argv: list[str], op
         async with run_until_closed(config, argv, open_ports, systemd) as agent:
             memory.freeze_startup_objects()
             agent.tasks.keep("collecting old garbage", memory.keep_collecting)
+            agent.tasks.keep("collecting young garbage", memory.keep_young_few)
             log.info("Consul agent running!")
             WATCHDOG.start()
             try:
@@ -115,8 +116,8 @@ async def _start_parts(agent: Agent, stack: contextlib.AsyncExitStack, systemd: 
         await agent.delegate.start()
     except CannotOpen as error:
         raise StartError(_format_port_error(error, error.what, error.where)) from None
-    count_initial_members(len(agent.delegate.members()))
-    agent.delegate.on_gossip_event(agent.on_gossip)
+    count_initial_members(agent.delegate.gossip.size)
+    agent.delegate.gossip.on_event(agent.on_gossip)
 
     stop_at_exit(agent.checks.close)
     stop_at_exit(agent.local.stop)
@@ -205,7 +206,7 @@ def _start_tasks(agent: Agent, systemd: SystemdNotifier) -> None:
                 config.datacenter,
                 config.node_name,
                 lambda: delegate.coordinate,
-                lambda: len(delegate.members()),
+                lambda: delegate.gossip.size,
             ),
         )
     if systemd.watchdog_timeout:
@@ -231,7 +232,7 @@ async def _join(agent: Agent, plan: Plan, join: Join, on_join: Callable[[], None
     if plan.pool == "WAN":
         await stay_joined(plan, join, lambda: has_servers(delegate.wan_members(), {datacenter}))
     elif agent.server is None:  # Servers are joined by others; and a single server must not move to another cluster.
-        await stay_joined(plan, join, lambda: has_servers(delegate.members()), on_failure)
+        await stay_joined(plan, join, lambda: has_servers(delegate.gossip.servers()), on_failure)
 
 
 async def _update_last_seen(data_directory: Path) -> None:

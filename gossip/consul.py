@@ -4,9 +4,9 @@ import re
 from dataclasses import dataclass
 
 from gossip.core import Member, Status
+from gossip.interface import SERVER_ROLE as SERVER_ROLE
 from gossip.serf import RECONNECT_TIMEOUT_TAG
 
-SERVER_ROLE = "consul"
 CLIENT_ROLE = "node"
 TEMPLATED_POLICIES_TAG = "ft_tp"
 """Consul has them since 1.17; lictor, which is called 1.16, says so by a feature tag."""

@@ -97,9 +97,16 @@ class Core:
         return self.pool.counters
 
     def members(self) -> list[Member]:
-        """Return all known members, sorted by name."""
-        pool = self.pool
-        return [pool.member(pool.nodes[name]) for name in sorted(pool.serf) if name in pool.nodes]
+        """Return all known members, sorted by name. That takes long in a large pool: see `iter_members`."""
+        return list(self.iter_members())
+
+    def iter_members(self) -> Iterator[Member]:
+        """Yield all known members, sorted by name; the pool may change between two."""
+        return filter(None, map(self.member, sorted(self.pool.nodes)))
+
+    def servers(self) -> list[Member]:
+        """Return the members whose role is that of a server, sorted by name."""
+        return [self.pool.member(self.pool.nodes[name]) for name in sorted(self.pool.servers)]
 
     def member(self, name: str) -> Member | None:
         """Return one member."""
@@ -114,7 +121,7 @@ class Core:
     def stats(self) -> dict[str, str]:
         """Return figures in the format of `consul info`'s serf section."""
         pool = self.pool
-        count = [entry.status for entry in pool.serf.values()].count
+        count = [pool.serf[name].status for name in pool.gone].count
         return {
             "coordinate_resets": str(pool.vivaldi.resets if pool.vivaldi is not None else 0),
             "encrypted": "true" if pool.settings.envelope.keyring is not None else "false",
@@ -151,12 +158,12 @@ class Core:
     @property
     def live_members(self) -> int:
         """The number of live members, this one included."""
-        return sum(not node.is_gone for node in self.pool.nodes.values())
+        return self.pool.live_nodes
 
     @property
     def has_live_peers(self) -> bool:
         """True if there is any other live member."""
-        return any(name != self.name and not node.is_gone for name, node in self.pool.nodes.items())
+        return self.pool.live_nodes > (self.name not in self.pool.gone)
 
     def coordinate(self, name: str = "") -> Coordinate | None:
         """Return a member's coordinate, without a name this one's; None when it is unknown."""
@@ -195,15 +202,14 @@ class Core:
             self.serf.reap()
 
     def _push_pull_scale(self) -> int:
-        nodes = len(self.pool.nodes)
+        nodes = self.pool.live_nodes
         return 1 if nodes <= 32 else math.ceil(math.log2(nodes) - 5) + 1
 
     def _reconnect(self) -> None:
         pool = self.pool
-        failed = [name for name, entry in pool.serf.items() if entry.status is Status.FAILED]
-        alive = sum(entry.status is Status.ALIVE for entry in pool.serf.values())
-        if failed and pool.random.random() < len(failed) / max(1, alive):
-            name = pool.random.choice(sorted(failed))
+        failed = [name for name in pool.gone if pool.serf[name].status is Status.FAILED]
+        if failed and pool.random.random() < len(failed) / max(1, pool.live_nodes):
+            name = pool.random.choice(failed)
             self.outbox.append(PushPull(pool.endpoint_of(pool.nodes[name]).address, True, name))
 
     # Packets
@@ -334,7 +340,7 @@ class Core:
 
     def local_state(self, join: bool) -> bytes:
         """Return everything that this member knows, as a push/pull message."""
-        return self.exchange.encode_state(join)
+        return b"".join(self.exchange.encode_steps(join))
 
     def merge(self, nodes: list[dict[str, Any]], user: bytes, join: bool, now: float, ignore_old: bool = True) -> None:
         """Merge another member's state. Raises GossipError when it is malformed or of another pool."""

@@ -7,10 +7,12 @@ too coarse for measuring round trips.
 import asyncio
 import contextlib
 import logging
+import math
 import random
 import socket
 import time
 from collections.abc import Callable, Collection, Iterable
+from itertools import islice
 from pathlib import Path
 
 from eventloop.offload import Unanswered, run_or_offload
@@ -54,7 +56,12 @@ MAX_PAUSE = 1.0
 MAX_STREAMS = 128
 MAX_BUFFERED = 64 << 20
 """Limit of the bytes that all open streams together have buffered."""
-SNAPSHOT_INTERVAL = 0.5
+LARGE_STREAM, MAX_LARGE_STREAMS = 256 << 10, 4
+"""Bytes from which on a state takes long to read, and such streams of others at a time. More are refused: when
+thousands join again at once, some must finish within their time."""
+SNAPSHOT_INTERVAL, LARGE_POOL_SNAPSHOT_INTERVAL = 0.5, 60.0
+"""Seconds from a change until it is written; in a large pool some member always comes or goes."""
+MEMBERS_PER_TURN = 500
 PROBE_TIMEOUT = 3.0
 """Seconds for a member's response to `probe`."""
 NAMESAKE_LASTS = 120.0
@@ -112,8 +119,8 @@ class Gossip:
         self._buffered = 0
         self._tick_seconds = min(MAX_TICK, max(MIN_TICK, settings.timing.gossip_interval / 4))
         self._last_snapshot = PoolSnapshot()
-        self._snapshot_dirty = False
-        self._next_snapshot = 0.0
+        self._next_snapshot = math.inf
+        self._large_streams = 0
         self._write_lock = asyncio.Lock()
         self._write_task: asyncio.Task[None] | None = None
         self._left = False
@@ -201,8 +208,7 @@ class Gossip:
         soonest = now + self._tick_seconds
         if self._stopped or (self._ticker is not None and self._next_tick <= soonest):
             return
-        due = min(self.core.deadline, self._next_snapshot if self._snapshot_dirty else now + MAX_PAUSE)
-        due = max(soonest, min(due, now + MAX_PAUSE))
+        due = max(soonest, min(self.core.deadline, self._next_snapshot, now + MAX_PAUSE))
         if self._ticker is not None:
             if self._next_tick <= due:
                 return
@@ -213,9 +219,10 @@ class Gossip:
     def _tick(self) -> None:
         self._ticker = None
         now = time.monotonic()
-        if self._snapshot_dirty and now >= self._next_snapshot and not self._left:
-            self._next_snapshot = now + SNAPSHOT_INTERVAL
-            self._write_task = asyncio.get_running_loop().create_task(self._write_snapshot())
+        if now >= self._next_snapshot:
+            self._next_snapshot = math.inf
+            if not self._left:
+                self._write_task = asyncio.get_running_loop().create_task(self._write_snapshot())
         self.core.tick(now)
         self._flush()
 
@@ -226,8 +233,36 @@ class Gossip:
         self._callbacks.append(callback)
 
     def members(self) -> list[Member]:
-        """Return all known members, sorted by name; none before `start`."""
+        """Return all members of a small pool, sorted by name; none before `start`."""
         return self._core.members() if self._core is not None else []
+
+    async def list_members(self) -> list[Member]:
+        """Return all members, sorted by name, with pauses for other tasks."""
+        members: list[Member] = []
+        remaining = self.core.iter_members()
+        while True:
+            members += (batch := list(islice(remaining, MEMBERS_PER_TURN)))
+            if len(batch) < MEMBERS_PER_TURN:
+                return members
+            await asyncio.sleep(0)
+
+    def servers(self) -> list[Member]:
+        """Return the servers among the members, sorted by name; none before `start`."""
+        return self._core.servers() if self._core is not None else []
+
+    def member(self, name: str) -> Member | None:
+        """Return the member with a name."""
+        return self.core.member(name)
+
+    def is_alive(self, name: str) -> bool:
+        """Return whether there is a member with this name that has neither left nor failed."""
+        entry = self.core.pool.serf.get(name)
+        return entry is not None and entry.status is Status.ALIVE
+
+    @property
+    def size(self) -> int:
+        """The number of members that are not gone, this one included; 0 before `start`."""
+        return self._core.live_members if self._core is not None else 0
 
     @property
     def local(self) -> Member:
@@ -248,7 +283,7 @@ class Gossip:
     @property
     def namesake(self) -> str:
         """`ip:port` of another agent that has claimed this one's name lately; "" without one."""
-        address, when = self.core.pool.namesake
+        address, when = self._core.pool.namesake if self._core is not None else ("", 0.0)
         return address if address and time.monotonic() - when < NAMESAKE_LASTS else ""
 
     def fire(self, name: str, payload: bytes, coalesce: bool = False) -> None:
@@ -280,8 +315,7 @@ class Gossip:
         Raises GossipError when it is too large.
         """
         core = self.core
-        alive = {member.name for member in core.members() if member.status is Status.ALIVE}
-        expected = len(alive) if members is None else len(alive.intersection(members))
+        expected = self.size if members is None else sum(map(self.is_alive, set(members)))
         query = core.start_query(name, payload, 0, time.monotonic(), members=members)
         await self._wait_for_responses(query, expected)
         return query.responses
@@ -342,7 +376,7 @@ class Gossip:
         message = wire.message(wire.PING, {"Node": member.name, "SeqNo": 0})
         try:
             async with asyncio.timeout(PROBE_TIMEOUT):
-                await self._request(MemberEndpoint(place, member.name), message)
+                await self._request(MemberEndpoint(place, member.name), [message])
         except _STREAM_ERRORS as error:
             return describe_error(error, place)
         return ""
@@ -380,7 +414,9 @@ class Gossip:
         elif isinstance(output, Notice):
             self._notices.report(output, time.monotonic())
         else:
-            self._snapshot_dirty = True
+            is_urgent = self.size <= remembered.MAX_WRITTEN or not isinstance(output, MemberEvent)
+            delay = SNAPSHOT_INTERVAL if is_urgent else LARGE_POOL_SNAPSHOT_INTERVAL
+            self._next_snapshot = min(self._next_snapshot, time.monotonic() + delay)
             for callback in self._callbacks:
                 try:
                     callback(output)
@@ -409,12 +445,12 @@ class Gossip:
         except _STREAM_ERRORS as error:
             self._log.debug("push/pull failed: address=%s:%d error=%s", *output.address, error)
 
-    async def _request(self, place: MemberEndpoint, message: bytes) -> StreamMessage:
+    async def _request(self, place: MemberEndpoint, parts: Iterable[bytes]) -> StreamMessage:
         """Dial a member, send a message, and return the response. Raises GossipError, OSError, IncompleteReadError."""
         envelope = self._settings.envelope
         reader, writer = await self._transport.dial(place)
         try:
-            send(writer, envelope.wrap_stream(message, dialled=True))
+            send(writer, envelope.wrap_stream(await _join_parts(parts), dialled=True))
             await writer.drain()
             return await self._read(reader, StreamReader(envelope, dialled=True))
         finally:
@@ -423,7 +459,7 @@ class Gossip:
     async def _exchange(self, place: MemberEndpoint, join: bool) -> None:
         core = self.core
         async with asyncio.timeout(core.timing.stream_timeout):
-            response = await self._request(place, await run_or_offload(lambda: core.local_state(join)))
+            response = await self._request(place, core.exchange.encode_steps(join))
         if response.kind == wire.ERROR:
             raise GossipError(f"remote error: {wire.string_field(response.fields, 'Error')[:500]}")
         if response.kind != wire.PUSH_PULL:
@@ -434,7 +470,7 @@ class Gossip:
         with contextlib.suppress(*_STREAM_ERRORS):
             async with asyncio.timeout(ping.timeout):
                 message = wire.message(wire.PING, {"Node": ping.node, "SeqNo": ping.sequence})
-                response = await self._request(MemberEndpoint(ping.address, ping.node), message)
+                response = await self._request(MemberEndpoint(ping.address, ping.node), [message])
             if response.kind == wire.ACK and wire.int_field(response.fields, "SeqNo") == ping.sequence:
                 self.core.on_stream_ack(ping.sequence)
                 self._flush()
@@ -476,7 +512,7 @@ class Gossip:
                 send(writer, envelope.wrap_stream(wire.message(wire.ACK, body), dialled=False))
                 await writer.drain()
         elif message.kind == wire.PUSH_PULL:
-            state = await run_or_offload(lambda: core.local_state(message.join))
+            state = await _join_parts(core.exchange.encode_steps(message.join))
             send(writer, envelope.wrap_stream(state, dialled=False))
             await writer.drain()
             await self._merge(message, message.join)
@@ -484,12 +520,13 @@ class Gossip:
     async def _merge(self, remote: StreamMessage, join: bool) -> None:
         """Merge another member's state, with pauses for other tasks. Raises GossipError."""
         for _ in self.core.merge_steps(remote.nodes, remote.user, join, time.monotonic()):
+            self._flush()
             await asyncio.sleep(0)
         self._flush()
 
     async def _read(self, reader: asyncio.StreamReader, parser: StreamReader) -> StreamMessage:
         """Read the message of a stream. Raises GossipError, IncompleteReadError."""
-        buffered = 0
+        buffered, is_large = 0, False
         try:
             while True:
                 chunk = await reader.read(MAX_READ)
@@ -499,11 +536,16 @@ class Gossip:
                     raise GossipError("all streams together bring too much at once")
                 buffered += len(chunk)
                 self._buffered += len(chunk)
+                if buffered > LARGE_STREAM and not is_large and not parser.is_dialled:
+                    if self._large_streams >= MAX_LARGE_STREAMS:
+                        raise GossipError("too many large states at once")
+                    self._large_streams, is_large = self._large_streams + 1, True
                 message = await _parse(parser, chunk)
                 if message is not None:
                     return message
         finally:
             self._buffered -= buffered
+            self._large_streams -= is_large
 
     # The snapshot
 
@@ -522,7 +564,6 @@ class Gossip:
     async def _write_snapshot(self) -> None:
         """Write the snapshot, in a thread; concurrent writes wait for each other."""
         async with self._write_lock:
-            self._snapshot_dirty = False
             text, path = self._make_snapshot(), self._snapshot_path
             if text and path is not None:
                 try:
@@ -536,10 +577,20 @@ class Gossip:
         if self._snapshot_path is None or self._core is None:
             return ""
         core = self._core
-        is_alone = not any(member.status is Status.ALIVE and member.name != core.name for member in core.members())
-        if is_alone and self._snapshot_path.exists() and not self._left:
+        if not core.has_live_peers and self._snapshot_path.exists() and not self._left:
             return ""  # Alone after a network failure: the old snapshot is more useful than an empty one.
-        return remembered.format_snapshot(core.members(), core.name, core.clocks, self._left)
+        others = core.pool.random_nodes(remembered.MAX_WRITTEN, lambda node: not node.is_gone)
+        names = sorted({node.name for node in others} | core.pool.servers)
+        return remembered.format_snapshot(filter(None, map(core.member, names)), core.name, core.clocks, self._left)
+
+
+async def _join_parts(parts: Iterable[bytes]) -> bytes:
+    """Return a message whose parts take a while to make, with pauses for other tasks."""
+    made = []
+    for part in parts:
+        made.append(part)
+        await asyncio.sleep(0)
+    return b"".join(made)
 
 
 async def _parse(parser: StreamReader, chunk: bytes) -> StreamMessage | None:

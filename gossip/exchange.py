@@ -1,23 +1,28 @@
 """Push/pull: two members exchange their full state over a stream."""
 
 from collections.abc import Iterator
+from itertools import islice
 from typing import Any
+
+import msgpack
 
 from gossip import wire
 from gossip.interface import Status, UserEvent
-from gossip.members import AliveClaim, State
-from gossip.pool import Pool
+from gossip.members import AliveClaim, Node, State
+from gossip.pool import SMALL_POOL, Pool
 from gossip.queries import Queries
 from gossip.serf import Serf
 from gossip.table import MemberTable
 from gossip.user_events import UserEvents
 from gossip.versions import MemberVersions, find_incompatibility
 from gossip.wire import GossipError
-from model.budget import charge
 from model.codec import decoded_size
 
 BATCH_SIZE = 200
 """Nodes that are merged between two pauses."""
+MAX_GONE = 1024
+"""Nodes that are gone, the latest, of which others are told."""
+NEWCOMER_RATIO = 8
 MAX_SERF_STATE = 32 << 20
 """Bytes that serf's part of a state may take in memory."""
 
@@ -32,31 +37,23 @@ class Exchange:
         self._events = events
         self._queries = queries
 
-    def encode_state(self, join: bool) -> bytes:
-        """Return everything that this member knows, as a push/pull message."""
-        charge(4 * len(self._pool.nodes))
-        nodes = list(self._pool.nodes.values())
-        self._pool.random.shuffle(nodes)
-        user = self._serf_state()
-        parts = [
-            bytes((wire.PUSH_PULL,)),
-            wire.pack({"Join": join, "Nodes": len(nodes), "UserStateLen": len(user)}),
-        ]
-        for node in nodes:
-            body = {
-                "Addr": node.address,
-                "Incarnation": node.incarnation,
-                "Meta": node.meta,
-                "Name": node.name,
-                "Port": node.port,
-                "State": int(node.state),
-                "Vsn": node.versions,
-            }
-            parts.append(wire.pack(body))
-        return b"".join(parts) + user
+    def encode_steps(self, join: bool) -> Iterator[bytes]:
+        """Yield what this member knows as the parts of a push/pull message, between which other work may run."""
+        pool = self._pool
+        # Nobody learns of a node from its death, and whoever knows one that went long ago finds that out by probing.
+        recent = map(pool.nodes.__getitem__, islice(reversed(pool.gone), MAX_GONE))
+        nodes = [*(node for node in pool.nodes.values() if node.state < State.DEAD), *recent]
+        yield b""
+        user = self._serf_state(nodes)
+        yield bytes((wire.PUSH_PULL,)) + wire.pack({"Join": join, "Nodes": len(nodes), "UserStateLen": len(user)})
+        pack = msgpack.Packer(use_bin_type=False, unicode_errors="surrogateescape").pack
+        for start in range(0, len(nodes), 5 * BATCH_SIZE):
+            yield b"".join([pack(_node_fields(node)) for node in nodes[start : start + 5 * BATCH_SIZE]])
+        yield user
 
-    def _serf_state(self) -> bytes:
-        members = self._pool.serf
+    def _serf_state(self, nodes: list[Node]) -> bytes:
+        serf = self._pool.serf
+        members = {node.name: entry for node in nodes if (entry := serf.get(node.name)) is not None}
         events = [
             {"Events": [{"Name": name, "Payload": payload} for name, payload in sorted(received)], "LTime": ltime}
             for ltime, received in sorted(self._events.seen.items())
@@ -67,9 +64,9 @@ class Exchange:
                 "EventLTime": self._events.clock,
                 "Events": events,
                 "LTime": self._serf.clock,
-                "LeftMembers": sorted(n for n, entry in members.items() if entry.status is Status.LEFT),
+                "LeftMembers": [name for name, entry in members.items() if entry.status is Status.LEFT],
                 "QueryLTime": self._queries.clock,
-                "StatusLTimes": {name: entry.ltime for name, entry in sorted(members.items())},
+                "StatusLTimes": {name: entry.ltime for name, entry in members.items()},
             },
         )
 
@@ -78,41 +75,36 @@ class Exchange:
 
         Raises GossipError when it is malformed or of another pool; then nothing has changed.
         """
+        pool, table = self._pool, self._table
         claims: list[tuple[AliveClaim, int]] = []
-        for start in range(0, len(nodes), BATCH_SIZE):
-            batch = nodes[start : start + BATCH_SIZE]
-            claims += [(AliveClaim.decode(fields, "Name"), wire.int_field(fields, "State", 4)) for fields in batch]
-            yield
-        own_versions = [
-            MemberVersions(node.name, node.versions, node.state is State.ALIVE) for node in self._pool.nodes.values()
-        ]
-        incompatibility = find_incompatibility(
-            [
-                *own_versions,
-                *(
-                    MemberVersions(alive_claim.name, alive_claim.versions, state == State.ALIVE)
-                    for alive_claim, state in claims
-                ),
-            ]
-        )
-        if incompatibility:
-            raise GossipError(incompatibility)
-        if join:
-            for claim, state in claims:
-                is_exempt = state == State.LEFT or claim.name == self._pool.name
-                reason = "" if is_exempt else self._table.check_admission(claim)
-                if reason:
-                    raise GossipError(f"merge refused: {reason}")
+        refusal = ""
+        # One member stands for all with the same versions.
+        versions = {(node.versions, node.state is State.ALIVE): node.name for node in pool.nodes.values()}
+        for number, fields in enumerate(nodes):
+            if not number % BATCH_SIZE:
+                yield
+            claim, state = AliveClaim.decode(fields, "Name"), wire.int_field(fields, "State", 4)
+            versions.setdefault((claim.versions, state == State.ALIVE), claim.name)
+            if state == State.ALIVE and table.is_known(claim):
+                continue
+            is_exempt = not join or state == State.LEFT or claim.name == pool.name
+            claims.append((claim, state))
+            refusal = refusal or ("" if is_exempt else table.check_admission(claim))
+        members = [MemberVersions(name, vector, is_alive) for (vector, is_alive), name in versions.items()]
+        if problem := find_incompatibility(members) or (refusal and f"merge refused: {refusal}"):
+            raise GossipError(problem)
+        # What a newcomer learns of a large pool is no news there, and would take it an hour to pass on.
+        is_news = len(claims) <= max(SMALL_POOL, NEWCOMER_RATIO * pool.live_nodes)
         for number, (claim, state) in enumerate(claims):
             if number and not number % BATCH_SIZE:
                 yield
             claim_fields = {"Node": claim.name, "Incarnation": claim.incarnation}
             if state == State.ALIVE:
-                self._table.on_alive(claim)
+                table.on_alive(claim, is_news)
             elif state == State.LEFT:
-                self._table.on_dead({**claim_fields, "From": claim.name})
+                table.on_dead({**claim_fields, "From": claim.name})
             else:
-                self._table.on_suspect({**claim_fields, "From": self._pool.name})
+                table.on_suspect({**claim_fields, "From": pool.name})
         if user:
             yield from self._merge_serf(user, join and ignore_old)
 
@@ -152,3 +144,15 @@ class Exchange:
                 if isinstance(event, dict):
                     name, payload = wire.string_field(event, "Name"), wire.bytes_field(event, "Payload")
                     self._events.record(UserEvent(name, payload, wire.ltime_field(group), False))
+
+
+def _node_fields(node: Node) -> dict[str, Any]:
+    return {
+        "Addr": node.address,
+        "Incarnation": node.incarnation,
+        "Meta": node.meta,
+        "Name": node.name,
+        "Port": node.port,
+        "State": int(node.state),
+        "Vsn": node.versions,
+    }

@@ -9,6 +9,9 @@ from gossip import wire
 from gossip.envelope import Envelope
 from gossip.wire import GossipError
 
+SERVER_ROLE = "consul"
+"""The tag `role` of servers, which are looked for so often that the pool has an index of them."""
+
 
 class Status(enum.IntEnum):
     """A member's status according to serf."""
@@ -74,11 +77,6 @@ class Member:
     tags: dict[str, str]
     status: Status
     versions: bytes = wire.VERSIONS
-
-    @property
-    def identity(self) -> tuple[str, str, int, tuple[tuple[str, str], ...]]:
-        """The attributes whose changes are events."""
-        return self.name, self.address, self.port, tuple(sorted(self.tags.items()))
 
 
 class EventKind(enum.Enum):

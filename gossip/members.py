@@ -8,6 +8,8 @@ import enum
 import math
 from dataclasses import dataclass, field
 
+import msgspec
+
 from gossip import wire
 from gossip.wire import GossipError
 
@@ -21,8 +23,7 @@ class State(enum.IntEnum):
     LEFT = 3
 
 
-@dataclass
-class Node:
+class Node(msgspec.Struct, frozen=True, gc=False):
     """A member according to memberlist. `changed_at` is when its state changed, in seconds of the core's clock."""
 
     name: str
@@ -37,7 +38,7 @@ class Node:
     @property
     def is_gone(self) -> bool:
         """True if no more messages are sent to it."""
-        return self.state in (State.DEAD, State.LEFT)
+        return self.state >= State.DEAD
 
 
 @dataclass
@@ -81,8 +82,7 @@ def make_suspicion(
     return Suspicion(now, min_timeout, max_multiplier * min_timeout, max_confirmations, accuser)
 
 
-@dataclass(frozen=True)
-class AliveClaim:
+class AliveClaim(msgspec.Struct, frozen=True, gc=False):
     """A claim that a member is alive."""
 
     name: str

@@ -1,15 +1,17 @@
 """The shared state of the core's parts: this member, the known nodes, the time, and the queues."""
 
 import ipaddress
-import math
-from collections.abc import Callable
-from dataclasses import dataclass
+import socket
+from collections.abc import Callable, Iterable
 from random import Random
+
+import msgspec
 
 from gossip import wire
 from gossip.broadcasts import Broadcasts
 from gossip.coordinates import Coordinate, Vivaldi, decode_coordinate
 from gossip.interface import (
+    SERVER_ROLE,
     Counters,
     Member,
     MemberEndpoint,
@@ -25,24 +27,28 @@ from gossip.wire import GossipError
 
 MAX_PACKET = 1400
 """Maximum bytes of a packet, to avoid fragmentation."""
+SMALL_POOL = 64
+"""Nodes up to which going through all of them costs nothing."""
+MAX_DRAWS = 200
+"""Attempts to find random nodes of a larger pool."""
+_USER = bytes((wire.USER,))
 
 
-@dataclass
-class SerfMember:
+class SerfMember(msgspec.Struct, gc=False):
     """A member according to serf: its status, the time of the last intent about it, and since when.
 
-    `prune_at` is when to forget it, if it has not come back by then.
+    `reconnect_timeout` are the seconds after which it wants to be forgotten when it is gone; 0 if it does not say.
     """
 
     status: Status
     ltime: int
     since: float
-    prune_at: float = math.inf
+    reconnect_timeout: float = 0.0
 
 
 def format_address(address: bytes) -> str:
     """Format an address of 4 or 16 bytes."""
-    return str(ipaddress.ip_address(address))
+    return socket.inet_ntoa(address) if len(address) == 4 else str(ipaddress.ip_address(address))
 
 
 class Pool:
@@ -60,6 +66,12 @@ class Pool:
         self.health = 0
         self.leaving = False
         self.nodes: dict[str, Node] = {}
+        """Changed by `put` and `remove` only, which keep the indexes below."""
+        self.gone: dict[str, None] = {}
+        """The names of the nodes that are gone, in the order in which they went."""
+        self.servers: set[str] = set()
+        self.candidates: list[str] = []
+        """Names to draw random nodes from: of all that are not gone, and some more."""
         self.serf: dict[str, SerfMember] = {}
         self.claims = Broadcasts(self.timing.retransmit)
         self.intents = Broadcasts(self.timing.retransmit)
@@ -71,6 +83,45 @@ class Pool:
         self.namesake = "", 0.0
         """`ip:port` of another member that last claimed this one's name, and when."""
         self._sequence = 0
+        self.own_address = ipaddress.ip_address(settings.address).packed
+
+    def put(self, node: Node) -> None:
+        """Add a node, or replace the one with its name."""
+        name = node.name
+        old = self.nodes.get(name)
+        self.nodes[name] = node
+        if node.is_gone:
+            self.gone[name] = None
+        elif old is None or old.is_gone:
+            self.gone.pop(name, None)
+            self.candidates.append(name)
+        if old is None or old.meta != node.meta:
+            is_server = SERVER_ROLE.encode() in node.meta and decode_tags(node.meta).get("role") == SERVER_ROLE
+            (self.servers.add if is_server else self.servers.discard)(name)
+
+    def remove(self, name: str) -> None:
+        """Forget a member."""
+        for table in (self.nodes, self.gone, self.serf, self.coordinates):
+            table.pop(name, None)
+        self.servers.discard(name)
+        if self.vivaldi is not None:
+            self.vivaldi.remove(name)
+
+    @property
+    def live_nodes(self) -> int:
+        """The number of nodes that are not gone, this one included."""
+        return len(self.nodes) - len(self.gone)
+
+    def is_reachable(self, node: Node) -> bool:
+        """Return whether a node gets gossip: one that was declared dead lately may yet refute that."""
+        is_lately_dead = node.state is State.DEAD and self.now - node.changed_at < self.timing.gossip_to_dead
+        return node.state < State.DEAD or is_lately_dead
+
+    def prune_candidates(self) -> None:
+        """Drop the candidates that get no gossip, once they are many."""
+        if len(self.candidates) > 2 * self.live_nodes + SMALL_POOL:
+            nodes = filter(None, map(self.nodes.get, dict.fromkeys(self.candidates)))
+            self.candidates = [node.name for node in nodes if self.is_reachable(node)]
 
     def next_sequence(self) -> int:
         """Return a new sequence number for a ping."""
@@ -81,9 +132,8 @@ class Pool:
     def own_claim(self) -> AliveClaim:
         """This member's claim about itself."""
         settings = self.settings
-        packed = ipaddress.ip_address(settings.address).packed
         meta = encode_tags(settings.tags)
-        return AliveClaim(self.name, packed, settings.port, meta, wire.VERSIONS, self.incarnation)
+        return AliveClaim(self.name, self.own_address, settings.port, meta, wire.VERSIONS, self.incarnation)
 
     def member(self, node: Node) -> Member:
         """Return a node as others see it."""
@@ -91,15 +141,24 @@ class Pool:
         status = entry.status if entry else Status.NONE
         return Member(node.name, format_address(node.address), node.port, decode_tags(node.meta), status, node.versions)
 
-    def others(self, predicate: Callable[[Node], bool]) -> list[Node]:
-        """Return the other nodes that match, sorted by name."""
-        return [node for name, node in sorted(self.nodes.items()) if name != self.name and predicate(node)]
-
     def random_nodes(self, count: int, predicate: Callable[[Node], bool]) -> list[Node]:
         """Return up to `count` random nodes of the others that match."""
-        nodes = self.others(predicate)
-        self.random.shuffle(nodes)
-        return nodes[:count]
+        candidates = self.candidates
+        names: Iterable[str]
+        if len(candidates) <= SMALL_POOL:
+            names = list(dict.fromkeys(candidates))
+            self.random.shuffle(names)
+        else:
+            size, draw = len(candidates), self.random.random
+            names = (candidates[int(size * draw())] for _ in range(MAX_DRAWS))
+        chosen: dict[str, Node] = {}
+        for name in names:
+            if len(chosen) >= count:
+                break
+            node = self.nodes.get(name)
+            if node is not None and name != self.name and predicate(node):
+                chosen[name] = node
+        return list(chosen.values())
 
     def endpoint_of(self, node: Node) -> MemberEndpoint:
         """Return the endpoint of a node."""
@@ -108,7 +167,7 @@ class Pool:
     @property
     def pending_broadcasts(self) -> int:
         """The number of messages that wait to be broadcast."""
-        return len(self.claims) + len(self.intents) + len(self.queries) + len(self.events)
+        return self.claims.size + self.intents.size + self.queries.size + self.events.size
 
     # Coordinates
 
@@ -129,12 +188,6 @@ class Pool:
         except GossipError:
             self.counters.malformed += 1
 
-    def remove_coordinate(self, name: str) -> None:
-        """Remove a member's coordinate."""
-        self.coordinates.pop(name, None)
-        if self.vivaldi is not None:
-            self.vivaldi.remove(name)
-
     # Sending
 
     def send(self, endpoint: MemberEndpoint, *messages: bytes) -> None:
@@ -154,25 +207,21 @@ class Pool:
 
     def piggyback(self, space: int) -> list[bytes]:
         """Return broadcasts that fit into so many bytes; they count as sent."""
-        messages = self.claims.get_broadcasts(space, 2, len(self.nodes))
-        space -= sum(len(item) + 2 for item in messages)
+        members = self.live_nodes
+        messages = self.claims.get_broadcasts(space, 2, members)
+        space -= sum(map(len, messages)) + 2 * len(messages)
         for queue in (self.intents, self.queries, self.events):
-            user_messages = queue.get_broadcasts(space, 3, len(self.serf))
-            space -= sum(len(item) + 3 for item in user_messages)
-            messages.extend(bytes((wire.USER,)) + item for item in user_messages)
+            if queue.size:
+                for message in queue.get_broadcasts(space, 3, members):
+                    space -= len(message) + 3
+                    messages.append(_USER + message)
         return messages
 
     def gossip(self) -> None:
         """Send broadcasts to a few members."""
         if not self.pending_broadcasts:
             return
-        timing = self.timing
-        for node in self.random_nodes(
-            timing.gossip_nodes,
-            lambda node: (
-                not node.is_gone or (node.state is State.DEAD and self.now - node.changed_at < timing.gossip_to_dead)
-            ),
-        ):
+        for node in self.random_nodes(self.timing.gossip_nodes, self.is_reachable):
             messages = self.piggyback(self.space)
             if not messages:
                 return

@@ -84,8 +84,7 @@ class Prober:
         pool, ring = self._pool, self._table.probe_ring
         for _ in range(len(ring) + 1):
             if not ring:
-                self._table.remove_expired()
-                ring.extend(name for name in pool.nodes if name != pool.name)
+                ring.extend(name for name in pool.nodes if name not in pool.gone and name != pool.name)
                 pool.random.shuffle(ring)
                 if not ring:
                     return
@@ -106,8 +105,8 @@ class Prober:
         return wire.message(wire.PING, {"Node": node, "SeqNo": sequence, **self._source()})
 
     def _source(self) -> dict[str, Any]:
-        me = self._pool.own_claim
-        return {"SourceAddr": me.address, "SourceNode": me.name, "SourcePort": me.port}
+        pool = self._pool
+        return {"SourceAddr": pool.own_address, "SourceNode": pool.name, "SourcePort": pool.settings.port}
 
     def _probe_indirectly(self, probe: _Probe) -> None:
         pool = self._pool

@@ -59,7 +59,7 @@ class Queries:
     @property
     def deadline(self) -> float:
         """When the first query of this member ends."""
-        return min((query.deadline for query in self._pending.values()), default=math.inf)
+        return min(query.deadline for query in self._pending.values()) if self._pending else math.inf
 
     def tick(self) -> None:
         """Remove the queries whose time is over."""
@@ -109,7 +109,7 @@ class Queries:
             self.on_query(body)
         else:
             self.witness(query.ltime)
-        for node in () if members is None else pool.others(lambda node: node.name in members):
+        for node in filter(None, map(pool.nodes.get, sorted(set(members or ()) - {pool.name}))):
             pool.send_packet(pool.endpoint_of(node), bytes((wire.USER,)) + body)
         return query
 
@@ -233,19 +233,13 @@ class Queries:
             raise GossipError("DestAddr is not an address")
         if response[:1] != bytes((wire.QUERY_RESPONSE,)):
             raise GossipError("only answers to queries are passed on")
-        address_string = format_address(address)
         # Packets go to members only, so that no sender can direct them elsewhere.
-        names = [
-            node.name
-            for node in self._pool.nodes.values()
-            if format_address(node.address) == address_string and node.port == port
-        ]
-        if names:
-            destination = wire.string_field(fields, "DestName")
-            self._pool.send_packet(
-                MemberEndpoint((address_string, port), destination if destination in names else names[0]),
-                bytes((wire.USER,)) + response,
-            )
+        nodes = self._pool.nodes
+        node = nodes.get(wire.string_field(fields, "DestName"))
+        if node is None or (node.address, node.port) != (address, port):
+            node = next((node for node in nodes.values() if node.address == address and node.port == port), None)
+        if node is not None:
+            self._pool.send_packet(self._pool.endpoint_of(node), bytes((wire.USER,)) + response)
 
 
 def matches_filter(query_filter: bytes, name: str, tags: dict[str, str]) -> bool:

@@ -16,6 +16,8 @@ from gossip.wire import MAX_WITNESSED
 
 MAX_BYTES = 2 << 20
 MAX_MEMBERS = 65536
+MAX_WRITTEN = 128
+"""Members of a larger pool that are written beside its servers: a single one is enough to find it again."""
 
 
 @dataclass

@@ -24,6 +24,8 @@ class Serf:
         self._pool = pool
         self.clock = 1
         self._early_intents: dict[str, tuple[int, int, float]] = {}
+        self._prune_at: dict[str, float] = {}
+        """When to forget members, if they have not come back by then."""
         pool.serf[pool.name] = SerfMember(Status.ALIVE, 0, pool.now)
 
     def witness(self, ltime: int) -> None:
@@ -38,7 +40,8 @@ class Serf:
         entry = pool.serf.get(node.name)
         if entry is None:
             entry = pool.serf[node.name] = SerfMember(Status.ALIVE, 0, pool.now)
-        entry.status, entry.since, entry.prune_at = Status.ALIVE, pool.now, math.inf
+        entry.status, entry.since = Status.ALIVE, pool.now
+        self._prune_at.pop(node.name, None)
         kind, ltime, _ = self._early_intents.pop(node.name, (0, 0, 0.0))
         if ltime > entry.ltime:
             entry.ltime = ltime
@@ -54,7 +57,9 @@ class Serf:
             return
         left = entry.status is Status.LEAVING or node.state is State.LEFT
         entry.status, entry.since = Status.LEFT if left else Status.FAILED, pool.now
-        pool.outbox.append(MemberEvent(EventKind.LEAVE if left else EventKind.FAILED, pool.member(node)))
+        member = pool.member(node)
+        entry.reconnect_timeout = _parse_timeout(member.tags.get(RECONNECT_TIMEOUT_TAG, ""))
+        pool.outbox.append(MemberEvent(EventKind.LEAVE if left else EventKind.FAILED, member))
 
     # Intents
 
@@ -79,7 +84,7 @@ class Serf:
         if kind == wire.JOIN_INTENT:
             if entry.status is Status.LEAVING:
                 entry.status = Status.ALIVE
-            entry.prune_at = math.inf
+            self._prune_at.pop(name, None)
         elif entry.status is Status.ALIVE:
             entry.status = Status.LEAVING
         elif entry.status is Status.FAILED:
@@ -88,7 +93,7 @@ class Serf:
         if prune and entry.status in (Status.LEFT, Status.FAILED):
             self._remove_member(name)
         elif prune:  # It may be alive and object; and all members must receive the intent before it is removed.
-            entry.prune_at = pool.now + BROADCAST_TIMEOUT + pool.timing.propagate_delay
+            self._prune_at[name] = pool.now + BROADCAST_TIMEOUT + pool.timing.propagate_delay
         return True
 
     def broadcast_intent(self, kind: int, name: str, prune: bool = False) -> None:
@@ -112,31 +117,38 @@ class Serf:
         """Remove members that are gone for too long, intents about unknown members, and excess broadcasts."""
         pool = self._pool
         limits = {Status.FAILED: pool.timing.reap_failed, Status.LEFT: pool.timing.reap_left}
-        for name, entry in list(pool.serf.items()):
-            limit = limits.get(entry.status)
-            pruned = pool.now >= entry.prune_at and name != pool.name
-            if pruned or (limit is not None and pool.now - entry.since > (self._reconnect_timeout(name) or limit)):
-                self._remove_member(name)
+        expired = [name for name, deadline in self._prune_at.items() if pool.now >= deadline and name != pool.name]
+        for name in pool.gone:
+            entry = pool.serf[name]
+            if pool.now - entry.since > (entry.reconnect_timeout or limits.get(entry.status, math.inf)):
+                expired.append(name)
+        for name in expired:
+            self._remove_member(name)
+        pool.prune_candidates()
         for name, (_, _, since) in list(self._early_intents.items()):
             if pool.now - since > KEEP_EARLY_INTENT:
                 del self._early_intents[name]
         for queue in (pool.intents, pool.queries, pool.events):
             queue.prune(max(MIN_QUEUE, 2 * len(pool.serf)))
 
-    def _reconnect_timeout(self, name: str) -> float:
-        """Return the seconds after which a member itself wants to be removed; 0 without its tag."""
-        node = self._pool.nodes.get(name)
-        text = self._pool.member(node).tags.get(RECONNECT_TIMEOUT_TAG, "") if node is not None else ""
-        try:
-            return max(0.0, parse_duration(text) / SECOND) if text else 0.0
-        except DurationError:
-            return 0.0
+    def remove_oldest(self) -> bool:
+        """Make room: remove the member that has been gone longest, if there is one."""
+        name = next((name for name in self._pool.gone if name != self._pool.name), None)
+        if name is not None:
+            self._remove_member(name)
+        return name is not None
 
     def _remove_member(self, name: str) -> None:
         pool = self._pool
         node = pool.nodes.get(name)
         if node is not None:
             pool.outbox.append(MemberEvent(EventKind.REAP, pool.member(node)))
-            del pool.nodes[name]
-        pool.serf.pop(name, None)
-        pool.remove_coordinate(name)
+        pool.remove(name)
+        self._prune_at.pop(name, None)
+
+
+def _parse_timeout(text: str) -> float:
+    try:
+        return max(0.0, parse_duration(text) / SECOND) if text else 0.0
+    except DurationError:
+        return 0.0

@@ -51,6 +51,7 @@ class StreamReader:
 
     def __init__(self, envelope: Envelope, dialled: bool) -> None:
         self._envelope = envelope
+        self.is_dialled = dialled
         self._expects_label = not dialled
         self._head = bytearray()
         """The bytes received before the outer layers could be parsed."""

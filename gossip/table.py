@@ -4,6 +4,8 @@ import math
 from dataclasses import replace
 from typing import Any
 
+import msgspec
+
 from gossip import wire
 from gossip.interface import EventKind, Member, MemberEvent, Notice, Status, decode_tags, encode_tags
 from gossip.members import AliveClaim, Node, State, Suspicion, make_suspicion
@@ -22,25 +24,25 @@ class MemberTable:
         self._pool = pool
         self._serf = serf
         self._suspicions: dict[str, Suspicion] = {}
+        self.deadline = math.inf
+        """No suspicion ends before this time."""
         self.probe_ring: list[str] = []
         """Names in the order in which they are probed, the last one next; new members enter at random positions."""
         me = pool.own_claim
-        pool.nodes[pool.name] = Node(me.name, me.address, me.port, me.meta, me.versions, 1, State.ALIVE, pool.now)
-
-    @property
-    def deadline(self) -> float:
-        """When the first suspicion ends."""
-        return min((running.deadline() for running in self._suspicions.values()), default=math.inf)
+        pool.put(Node(me.name, me.address, me.port, me.meta, me.versions, 1, State.ALIVE, pool.now))
 
     def tick(self) -> None:
         """Declare members dead whose suspicion was not refuted in time."""
         pool = self._pool
+        if pool.now < self.deadline:
+            return
         for name, suspicion in list(self._suspicions.items()):
             node = pool.nodes.get(name)
             if node is None:
                 del self._suspicions[name]  # Removed meanwhile.
             elif pool.now >= suspicion.deadline():
                 self.on_dead({"Node": name, "From": pool.name, "Incarnation": node.incarnation})
+        self.deadline = min((running.deadline() for running in self._suspicions.values()), default=math.inf)
 
     def check_admission(self, claim: AliveClaim) -> str:
         """Return why a member is kept out of the pool; "" to admit it."""
@@ -62,9 +64,22 @@ class MemberTable:
 
     # Alive
 
-    def on_alive(self, claim: AliveClaim) -> None:
-        """Handle a claim that a member is alive."""
+    def is_known(self, claim: AliveClaim) -> bool:
+        """Return whether a claim tells nothing new about a member that is not gone, as nearly all do."""
+        node = self._pool.nodes.get(claim.name)
+        return (
+            node is not None
+            and claim.incarnation <= node.incarnation
+            and (node.address, node.port) == (claim.address, claim.port)
+            and node.state < State.DEAD
+            and claim.name != self._pool.name
+        )
+
+    def on_alive(self, claim: AliveClaim, is_news: bool = True) -> None:
+        """Handle a claim that a member is alive; unless it `is_news` to the pool, it is not passed on."""
         pool = self._pool
+        if self.is_known(claim):
+            return
         if claim.name == pool.name:
             self._on_alive_about_self(claim)
             return
@@ -74,12 +89,10 @@ class MemberTable:
             pool.outbox.append(Notice(f"ignoring alive message for '{claim.name}': {reason}", claim.name))
             return
         node = pool.nodes.get(claim.name)
-        if node is None and len(pool.nodes) >= wire.MAX_NODES:
-            pool.counters.refused += 1
-            return
         if node is None:
-            node = Node(claim.name, claim.address, claim.port, claim.meta, claim.versions, 0, State.DEAD, pool.now)
-            pool.nodes[claim.name] = node
+            if len(pool.nodes) >= wire.MAX_NODES and not self._serf.remove_oldest():
+                pool.counters.refused += 1
+                return
             self.probe_ring.insert(pool.random.randrange(len(self.probe_ring) + 1), claim.name)
         elif (node.address, node.port) != (claim.address, claim.port):
             is_free = pool.now - node.changed_at > pool.timing.reclaim or _is_moved(node, claim)
@@ -87,24 +100,24 @@ class MemberTable:
                 self._report_conflict(node, claim)
                 return
         elif claim.incarnation <= node.incarnation:
-            if node.is_gone:
-                # It may be back without the incarnation at which it was declared dead: with it, it can refute.
-                pool.send(pool.endpoint_of(node), self.suspect_message(node))
+            # It may be back without the incarnation at which it was declared dead: with it, it can refute.
+            pool.send(pool.endpoint_of(node), self.suspect_message(node))
             return
+        if is_news:
+            pool.claims.add(claim.encode(), claim.name)
         self._update_node(node, claim)
 
-    def _update_node(self, node: Node, claim: AliveClaim) -> None:
+    def _update_node(self, old: Node | None, claim: AliveClaim) -> None:
         pool = self._pool
-        old_state, old_member = node.state, pool.member(node)
-        node.address, node.port, node.meta, node.versions = claim.address, claim.port, claim.meta, claim.versions
-        node.incarnation = claim.incarnation
-        self._suspicions.pop(claim.name, None)
-        if old_state is not State.ALIVE:
-            node.state, node.changed_at = State.ALIVE, pool.now
-        pool.claims.add(claim.encode(), claim.name)
-        if old_state in (State.DEAD, State.LEFT):
+        since = old.changed_at if old is not None and old.state is State.ALIVE else pool.now
+        versions = wire.VERSIONS if claim.versions == wire.VERSIONS else claim.versions  # One object for all.
+        name = old.name if old is not None else claim.name
+        node = Node(name, claim.address, claim.port, claim.meta, versions, claim.incarnation, State.ALIVE, since)
+        pool.put(node)
+        self._suspicions.pop(name, None)
+        if old is None or old.is_gone:
             self._serf.on_node_joined(node)
-        elif pool.member(node).identity != old_member.identity:
+        elif node.meta != old.meta and decode_tags(node.meta) != decode_tags(old.meta):
             pool.outbox.append(MemberEvent(EventKind.UPDATE, pool.member(node)))
 
     def _report_conflict(self, node: Node, claim: AliveClaim) -> None:
@@ -141,8 +154,8 @@ class MemberTable:
 
     def _announce(self) -> None:
         pool = self._pool
-        me, node = pool.own_claim, pool.nodes[pool.name]
-        node.incarnation, node.meta = me.incarnation, me.meta
+        me = pool.own_claim
+        pool.put(msgspec.structs.replace(pool.nodes[pool.name], incarnation=me.incarnation, meta=me.meta))
         pool.claims.add(me.encode(), pool.name)
 
     def set_tags(self, tags: dict[str, str]) -> None:
@@ -165,23 +178,20 @@ class MemberTable:
         if node is None or incarnation < node.incarnation:
             self._rebroadcast_alive(name)
             return
-        message = wire.message(wire.SUSPECT, {"From": accuser, "Incarnation": incarnation, "Node": name})
         running = self._suspicions.get(name)
-        if running is not None:
-            if running.confirm(accuser):
-                pool.claims.add(message, name)
-            return
-        if node.state is not State.ALIVE:
+        if not (node.state is State.ALIVE if running is None else running.confirm(accuser)):
             return
         if name == pool.name:
             self._refute(incarnation)
             return
-        pool.claims.add(message, name)
-        node.incarnation, node.state, node.changed_at = incarnation, State.SUSPECT, pool.now
-        timing = pool.timing
-        self._suspicions[name] = make_suspicion(
-            pool.now, accuser, len(pool.nodes), timing.suspicion, timing.suspicion_most, timing.probe_interval
-        )
+        pool.claims.add(wire.message(wire.SUSPECT, {"From": accuser, "Incarnation": incarnation, "Node": name}), name)
+        if running is None:
+            pool.put(msgspec.structs.replace(node, incarnation=incarnation, state=State.SUSPECT, changed_at=pool.now))
+            timing = pool.timing
+            running = self._suspicions[name] = make_suspicion(
+                pool.now, accuser, pool.live_nodes, timing.suspicion, timing.suspicion_most, timing.probe_interval
+            )
+        self.deadline = min(self.deadline, running.deadline())
 
     def on_dead(self, fields: dict[str, Any]) -> None:
         """Handle a claim that a member is dead, or its own that it leaves. Raises GossipError for malformed fields."""
@@ -199,16 +209,10 @@ class MemberTable:
             self._refute(incarnation)
             return
         pool.claims.add(wire.message(wire.DEAD, {"From": accuser, "Incarnation": incarnation, "Node": name}), name)
-        node.incarnation, node.changed_at = incarnation, pool.now
-        node.state = State.LEFT if accuser == name else State.DEAD
+        state = State.LEFT if accuser == name else State.DEAD
+        node = msgspec.structs.replace(node, incarnation=incarnation, state=state, changed_at=pool.now)
+        pool.put(node)
         self._serf.on_node_gone(node)
-
-    def remove_expired(self) -> None:
-        """Remove nodes that are gone for long and unknown to serf."""
-        pool = self._pool
-        for name, node in list(pool.nodes.items()):
-            if node.is_gone and pool.now - node.changed_at > pool.timing.gossip_to_dead and name not in pool.serf:
-                del pool.nodes[name]
 
 
 def _is_moved(node: Node, claim: AliveClaim) -> bool:

@@ -54,7 +54,11 @@ def message(kind: int, body: dict[str, Any]) -> bytes:
 
 def unpack(data: bytes) -> dict[str, Any]:
     """Decode a message's body; what follows it is ignored. Raises GossipError."""
-    return unpack_from(data)[0]
+    try:
+        body = msgpack.unpackb(data, unicode_errors="surrogateescape", strict_map_key=False)
+    except (msgpack.exceptions.UnpackException, ValueError, TypeError, RecursionError):
+        body = None  # The slower way allows for what follows, and names the error.
+    return body if body.__class__ is dict else unpack_from(data)[0]
 
 
 def unpack_from(data: bytes) -> tuple[dict[str, Any], bytes]:

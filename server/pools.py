@@ -28,9 +28,9 @@ class GossipPools:
         assert self._gossip is not None
         return self._gossip
 
-    def members(self) -> list[Member]:
-        """Return the pool's members, sorted by name."""
-        return self.gossip.members() if self._gossip is not None and self._gossip.is_started else []
+    def lan_servers(self) -> list[Member]:
+        """Return the servers in the datacenter's pool, sorted by name; none before the start."""
+        return self._gossip.servers() if self._gossip is not None else []
 
     def gossip_key(self) -> bytes:
         """Return the key that encrypts this datacenter's gossip; b"" without encryption."""
@@ -38,22 +38,11 @@ class GossipPools:
 
     def join_addresses(self) -> list[str]:
         """Return `ip:port` of the live servers in this datacenter's pool."""
-        alive = [
-            member for member in self.members() if member.status is Status.ALIVE and parse_server(member) is not None
-        ]
+        alive = [member for member in self.lan_servers() if member.status is Status.ALIVE and parse_server(member)]
         return [
             f"[{member.address}]:{member.port}" if ":" in member.address else f"{member.address}:{member.port}"
             for member in alive
         ]
-
-    @property
-    def namesake(self) -> str:
-        """`ip:port` of another agent that has claimed this one's name lately; "" without one."""
-        return self.gossip.namesake if self._gossip is not None and self._gossip.is_started else ""
-
-    async def probe(self, member: Member) -> str:
-        """Ping a member over TCP; return why it did not respond, "" if it did."""
-        return await self.gossip.probe(member)
 
     async def join(self, addresses: list[str]) -> int:
         """Join the pool at these addresses. Raises JoinError."""

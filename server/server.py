@@ -16,7 +16,7 @@ import msgspec
 
 from eventloop.supervisor import supervise
 from gossip.consul import ServerInfo, check_admission, parse_server, server_tags
-from gossip.core import LAN, LOCAL, WAN, EventKind, Member, MemberEvent, QueryReceived, Status
+from gossip.core import LAN, LOCAL, WAN, EventKind, Member, MemberEvent, Status
 from gossip.driver import Event, Gossip
 from gossip.options import PoolOptions
 from kv.session_ttl import SessionTimers
@@ -211,7 +211,7 @@ class Server(GossipPools):
             disk=disk,
         )
         self.set_snapshot_timing(config.snapshots)
-        self._leader_loop = LeaderLoop(self, self._raft, self.members)
+        self._leader_loop = LeaderLoop(self, self._raft, self._list_members)
         self._raft.on_leadership(self._leader_loop.on_leadership_change)
         self._raft.on_leader_change(self._on_leader_change)
         await self._recover_or_start(self._raft)
@@ -261,7 +261,7 @@ class Server(GossipPools):
                 directory / "remote.snapshot" if directory else None,
                 self.gateway_transport,
             )
-            self.wan = WanPool(wan, self.members)
+            self.wan = WanPool(wan, self.lan_servers)
             self.listener.gossip = gossip_handlers(self.wan.gossip)
             wan_port = await self.wan.start()
         options = config.lan or PoolOptions(timing=LOCAL if config.fast else LAN)
@@ -355,10 +355,11 @@ class Server(GossipPools):
 
     def servers(self) -> list[ServerInfo]:
         """Return the servers of this datacenter in the pool."""
-        if self._gossip is None or not self._gossip.is_started:
-            return []
-        infos = [info for member in self._gossip.members() if (info := parse_server(member)) is not None]
+        infos = filter(None, map(parse_server, self.lan_servers()))
         return [info for info in infos if info.datacenter == self.datacenter]
+
+    async def _list_members(self) -> list[Member]:
+        return await self._gossip.list_members() if self._gossip is not None and self._gossip.is_started else []
 
     def _on_leader_change(self, leader: RaftServer | None) -> None:
         if leader is not None and leader.id != self.config.node_id:
@@ -373,10 +374,13 @@ class Server(GossipPools):
         if not isinstance(event, MemberEvent):
             return
         log.info("serf: %s: %s %s", event.kind.value, event.member.name, event.member.address)
-        if event.kind is EventKind.FAILED and (failed := parse_server(event.member)) is not None:
-            self.pool.check_liveness(failed.address)
         if self._leader_loop is not None:
             self._leader_loop.on_member_event(event)
+        server = parse_server(event.member)
+        if server is None and event.kind is not EventKind.UPDATE:
+            return
+        if server is not None and event.kind is EventKind.FAILED:
+            self.pool.check_liveness(server.address)
         if self.wan is not None:
             self.wan.on_lan_event(event)
         self._update_raft_pool()
@@ -541,17 +545,9 @@ class Server(GossipPools):
         self.listener.max_per_client = connections
         self.pool.call_timeout = call_timeout
 
-    def on_gossip_event(self, callback: Callable[[Event], None]) -> None:
-        """Register a callback for every event of the pool."""
-        self.gossip.on_event(callback)
-
     async def query(self, name: str, payload: bytes, members: Collection[str] | None = None) -> dict[str, bytes]:
         """Send a query to all members of the datacenter's pool or to some; return the responses by member."""
         return await self.gossip.query(name, payload, members)
-
-    def respond(self, query: QueryReceived, payload: bytes) -> None:
-        """Respond to another member's query."""
-        self.gossip.respond(query, payload)
 
     def stats(self) -> dict[str, dict[str, str]]:
         """Return figures in the format of `consul info`."""

@@ -5,7 +5,6 @@ import logging
 import math
 import random
 import time
-from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO, Any
@@ -13,7 +12,7 @@ from typing import IO, Any
 from agent.cluster.stale_reads import StaleReads
 from eventloop.offload import run_or_offload
 from gossip.consul import check_admission, client_tags, parse_server
-from gossip.core import LAN, LOCAL, EventKind, Member, MemberEvent, QueryReceived, Status
+from gossip.core import LAN, LOCAL, EventKind, Member, MemberEvent, Status
 from gossip.driver import Event, Gossip, JoinError
 from gossip.options import PoolOptions
 from model.codec import Wire
@@ -127,9 +126,12 @@ class Client:
     def _on_gossip(self, event: Event) -> None:
         if isinstance(event, MemberEvent):
             log.info("serf: %s: %s %s", event.kind.value, event.member.name, event.member.address)
-            servers = [info for member in self.gossip.members() if (info := parse_server(member)) is not None]
-            if event.kind is EventKind.FAILED and (failed_server := parse_server(event.member)) is not None:
-                self.pool.check_liveness(failed_server.address)
+            server = parse_server(event.member)
+            if server is None and event.kind is not EventKind.UPDATE:
+                return
+            if server is not None and event.kind is EventKind.FAILED:
+                self.pool.check_liveness(server.address)
+            servers = filter(None, map(parse_server, self.gossip.servers()))
             self.router.update(
                 info.address
                 for info in servers
@@ -197,19 +199,6 @@ class Client:
         """Set how many seconds calls may take; a client has no port for `connections`."""
         self.pool.call_timeout = call_timeout
 
-    def members(self) -> list[Member]:
-        """Return the pool's members by name."""
-        return self.gossip.members() if self._started else []
-
-    @property
-    def namesake(self) -> str:
-        """`ip:port` of another agent that has claimed this one's name lately; "" without one."""
-        return self.gossip.namesake if self._started else ""
-
-    async def probe(self, member: Member) -> str:
-        """Ping a member over TCP; return why it did not respond, "" if it did."""
-        return await self.gossip.probe(member)
-
     async def join(self, addresses: list[str]) -> int:
         """Join the pool at these addresses. Raises JoinError."""
         return await self.gossip.join(addresses)
@@ -233,18 +222,6 @@ class Client:
         if coordinate is None:
             return None
         return CoordinateVector(coordinate.adjustment, coordinate.error, coordinate.height, list(coordinate.vector))
-
-    def on_gossip_event(self, callback: Callable[[Event], None]) -> None:
-        """Call back for every event of the pool."""
-        self.gossip.on_event(callback)
-
-    async def query(self, name: str, payload: bytes, members: Collection[str] | None = None) -> dict[str, bytes]:
-        """Send a query to all members of the datacenter's pool or to some; return the responses by member."""
-        return await self.gossip.query(name, payload, members)
-
-    def respond(self, query: QueryReceived, payload: bytes) -> None:
-        """Respond to another member's query."""
-        self.gossip.respond(query, payload)
 
     def stats(self) -> dict[str, dict[str, str]]:
         """Return statistics in the form of `consul info`."""

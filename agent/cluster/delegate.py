@@ -1,9 +1,9 @@
 """`Delegate`: the agent's interface to the cluster, whether it is a server or a client."""
 
-from collections.abc import Collection
 from typing import IO, Any, Protocol
 
-from gossip.core import Member, QueryReceived
+from gossip.core import Member
+from gossip.driver import Gossip
 from model.codec import Wire
 from model.structs.coordinate import CoordinateVector
 from model.structs.operator import SnapshotRequest, SnapshotResponse
@@ -24,8 +24,9 @@ class Delegate(Caller, Protocol):
     def coordinate(self) -> CoordinateVector | None:
         """The network coordinate of this agent; None while coordinates are disabled."""
 
-    def members(self) -> list[Member]:
-        """Return the members of the datacenter's gossip pool, by name."""
+    @property
+    def gossip(self) -> Gossip:
+        """This agent in the datacenter's gossip pool."""
 
     def wan_members(self) -> list[Member]:
         """Return the members of the WAN pool, by name; none on a client."""
@@ -33,13 +34,6 @@ class Delegate(Caller, Protocol):
     @property
     def pool(self) -> Pool:
         """The connections to servers, for calls to a certain one."""
-
-    async def probe(self, member: Member) -> str:
-        """Ping a member over TCP; return why it did not respond, "" if it did."""
-
-    @property
-    def namesake(self) -> str:
-        """`ip:port` of another agent that has claimed this one's name lately; "" without one."""
 
     async def join(self, addresses: list[str]) -> int:
         """Join the datacenter's pool at these addresses. Raises JoinError."""
@@ -49,15 +43,6 @@ class Delegate(Caller, Protocol):
 
     def force_leave(self, name: str, prune: bool = False, wan: bool = False) -> bool:
         """Mark a failed member as left; False when no member has that name."""
-
-    async def query(self, name: str, payload: bytes, members: Collection[str] | None = None) -> dict[str, bytes]:
-        """Send a query to all members of the datacenter's pool or to some; return the responses by member.
-
-        Raises GossipError when it is too large.
-        """
-
-    def respond(self, query: QueryReceived, payload: bytes) -> None:
-        """Respond to another member's query."""
 
     async def snapshot(self, request: SnapshotRequest, archive: IO[bytes]) -> tuple[SnapshotResponse, IO[bytes]]:
         """Save or restore the whole state. Raises RpcError."""

@@ -8,12 +8,15 @@ from agent.http.described import FILTER, Operation, Param
 from agent.http.host import host_info
 from agent.http.routing import JSON, ApiRequest, ApiResponse, HttpError, route
 from agent.http.self_description import BUILD_DATE, AgentMember, describe, shown_member
+from eventloop.offload import run_or_offload
 from gossip.driver import JoinError
+from model.budget import charge
 from model.gojson import encode_json
 
 WAN = Param("wan", "1 or true: the WAN pool, of the servers of all datacenters.")
 SEGMENT = Param("segment", "_all or empty: this version has no segments.")
 ALL_SEGMENTS = "_all"
+_MEMBER_COST = 5
 
 
 @route("GET", "/v1/agent/self", Operation(answer=dict[str, Any]))
@@ -47,13 +50,18 @@ async def members(request: ApiRequest) -> Any:
     delegate = request.agent.delegate
     if request.param("segment") not in ("", ALL_SEGMENTS):
         raise HttpError(500, "Network segments are not supported in this version of Consul")
-    pool = delegate.wan_members() if _is_wan(request) else delegate.members()
+    pool = delegate.wan_members() if _is_wan(request) else await delegate.gossip.list_members()
     authz = await request.authorizer()
-    visible = {member.name: shown_member(member) for member in pool if authz.node_read(member.name)}
-    headers = request.filtered_headers(len(visible) < len(pool))
-    if request.param("filter"):
-        visible = filtered(request.param("filter"), AgentMember, visible, visible)
-    return ApiResponse(encode_json(list(visible.values()), request.pretty), 200, JSON, headers)
+
+    def respond() -> ApiResponse:
+        charge(_MEMBER_COST * len(pool))
+        visible = {member.name: shown_member(member) for member in pool if authz.node_read(member.name)}
+        headers = request.filtered_headers(len(visible) < len(pool))
+        if request.param("filter"):
+            visible = filtered(request.param("filter"), AgentMember, visible, visible)
+        return ApiResponse(encode_json(list(visible.values()), request.pretty), 200, JSON, headers)
+
+    return await run_or_offload(respond)
 
 
 def _is_wan(request: ApiRequest) -> bool:
@@ -86,7 +94,7 @@ async def force_leave(request: ApiRequest) -> ApiResponse:
     await request.require("operator", "write")
     delegate = request.agent.delegate
     wan = request.has("wan")
-    pool = delegate.wan_members() if wan else delegate.members()
+    pool = delegate.wan_members() if wan else [delegate.gossip.local]
     done = delegate.force_leave(request.rest, request.has("prune"), wan=wan)
     if not done and all(member.name != request.rest for member in pool):  # A living member stays.
         shown_name = "" if wan else request.rest  # As recorded: Consul omits a WAN member's name.

@@ -49,7 +49,7 @@ async def check(request: ApiRequest) -> dict[str, object]:
     agent = request.agent
     await request.require("agent", "read", agent.config.node_name)
     authz = await request.authorizer()
-    members = [member for member in agent.delegate.members() if authz.node_read(member.name)]
+    members = [member for member in await agent.delegate.gossip.list_members() if authz.node_read(member.name)]
     sidecars = {
         service.id: service.proxy.destination_service_id or service.proxy.destination_service_name
         for service in agent.local.services.values()
@@ -77,7 +77,7 @@ async def collect_facts(agent: AgentContext, members: Sequence[Member], sidecars
     unavailability, clocks, pings, dns_error, certificates, free_disk = await asyncio.gather(
         _find_leader(agent),
         asyncio.gather(*(_call_server(agent, member) for member in probed)),
-        asyncio.gather(*(agent.delegate.probe(member) for member in probed)),
+        asyncio.gather(*(agent.delegate.gossip.probe(member) for member in probed)),
         _resolve(dns_name),
         asyncio.to_thread(_read_certificates, config),
         asyncio.to_thread(_measure_disk, config.data_dir),

@@ -50,7 +50,7 @@ async def load(request: ApiRequest) -> dict[str, object]:
     columns = request.params.get("by") or COLUMNS
     if unknown := set(columns) - set(COLUMNS):
         raise HttpError(400, f"by must be one of {', '.join(COLUMNS)}, not {min(unknown)}")
-    members = [info for member in agent.delegate.members() if (info := parse_server(member)) is not None]
+    members = [info for member in agent.delegate.gossip.servers() if (info := parse_server(member)) is not None]
     servers = [info for info in members if info.status is not Status.LEFT and name in ("", info.name)]
     if not servers:
         raise HttpError(404, f"there is no server {name}" if name else "no server is known")

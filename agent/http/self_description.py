@@ -42,7 +42,7 @@ def shown_member(member: Member) -> AgentMember:
 def describe(agent: AgentContext) -> dict[str, Any]:
     """Return the body of /v1/agent/self."""
     config = agent.config
-    member = next((candidate for candidate in agent.delegate.members() if candidate.name == config.node_name), None)
+    member = agent.delegate.gossip.member(config.node_name)
     return {
         "Config": {
             "Datacenter": config.datacenter,

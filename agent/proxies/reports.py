@@ -74,15 +74,17 @@ class ProxyInspector:
         Nodes without an agent, such as Kubernetes' Pods, have their proxies at any agent.
         """
         reports = await self.report(query)
-        alive = {member.name for member in self._delegate.members() if member.status is Status.ALIVE}
-        agents = set(nodes) & alive - {self._node}
-        if set(nodes) - alive - {report.node for report in reports}:
-            agents = set(sorted(alive - {self._node})[:MAX_AGENTS])
+        gossip = self._delegate.gossip
+        agents = set(filter(gossip.is_alive, nodes))
+        if set(nodes) - agents - {report.node for report in reports}:
+            members = [member.name for member in await gossip.list_members() if member.status is Status.ALIVE]
+            agents = set([name for name in members if name != self._node][:MAX_AGENTS])
+        agents.discard(self._node)
         for _ in range(MAX_ROUNDS):
             if not agents:
                 break
             try:
-                responses = await self._delegate.query(PROXY_QUERY, pack(query), agents)
+                responses = await gossip.query(PROXY_QUERY, pack(query), agents)
             except GossipError as error:
                 log.debug("cannot ask other agents about proxies: %s", error)
                 break
@@ -116,7 +118,7 @@ class ProxyInspector:
             pages = list(_split_reports(await self.report(query)))
             if query.skip < len(pages):
                 response = ProxyReports(more=query.skip + 1 < len(pages), reports=pages[query.skip])
-                self._delegate.respond(received, pack(response))
+                self._delegate.gossip.respond(received, pack(response))
         except WireError as error:
             log.debug("cannot read a query about proxies: %s", error)
         finally:

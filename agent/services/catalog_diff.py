@@ -1,5 +1,7 @@
 """Differences between an agent's services and the catalog: by comparison (pure), or from recorded changes."""
 
+import math
+import random
 from collections.abc import Collection
 from typing import NamedTuple
 
@@ -134,3 +136,12 @@ class PendingChanges:
         """Record that a check was removed."""
         self.checks.pop(check_id, None)
         self.removed_checks[check_id] = service_id
+
+
+def stagger(seconds: float, agents: int) -> float:
+    """Return the pause between two syncs: above 128 agents it is random, and once more for each doubling, on average.
+
+    So the servers' load grows slowly with the datacenter, and agents that failed together do not return together.
+    """
+    doublings = max(0, math.ceil(math.log2(max(1, agents) / 128)))
+    return seconds * (1 + doublings * (0.5 + random.random()))

@@ -18,7 +18,7 @@ import msgspec
 from agent.cluster.unavailability import is_unavailability
 from agent.config.settings import AclConfig
 from agent.security.tokens import AgentTokens
-from agent.services.catalog_diff import PendingChanges, adopt_catalog_tags, compute_catalog_diff
+from agent.services.catalog_diff import PendingChanges, adopt_catalog_tags, compute_catalog_diff, stagger
 from agent.services.registration_store import RegistrationStore
 from eventloop.offload import run_or_offload
 from eventloop.supervisor import supervise
@@ -99,8 +99,10 @@ class LocalState:
         output_interval: float = 300.0,
         tokens: AgentTokens | None = None,
         explain_unavailability: Callable[[], str] = str,
+        count_agents: Callable[[], int] = int,
     ) -> None:
-        """`explain_unavailability` returns why no server responds, as far as this agent knows."""
+        """`explain_unavailability` returns why no server responds, `count_agents` the size of the datacenter."""
+        self._count_agents = count_agents
         self._caller = caller
         self.node = node
         self._is_server = is_server
@@ -379,10 +381,10 @@ class LocalState:
 
     async def _run(self) -> None:
         loop = asyncio.get_running_loop()
-        last_full_sync = loop.time()
+        next_full_sync = loop.time() + SYNC_INTERVAL
         while True:
             try:
-                async with asyncio.timeout_at(last_full_sync + SYNC_INTERVAL):
+                async with asyncio.timeout_at(next_full_sync):
                     await self._dirty.wait()
             except TimeoutError:
                 self._needs_full_sync = True
@@ -391,9 +393,9 @@ class LocalState:
             self._urgent.clear()
             change_count, nothing_held = self._change_count, self._nothing_held.is_set()
             try:
-                if self._needs_full_sync or loop.time() > last_full_sync + SYNC_INTERVAL:
+                if self._needs_full_sync or loop.time() > next_full_sync:
                     await self.sync()
-                    last_full_sync = loop.time()
+                    next_full_sync = loop.time() + stagger(SYNC_INTERVAL, self._count_agents())
                 else:
                     await self.sync_changes()
                 self._unavailable_since = None
@@ -414,7 +416,8 @@ class LocalState:
             self._needs_full_sync = True
             self._dirty.set()
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(RETRY_INTERVAL if self.synced.is_set() else INITIAL_RETRY_INTERVAL):
+                pause = RETRY_INTERVAL if self.synced.is_set() else INITIAL_RETRY_INTERVAL
+                async with asyncio.timeout(stagger(pause, self._count_agents())):
                     await self._urgent.wait()
 
     def _report_unavailability(self, error: str, now: float) -> None:

@@ -4,11 +4,12 @@ import asyncio
 import contextlib
 import logging
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from typing import Protocol
 
 from eventloop.supervisor import supervise
-from gossip.core import EventKind, Member, MemberEvent
+from gossip.core import EventKind, Member, MemberEvent, Status
 from model.errors import RpcError
 from model.metrics import METRICS
 from server.endpoints.context import Context
@@ -22,7 +23,7 @@ from server.leader.gateway_controller import GatewayController
 from server.leader.housekeeping import Housekeeping
 from server.leader.peers import PeerStreams
 from server.leader.reaper import Reaper
-from server.leader.reconcile import Reconciler
+from server.leader.reconcile import BATCH_SIZE, Reconciler
 from server.leader.secondary_ca import SecondaryCa
 from server.leader.session_checks import SessionChecks
 from server.raft.driver import RaftNode
@@ -61,12 +62,12 @@ LEADER_TASKS: dict[str, Callable[[Context], LeaderTask]] = {
 class LeaderLoop:
     """Owns the tasks of leadership. `members` lists the gossip pool."""
 
-    def __init__(self, context: Context, raft: RaftNode, members: Callable[[], list[Member]]) -> None:
+    def __init__(self, context: Context, raft: RaftNode, members: Callable[[], Awaitable[list[Member]]]) -> None:
         self._context = context
         self._raft = raft
         self._members = members
         self._task: asyncio.Task[None] | None = None
-        self._events: asyncio.Queue[MemberEvent] = asyncio.Queue()
+        self._events: asyncio.Queue[Member] = asyncio.Queue()
         self._established = asyncio.Event()
         self._attempted = asyncio.Event()
         """Set once this leader has reconciled the members, and once it has tried to."""
@@ -106,7 +107,8 @@ class LeaderLoop:
     def on_member_event(self, event: MemberEvent) -> None:
         """Queue an event of the gossip pool."""
         if self._task is not None:
-            self._events.put_nowait(event)
+            is_reaped = event.kind is EventKind.REAP
+            self._events.put_nowait(replace(event.member, status=Status.NONE) if is_reaped else event.member)
 
     async def _run(self) -> None:
         reconciler = Reconciler(self._context, self._raft)
@@ -118,7 +120,7 @@ class LeaderLoop:
                 delay = RECONCILE_INTERVAL
                 try:
                     started = time.perf_counter()
-                    await reconciler.reconcile_all(self._members())
+                    await reconciler.reconcile_all(await self._members())
                     _RECONCILED.add((time.perf_counter() - started) * 1000.0)
                     self._established.set()
                 except (RaftError, RpcError) as error:
@@ -151,18 +153,18 @@ class LeaderLoop:
                 await asyncio.sleep(RETRY)
 
     async def _process_events(self, reconciler: Reconciler, seconds: float) -> None:
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(seconds) as timeout:
-                loop = asyncio.get_running_loop()
-                deadline = loop.time() + seconds
-                while True:
-                    timeout.reschedule(min(deadline, loop.time() + max(RETRY, reconciler.seconds_until_removal)))
-                    event = await self._events.get()
-                    try:
-                        if event.kind in (EventKind.LEAVE, EventKind.REAP):
-                            await reconciler.remove_member(event.member, is_reaped=event.kind is EventKind.REAP)
-                        else:
-                            await reconciler.reconcile_member(event.member)
-                    except (RaftError, RpcError) as error:
-                        log.warning("failed to reconcile member %s: %s", event.member.name, error)
-                        return
+        """Reconcile the members that change, for so many seconds or until that fails."""
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + seconds
+        while (remaining := deadline - loop.time()) > 0:
+            members = []
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(min(remaining, reconciler.seconds_until_removal)):
+                    members.append(await self._events.get())
+            members += [self._events.get_nowait() for _ in range(min(BATCH_SIZE, self._events.qsize()))]
+            try:
+                if not await reconciler.reconcile([*reconciler.pop_removals(), *members]):
+                    return
+            except RaftError as error:
+                log.warning("failed to reconcile members: %s", error)
+                return

@@ -8,11 +8,12 @@ import contextlib
 import logging
 import math
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import replace
 
 import msgspec
 
-from gossip.consul import ServerInfo, parse_server
+from gossip.consul import SERVER_ROLE, ServerInfo, parse_server
 from gossip.core import Member, Status
 from mesh import stopping_agents
 from model.commands import CommandType
@@ -38,6 +39,8 @@ STATS_TIMEOUT = 2.0
 ADD_RETRY = 5.0
 ADD_ATTEMPTS = 8
 ADD_PAUSE = 0.25
+BATCH_SIZE = 64
+"""Members that are reconciled together, so that their commands share flushes of the log."""
 ABSENCE_TIMEOUT = 45.0
 """Seconds for which a node is unknown to the gossip pool before the catalog forgets it: a server that has just started
 again does not know everybody yet."""
@@ -115,6 +118,19 @@ def missing_registration(store: Store, member: Member, datacenter: str) -> Regis
     )
 
 
+def _independent_batches(members: Iterable[Member]) -> Iterator[list[Member]]:
+    """Yield members in groups without two of one name, or two servers: Raft changes one member at a time."""
+    batch: dict[str | None, Member] = {}
+    for member in members:
+        key = None if member.tags.get("role") == SERVER_ROLE else member.name.lower()
+        if key in batch or len(batch) >= BATCH_SIZE:
+            yield list(batch.values())
+            batch = {}
+        batch[key] = member
+    if batch:
+        yield list(batch.values())
+
+
 class Reconciler:
     """Proposes missing registrations and removals. Runs on the leader only."""
 
@@ -128,18 +144,24 @@ class Reconciler:
         """The last known IDs of live members, by their names."""
         self._last_attempts: dict[str, float] = {}
         self._excluded: set[str] = set()
-        self._removal_times: dict[str, float] = {}
-        """When to remove the nodes of agents that have left while their proxies go on."""
+        self._removals: dict[str, tuple[float, Member]] = {}
+        """When to remove the nodes of agents that have left while their proxies go on, the earliest first."""
 
     @property
     def seconds_until_removal(self) -> float:
-        """The time after which `reconcile_all` has such a node to remove."""
-        return min(self._removal_times.values(), default=math.inf) - self._clock()
+        """The time after which `pop_removals` has a member."""
+        return next((due for due, _ in self._removals.values()), math.inf) - self._clock()
+
+    def pop_removals(self) -> list[Member]:
+        """Return the members whose nodes have stayed for long enough, to be reconciled."""
+        now = self._clock()
+        due = [member for time_to_remove, member in self._removals.values() if time_to_remove <= now]
+        return [replace(self._removals.pop(member.name)[1], status=Status.NONE) for member in due]
 
     async def reconcile_member(self, member: Member) -> None:
-        """Reconcile the catalog and Raft with one member. Raises RaftError, RpcError."""
+        """Reconcile the catalog and Raft with one member, of no status if it was reaped. Raises RaftError, RpcError."""
         if member.status in (Status.ALIVE, Status.FAILED):
-            self._removal_times.pop(member.name, None)
+            self._removals.pop(member.name, None)
             if member.status is Status.ALIVE:
                 await self._add_to_raft(member)
                 await self._deregister_predecessor(member)
@@ -147,8 +169,24 @@ class Reconciler:
             if request is not None:
                 log.info("member %s: %s", "joined" if member.status is Status.ALIVE else "failed", member.name)
                 await propose(self._context, CommandType.REGISTER, request)
-        elif member.status is Status.LEFT:
-            await self.remove_member(member)
+        elif member.status in (Status.LEFT, Status.NONE):
+            await self.remove_member(member, is_reaped=member.status is Status.NONE)
+
+    async def reconcile(self, members: Iterable[Member]) -> bool:
+        """Reconcile these members, in order where it matters; return whether none was refused. Raises RaftError.
+
+        A member that the catalog refuses (another node has its name, say) does not keep the others waiting.
+        """
+        is_complete = True
+        for batch in _independent_batches(members):
+            results = await asyncio.gather(*map(self.reconcile_member, batch), return_exceptions=True)
+            for member, result in zip(batch, results, strict=True):
+                if isinstance(result, RpcError):
+                    log.warning("failed to reconcile member %s: %s", member.name, result)
+                    is_complete = False
+                elif result is not None:
+                    raise result
+        return is_complete
 
     async def _add_to_raft(self, member: Member) -> None:
         server = parse_server(member)
@@ -241,24 +279,24 @@ class Reconciler:
                 await self._raft.remove_server(server.id, timeout=10.0)
             except ConfigurationError as error:
                 log.warning("cannot remove a server from Raft: name=%s error=%s", server.name, error)
-        if not is_reaped and await self._keep_for_proxies(member.name):
+        if not is_reaped and await self._keep_for_proxies(member):
             return
-        self._removal_times.pop(member.name, None)
+        self._removals.pop(member.name, None)
         if store.catalog.nodes.get(member.name.lower()) is not None:
             log.info("deregistering member: member=%s reason=left", member.name)
             request = DeregisterRequest(datacenter=self._context.datacenter, node=member.name)
             await propose(self._context, CommandType.DEREGISTER, request)
 
-    async def _keep_for_proxies(self, node: str) -> bool:
+    async def _keep_for_proxies(self, member: Member) -> bool:
         """Return whether the node of an agent that has left stays for now; see `mesh.stopping_agents`.
 
         Its check fails at once, which ends its sessions and frees its name.
         """
-        catalog, now = self._context.fsm.store.catalog, self._clock()
+        catalog, node, now = self._context.fsm.store.catalog, member.name, self._clock()
         row, current = catalog.nodes.get(node.lower()), catalog.check(node, SERF_CHECK_ID)
         if row is None or catalog.check(node, stopping_agents.CHECK_ID) is None:
             return False
-        if self._removal_times.setdefault(node, now + stopping_agents.GRACE_PERIOD) <= now:
+        if self._removals.setdefault(node, (now + stopping_agents.GRACE_PERIOD, member))[0] <= now:
             return False
         if current is None or not stopping_agents.is_stopping(current):
             log.info("member left, keeping it for its proxies: member=%s", node)
@@ -275,20 +313,13 @@ class Reconciler:
         return True
 
     async def reconcile_all(self, members: list[Member]) -> None:
-        """Reconcile all members, and remove nodes whose members are forgotten.
-
-        A member that the catalog refuses (another node has its name, say) does not keep the others waiting.
-        """
-        for member in members:
-            try:
-                await self.reconcile_member(member)
-            except RpcError as error:
-                log.warning("failed to reconcile member %s: %s", member.name, error)
+        """Reconcile all members, and remove nodes whose members are forgotten. Raises RaftError, RpcError."""
+        await self.reconcile(members)
         member_names = {member.name.lower() for member in members}
-        nodes = (check.node for check in self._context.fsm.store.catalog.checks if check.check_id == SERF_CHECK_ID)
-        now = self._clock()
-        self._removal_times = {node: due for node, due in self._removal_times.items() if node.lower() in member_names}
-        self._absent = {node: self._absent.get(node, now) for node in nodes if node.lower() not in member_names}
+        self._ids = {name: node_id for name, node_id in self._ids.items() if name in member_names}
+        catalog, now = self._context.fsm.store.catalog, self._clock()
+        nodes = (node.node for node in catalog.nodes if node.node.lower() not in member_names)
+        self._absent = {node: self._absent.get(node, now) for node in nodes if catalog.check(node, SERF_CHECK_ID)}
         for node, since in self._absent.items():
             if now - since >= ABSENCE_TIMEOUT:
                 log.info("deregistering member: member=%s reason=unknown", node)

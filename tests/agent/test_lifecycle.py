@@ -48,7 +48,7 @@ async def test_a_port_in_use_stops_what_had_started(tmp_path: Path) -> None:
     async with run_until_closed(
         _config(tmp_path, http=_free_port(), **ports), []
     ) as agent:  # All ports are free again.
-        assert agent.delegate.members()[0].name == agent.config.node_name
+        assert agent.delegate.gossip.members()[0].name == agent.config.node_name
         assert not agent.shutdown_signal.is_requested
     await asyncio.sleep(0)
     left = {task for task in asyncio.all_tasks() - before if not task.done()}

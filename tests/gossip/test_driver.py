@@ -86,7 +86,7 @@ async def test_an_accusation_is_refuted() -> None:
     node = a.core.pool.nodes["b"]
     before = node.incarnation
     a.core.table.on_suspect({"Node": "b", "From": "a", "Incarnation": node.incarnation})
-    await until(lambda: node.incarnation > before)
+    await until(lambda: a.core.pool.nodes["b"].incarnation > before)
     assert status(a, "b") is Status.ALIVE
     await a.stop()
     await b.stop()

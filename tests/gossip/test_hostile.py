@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import dataclasses
 from typing import Any
 
+import msgspec
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -113,5 +113,5 @@ def test_what_is_remembered_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     assert len(core.events.seen[5]) == 512 and len(core.queries._seen[5]) == 512
     monkeypatch.setattr(wire, "MAX_NODES", 10)
     for number in range(50):
-        core.table.on_alive(dataclasses.replace(core.pool.own_claim, name=f"n{number}"))
+        core.table.on_alive(msgspec.structs.replace(core.pool.own_claim, name=f"n{number}"))
     assert len(core.members()) == 10 and core.counters.refused == 41

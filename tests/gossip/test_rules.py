@@ -8,6 +8,7 @@ from __future__ import annotations
 import dataclasses
 from typing import Any
 
+import msgspec
 import pytest
 
 from gossip import wire
@@ -31,7 +32,7 @@ STATES = {State.ALIVE: "alive", State.SUSPECT: "suspect", State.DEAD: "dead", St
 def claim(incarnation: int, **changes: Any) -> AliveClaim:
     """That the member in question is there."""
     base = AliveClaim(NAME, bytes((10, 0, 0, 9)), 8301, b"\xff\x81\xa1a\xa11", wire.VERSIONS, incarnation)
-    return dataclasses.replace(base, **changes)
+    return msgspec.structs.replace(base, **changes)
 
 
 def told(core: Core) -> list[tuple[str, int]]:
@@ -68,7 +69,7 @@ def accuse(core: Core, kind: str, name: str, incarnation: int) -> None:
     else:
         state = {"pp_alive": 0, "pp_suspect": 1, "pp_dead": 2, "pp_left": 3}[kind]
         me = core.pool.own_claim
-        one = claim(incarnation) if name == NAME else dataclasses.replace(me, incarnation=incarnation)
+        one = claim(incarnation) if name == NAME else msgspec.structs.replace(me, incarnation=incarnation)
         entry = {
             "Name": one.name,
             "Addr": one.address,
@@ -141,7 +142,8 @@ def test_every_recorded_claim_about_ourselves() -> None:
     for case in cases:
         core = fresh()
         pool = core.pool
-        pool.incarnation = pool.nodes["me"].incarnation = case["have_incarnation"]
+        pool.incarnation = case["have_incarnation"]
+        pool.put(msgspec.structs.replace(pool.nodes["me"], incarnation=pool.incarnation))
         pool.leaving = case["leaving"]
         told(core), happened(core)
         pool.claims = Broadcasts(4)
@@ -153,7 +155,7 @@ def test_every_recorded_claim_about_ourselves() -> None:
             "alive_other_address": {"address": bytes((10, 0, 0, 99))},
         }.get(kind)
         if changes is not None:
-            core.table.on_alive(dataclasses.replace(pool.own_claim, incarnation=incarnation, **changes))
+            core.table.on_alive(msgspec.structs.replace(pool.own_claim, incarnation=incarnation, **changes))
         else:
             accuse(core, kind, "me", incarnation)
         node = pool.nodes["me"]
@@ -169,7 +171,7 @@ def test_every_recorded_claim_about_ourselves() -> None:
 def test_version_vectors_that_are_taken() -> None:
     for case in vectors("memberlist")["alive_vsn"]:
         versions = bytes(map(int, case["vsn"].strip("[]").split()))
-        body = wire.unpack(dataclasses.replace(claim(1), versions=versions).encode()[1:])
+        body = wire.unpack(msgspec.structs.replace(claim(1), versions=versions).encode()[1:])
         if case.get("accepted") and len(versions) == 6:
             assert AliveClaim.decode(body).versions == versions
         else:  # Shorter ones, too: with an alive check, as in Consul, real members refuse them or die of them.
@@ -200,8 +202,8 @@ def with_member(status: str, ltime: int) -> Core:
     core = Network().member("self")
     if status != "none":
         core.table.on_alive(claim(1))
-        node = core.pool.nodes[NAME]
-        node.state = State.ALIVE if status in ("alive", "leaving") else State.DEAD
+        state = State.ALIVE if status in ("alive", "leaving") else State.DEAD
+        core.pool.put(msgspec.structs.replace(core.pool.nodes[NAME], state=state))
         core.pool.serf[NAME] = SerfMember(Status[status.upper()], ltime, 0.0)
     core.outbox.clear()
     return core

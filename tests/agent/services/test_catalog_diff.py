@@ -5,7 +5,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from agent.services.catalog_diff import CatalogDiff, PendingChanges, adopt_catalog_tags, compute_catalog_diff
+from agent.services.catalog_diff import CatalogDiff, PendingChanges, adopt_catalog_tags, compute_catalog_diff, stagger
 from model.structs.catalog import HealthCheck, Locality, Node, NodeService
 
 NODE = Node(id="4a6b1a3e-0c86-4a0a-8f62-b5f2a1f2c9d1", node="n1", address="10.0.0.1", meta={"rack": "7"})
@@ -95,3 +95,9 @@ def test_the_last_change_of_a_thing_counts() -> None:
     changes.mark_check("alive")
     assert (list(changes.services), list(changes.removed_services)) == ([], ["web"])
     assert (list(changes.checks), list(changes.removed_checks)) == (["alive"], [])
+
+
+def test_agents_of_a_large_datacenter_sync_less_often_and_not_together() -> None:
+    assert {stagger(60, agents) for agents in (0, 1, 128)} == {60}
+    pauses = {stagger(60, 16_384) for _ in range(200)}
+    assert len(pauses) > 100 and 270 <= min(pauses) < 400 < 600 < max(pauses) <= 690

@@ -1,6 +1,7 @@
 """What the leader registers for members must not undo what their agents register themselves."""
 
 import contextlib
+import dataclasses
 import math
 
 from gossip.consul import client_tags
@@ -11,7 +12,7 @@ from model.errors import RpcError
 from model.structs.catalog import NodeService
 from model.structs.catalog_rpc import RegisterRequest
 from server.fsm import Fsm
-from server.leader.reconcile import ABSENCE_TIMEOUT, SERF_CHECK_ID, Reconciler, missing_registration
+from server.leader.reconcile import ABSENCE_TIMEOUT, BATCH_SIZE, SERF_CHECK_ID, Reconciler, missing_registration
 from tests.server.endpoints.fake import FakeServer
 
 NODE_ID = "a0000000-0000-0000-0000-000000000000"
@@ -111,3 +112,25 @@ async def test_a_restored_node_keeps_what_hangs_on_it() -> None:
         with contextlib.suppress(RpcError):  # Its name is taken by the node of the old state.
             await reconciler.reconcile_member(MEMBER)
     assert len(server.store.catalog.instances) == 1
+
+
+async def test_many_members_are_registered_together_and_each_name_in_order() -> None:
+    server = FakeServer()
+    members = [
+        Member(f"n{number}", "10.0.0.1", 8301, client_tags(f"{number:08}{NODE_ID[8:]}", "dc1", "1.16.4"), Status.ALIVE)
+        for number in range(100)
+    ]
+    waiting, most, propose = 0, 0, server.raft.propose
+
+    async def count_proposals(command: bytes) -> object:
+        nonlocal waiting, most
+        waiting, most = waiting + 1, max(most, waiting + 1)
+        try:
+            return await propose(command)
+        finally:
+            waiting -= 1
+
+    server.raft.propose = count_proposals  # type: ignore[method-assign, assignment]
+    gone = dataclasses.replace(members[-1], status=Status.LEFT)
+    assert await Reconciler(server, server.raft).reconcile([*members, gone])  # type: ignore[arg-type]
+    assert (len(server.store.catalog.nodes), most) == (99, BATCH_SIZE)

@@ -1,0 +1,95 @@
+"""Large pools: nobody is wrongly called dead, all learn of each change, and the work does not grow with the pool."""
+
+from random import Random
+
+import pytest
+
+from gossip import exchange, wire
+from gossip.broadcasts import Broadcasts
+from gossip.consul import client_tags, server_tags
+from gossip.core import Core, EventKind, MemberEvent, Settings, Status, encode_tags
+from gossip.members import AliveClaim
+from gossip.streams import StreamReader
+from tests.gossip.large_pool import play
+from tests.gossip.network import Network
+
+
+def claim(number: int, tags: dict[str, str] | None = None, incarnation: int = 1) -> AliveClaim:
+    meta = encode_tags(tags or client_tags(str(number), "dc1", "1.16.4"))
+    return AliveClaim(f"n{number}", bytes((10, 1, *divmod(number, 256))), 8301, meta, wire.VERSIONS, incarnation)
+
+
+def member_of(size: int) -> Core:
+    core = Core(Settings("me", "10.0.0.1", 8301, {}), Random(1), 0.0)
+    for number in range(size):
+        core.table.on_alive(claim(number), is_news=False)
+    core.outbox.clear()
+    return core
+
+
+def leave(core: Core, number: int) -> None:
+    core.table.on_dead({"Node": f"n{number}", "From": f"n{number}", "Incarnation": 1})
+
+
+def test_a_pool_whose_members_are_replaced_and_whose_servers_die() -> None:
+    figures = play(150, 60, churn=0.002)
+    assert figures["replaced"] >= 18
+    faults = ("living members called dead", "changes that a member missed", "members without a server")
+    assert [figures[name] for name in faults] == [0, 0, 0]
+    assert figures["seconds until all have a server again"] <= 10  # Of virtual time.
+
+
+def test_a_newcomer_does_not_tell_the_pool_about_itself() -> None:
+    network, old = Network(), member_of(1000)
+    new = network.member("new")
+    network.exchange(new, old)
+    assert (new.live_members, len(new.pool.claims), len(old.pool.claims)) == (1002, 0, 1)
+
+
+def test_two_pools_that_meet_tell_their_members() -> None:
+    network, small = Network(), member_of(100)
+    large = network.member("other")
+    for number in range(100, 600):
+        large.table.on_alive(claim(number), is_news=False)
+    network.exchange(small, large)
+    assert (len(small.pool.claims), len(large.pool.claims)) == (501, 101)
+
+
+def test_members_that_are_gone_make_room_and_are_not_passed_on(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(wire, "MAX_NODES", 101)
+    monkeypatch.setattr(exchange, "MAX_GONE", 5)
+    core = member_of(100)
+    for number in range(50):
+        leave(core, number)
+    core.outbox.clear()
+    core.table.on_alive(claim(100))
+    events = [(event.kind, event.member.name) for event in core.outbox if isinstance(event, MemberEvent)]
+    assert events == [(EventKind.REAP, "n0"), (EventKind.JOIN, "n100")]
+    state = StreamReader(core.settings.envelope, True).feed(core.local_state(False))
+    assert state is not None
+    assert {node["Name"] for node in state.nodes} == {"me", *(f"n{number}" for number in range(45, 101))}
+
+
+def test_gossip_finds_the_few_that_are_left() -> None:
+    core = member_of(5000)
+    for number in range(4990):
+        leave(core, number)
+    core.tick(20.0)
+    assert len(core.pool.random_nodes(3, core.pool.is_reachable)) == 3
+
+
+def test_servers_are_known_by_their_present_tags() -> None:
+    core = member_of(100)
+    core.table.on_alive(claim(7, server_tags("7", "dc1", "1.16.4", 8300, 8302, False, 3), 2))
+    core.table.on_dead({"Node": "n7", "From": "n1", "Incarnation": 2})
+    assert [(server.name, server.status) for server in core.servers()] == [("n7", Status.FAILED)]
+    core.table.on_alive(claim(7, incarnation=3))
+    assert core.servers() == []
+
+
+def test_a_queue_does_not_keep_what_was_replaced() -> None:
+    queue = Broadcasts(1)
+    for number in range(10_000):
+        queue.add(b"%d" % number, f"n{number % 3}")
+    assert len(queue._heap) < 50
+    assert (len(queue), queue.get_broadcasts(100, 0, 1), len(queue)) == (3, [b"9999", b"9998", b"9997"], 0)
