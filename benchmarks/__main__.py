@@ -11,8 +11,8 @@ import uvloop
 from benchmarks.measure import print_table
 
 NAMES = (
-    *("answers", "consensus", "dns", "envoys", "failover", "gossip", "http", "pages", "pods", "sidecars", "storage"),
-    "watchers",
+    *("answers", "consensus", "datacenter", "dns", "envoys", "failover", "gossip", "http", "pages", "pods"),
+    *("sidecars", "storage", "watchers"),
 )
 """Modules of this package with a coroutine `run(full: bool) -> list[Figure]`."""
 
