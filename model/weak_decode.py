@@ -68,7 +68,7 @@ def decode_ignoring_unknown(cls: type[W], value: dict[str, Any] | None) -> W:
 
 
 def decode_settings(cls: type[W], value: dict[str, Any] | None) -> W:
-    """Convert free-form settings, such as an auth method's `Config`, to a struct without nested ones.
+    """Convert free-form settings, such as an auth method's `Config`, to a struct.
 
     Unlike in `decode_weakly`, keys are compared ignoring only case, and unknown ones are among the problems. Raises
     WeakError.

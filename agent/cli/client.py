@@ -74,12 +74,14 @@ class ApiClient:
         """The token of all requests."""
         return self._token
 
+    @property
+    def token_file(self) -> str:
+        """The file that has the token; "" if it comes from elsewhere."""
+        values = self._flags.values
+        return values.get("token-file") or ("" if values.get("token") else self._env.get("CONSUL_HTTP_TOKEN_FILE", ""))
+
     def _find_token(self) -> str:
-        from_flag = self._flags.values.get("token") or ""
-        file = self._flags.values.get("token-file") or (
-            "" if from_flag else self._env.get("CONSUL_HTTP_TOKEN_FILE", "")
-        )
-        if file:
+        if file := self.token_file:
             try:
                 text = Path(file).read_text().strip()
             except (OSError, ValueError) as error:
@@ -88,7 +90,7 @@ class ApiClient:
                 ) from None
             if text:
                 return text
-        return str(from_flag or self._env.get("CONSUL_HTTP_TOKEN", ""))
+        return str(self._flags.values.get("token") or self._env.get("CONSUL_HTTP_TOKEN", ""))
 
     def tls_options(self) -> Tls:
         """Return the TLS settings. Raises ApiError when files cannot be used."""

@@ -1,16 +1,21 @@
 """`login` and `logout`: exchange credentials of other systems for tokens."""
 
+import contextlib
+import os
+import sys
 from pathlib import Path
 from typing import Any
 
-from agent.cli.client import ApiClient, CommandError
-from agent.cli.flags import Flags, check_argument_count, fail
+from agent.cli.client import ApiClient, ApiError, CommandError
+from agent.cli.flags import FALSE, TRUE, Flags, check_argument_count, fail
 from model.durable import write_atomically
 from model.goerrors import go_text
 
 MAX_CREDENTIAL = 1 << 20
 TYPES = ("", "jwt", "kubernetes", "aws-iam", "aws", "oidc")
 """The valid values of -type."""
+LOGOUT_SUFFIX = ".oidc-logout"
+"""Added to the name of a token's file for the one with the URL for logging out at its OpenID provider."""
 
 
 def login(flags: Flags) -> int:
@@ -24,9 +29,13 @@ def login(flags: Flags) -> int:
         if not flags[name]:
             return fail(f"Missing required '-{name}' flag")
     token = _log_in_by_browser(flags) if flags["type"] == "oidc" else _log_in_by_credential(flags)
-    sink = Path(flags["token-sink-file"])
+    sink = flags["token-sink-file"]
     try:
-        _write_secret(sink, token["SecretID"])
+        write_atomically(Path(sink), token["SecretID"].encode())
+        if url := token.get("IDPLogoutURL"):
+            write_atomically(Path(sink + LOGOUT_SUFFIX), url.encode())
+        elif os.path.exists(sink + LOGOUT_SUFFIX):  # Of an earlier login.
+            os.unlink(sink + LOGOUT_SUFFIX)
     except OSError as error:
         return fail(f"Error writing token to file sink: {go_text(error)}")
     return 0
@@ -72,15 +81,51 @@ def read_bearer_token(file: str) -> str:
     return token
 
 
-def _write_secret(path: Path, text: str) -> None:
-    """Write a secret atomically to a file that only its owner can read. Raises OSError."""
-    write_atomically(path, text.encode())
-
-
 def logout(flags: Flags) -> int:
-    """Destroy the current token."""
+    """Destroy the current token, and show where to log out at its OpenID provider."""
     problem = check_argument_count(flags)
     if problem:
         return fail(problem)
-    ApiClient(flags).call("POST", "/v1/acl/logout")
+    api, opens_browser = ApiClient(flags), _opens_browser(flags)
+    try:
+        api.call("POST", "/v1/acl/logout")
+    except ApiError as error:
+        if error.status in (401, 403):  # The session at the provider outlives a token that has expired.
+            _log_out_at_provider(api.token_file, opens_browser)
+        raise
+    _log_out_at_provider(api.token_file, opens_browser)
     return 0
+
+
+def _opens_browser(flags: Flags) -> bool:
+    if flags["open-browser"] is not None:
+        return bool(flags["open-browser"])
+    value = os.environ.get("CONSUL_LOGOUT_OPEN_BROWSER", "")
+    if value not in ("", *TRUE, *FALSE):
+        raise CommandError(f"Invalid CONSUL_LOGOUT_OPEN_BROWSER {value!r}: it must be true or false")
+    return value in TRUE
+
+
+def _log_out_at_provider(token_file: str, opens_browser: bool) -> None:
+    """Print the URL that a login has saved beside a token's file, if any, and delete it. Raises CommandError."""
+    if not token_file:
+        return
+    file = Path(token_file + LOGOUT_SUFFIX)
+    try:
+        url = file.read_text(errors="replace").strip()
+    except FileNotFoundError:
+        return
+    except OSError as error:
+        raise CommandError(f"Error reading the identity provider logout URL: {go_text(error)}") from None
+    if not url.startswith("https://") or not url.isprintable():
+        raise CommandError(f"Error reading the identity provider logout URL: {file} contains no https URL")
+    print(f"To also end your identity provider session, open the following URL in a browser:\n    {url}", flush=True)
+    with contextlib.suppress(OSError):  # The directory may be read-only.
+        file.unlink()
+    if opens_browser:
+        from agent.cli.oidc import open_browser
+
+        if open_browser(url):
+            print("Opened the identity provider logout URL in your default browser.")
+        else:
+            print("No browser could be opened.", file=sys.stderr)

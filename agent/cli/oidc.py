@@ -1,6 +1,5 @@
 """`login -type=oidc`: a login in a browser, which is redirected to a local port."""
 
-import contextlib
 import html
 import secrets
 import sys
@@ -62,6 +61,14 @@ class _CallbackHandler(BaseHTTPRequestHandler):
         """Log nothing, as the request contains the code."""
 
 
+def open_browser(url: str) -> bool:
+    """Open a page in the user's browser; returns whether there is one."""
+    try:
+        return webbrowser.open(url)
+    except webbrowser.Error:
+        return False
+
+
 def log_in(flags: Flags) -> dict[str, Any]:
     """Log in by browser; returns the token. Raises Problem."""
     api, nonce = ApiClient(flags), secrets.token_urlsafe(24)
@@ -81,8 +88,7 @@ def log_in(flags: Flags) -> dict[str, Any]:
         threading.Thread(target=server.serve_forever, args=(0.1,), daemon=True).start()
         print(f"Log in at this address, in a browser on this machine:\n\n    {url}\n", file=sys.stderr, flush=True)
         try:
-            with contextlib.suppress(webbrowser.Error):
-                webbrowser.open(url)
+            open_browser(url)
             server.is_done.wait(LOGIN_TIMEOUT)
         finally:
             server.shutdown()

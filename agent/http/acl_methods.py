@@ -27,6 +27,7 @@ from model.structs.acl import (
     ACLOIDCAuthURLResponse,
     ACLOIDCCallbackParams,
     ACLOIDCCallbackRequest,
+    ACLOIDCToken,
     ACLToken,
 )
 
@@ -179,7 +180,7 @@ async def oidc_auth_url(request: ApiRequest) -> Any:
     return await agent.delegate.call("ACL.OIDCAuthURL", args)
 
 
-@acl_route("POST", "/v1/acl/oidc/callback", Operation(query=(DC,), body=ACLOIDCCallbackParams, answer=ACLToken))
+@acl_route("POST", "/v1/acl/oidc/callback", Operation(query=(DC,), body=ACLOIDCCallbackParams, answer=ACLOIDCToken))
 async def oidc_callback(request: ApiRequest) -> Any:
     """Complete an OpenID login, and return its token."""
     auth = await request.body(ACLOIDCCallbackParams, prefix="Failed to decode request body: ", limit=SMALL_BODY)

@@ -499,6 +499,12 @@ class ACLToken(Wire, frozen=True):
     modify_index: int = 0
 
 
+class ACLOIDCToken(ACLToken, frozen=True):
+    """Reply of `ACL.OIDCCallback`: a token, and the URL for logging out at the provider, which is never stored."""
+
+    idp_logout_url: Annotated[str, Name("IDPLogoutURL"), OMIT] = ""
+
+
 class ACLTokenBatchDeleteRequest(Wire, frozen=True):
     """Command that deletes tokens."""
 

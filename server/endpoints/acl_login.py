@@ -5,6 +5,8 @@ import logging
 from collections.abc import Callable
 from typing import Any
 
+import msgspec
+
 from model.commands import CommandType
 from model.errors import ACL_NOT_FOUND, PERMISSION_DENIED, RpcError
 from model.gojson import encode_json
@@ -21,6 +23,7 @@ from model.structs.acl import (
     ACLOIDCAuthURLRequest,
     ACLOIDCAuthURLResponse,
     ACLOIDCCallbackRequest,
+    ACLOIDCToken,
     ACLServiceIdentity,
     ACLTemplatedPolicy,
     ACLTemplatedPolicyVariables,
@@ -176,7 +179,7 @@ async def oidc_auth_url(context: Context, args: ACLOIDCAuthURLRequest) -> ACLOID
 
 
 @write("ACL.OIDCCallback")
-async def oidc_callback(context: Context, args: ACLOIDCCallbackRequest) -> ACLToken:
+async def oidc_callback(context: Context, args: ACLOIDCCallbackRequest) -> ACLOIDCToken:
     """Create a token for a user who logged in at an OpenID provider, with the rights that the binding rules
     grant.
     """
@@ -186,12 +189,14 @@ async def oidc_callback(context: Context, args: ACLOIDCCallbackRequest) -> ACLTo
         raise RpcError("Invalid OIDC request: Missing auth parameters")
     method = _find_method(context, auth.auth_method)
     try:
-        identity, meta = await context.credentials.verify_code(method, auth.state, auth.code, auth.client_nonce)
+        identity, meta, logout_url = await context.credentials.verify_code(
+            method, auth.state, auth.code, auth.client_nonce
+        )
     except (LoginRefused, InvalidSettings) as error:
         raise RpcError(str(error)) from None
-    return await _create_login_token(
-        context, method, identity, _token_description(meta, "token created via OIDC login")
-    )
+    description = _token_description(meta, "token created via OIDC login")
+    token = await _create_login_token(context, method, identity, description)
+    return ACLOIDCToken(**msgspec.structs.asdict(token), idp_logout_url=logout_url)
 
 
 @write("ACL.Logout")

@@ -32,7 +32,9 @@ from model.structs.acl import (
 from model.tables import Watch
 from server.acl.login.binding import POLICY, TEMPLATED_POLICY, check_rule
 from server.acl.login.errors import InvalidRule, InvalidSettings
+from server.acl.login.oidc_settings import OIDC, find_newer_keys, hide_private_key
 from server.endpoints.acl_rules import check_logins_enabled, generate_id, is_uuid
+from server.endpoints.acl_tokens import HIDDEN_SECRET
 from server.endpoints.authorizer import authorizer
 from server.endpoints.context import Context, one_at_a_time, propose, read, require_current_servers, write
 from server.state.acl import check_uuid
@@ -43,10 +45,13 @@ _STUB_FIELDS = ACLAuthMethodListStub.__struct_fields__
 
 @read("ACL.AuthMethodRead")
 def read_method(context: Context, args: ACLAuthMethodGetRequest, watch: Watch | None) -> ACLAuthMethodResponse:
-    """Return one auth method by its name."""
+    """Return one auth method by its name. Its private key is hidden where the secrets of tokens are."""
     check_logins_enabled(context)
-    authorizer(context, args.token).require("acl", "read")
+    authz = authorizer(context, args.token)
+    authz.require("acl", "read")
     method, index = context.fsm.store.acl.method(args.auth_method_name, watch)
+    if method is not None and method.type == OIDC and not authz.allowed("acl", "write"):
+        method = msgspec.structs.replace(method, config=hide_private_key(method.config, HIDDEN_SECRET))
     return ACLAuthMethodResponse(auth_method=method, index=index)
 
 
@@ -104,6 +109,8 @@ def _validate_method(context: Context, method: ACLAuthMethod) -> ACLAuthMethod:
         check_settings(method.type, method.config)
     except InvalidSettings as error:
         raise RpcError(f"Invalid Auth Method: {error}") from None
+    if method.type == OIDC and (newer := find_newer_keys(method.config)):
+        require_current_servers(context, f"auth methods with {', '.join(newer)}", 5)
     return method
 
 

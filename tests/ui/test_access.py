@@ -80,8 +80,13 @@ def test_somebody_logs_in_at_a_provider(opened, guarded: Agent) -> None:  # type
         page.get_by_text("Your token expires at").wait_for()
         page.locator("#token").click()
         page.get_by_text("Logged in as token created via OIDC login").wait_for()
-        page.get_by_role("button", name="Log out").click()
+        page.context.route(f"{provider.end_session}*", lambda route: route.fulfill(body="Logged out"))
+        with page.context.expect_page() as tab:
+            page.get_by_role("button", name="Log out").click()
+        tab.value.wait_for_url(f"{provider.end_session}?id_token_hint=*")
+        tab.value.close()
         page.get_by_text("Access control is on").wait_for()
+        assert page.evaluate("localStorage.getItem('lictor-logout')") is None
         assert not [one for one in ask(guarded, "GET", "/v1/acl/tokens") if one.get("AuthMethod")]
         # Somebody else's page cannot bring its own login into this browser.
         page.goto(f"{address}oidc/callback?state=x&code=y")

@@ -1,11 +1,15 @@
 // The token that this browser uses, and what a request brings along.
 
-const TOKEN = "lictor-token";
+const TOKEN = "lictor-token", LOGOUT = "lictor-logout";
 
 export const token = () => localStorage.getItem(TOKEN) || "";
 
+/** The page of the OpenID provider that ends the session from which the token came; "" if there is none. */
+export const logoutUrl = () => localStorage.getItem(LOGOUT) || "";
+
 /** Takes another token for this browser; open pages hear of it. */
-export function setToken(value) {
+export function setToken(value, logout = "") {
+  if (logout.startsWith("https://")) localStorage.setItem(LOGOUT, logout); else localStorage.removeItem(LOGOUT);
   if (value) localStorage.setItem(TOKEN, value); else localStorage.removeItem(TOKEN);
   dispatchEvent(new Event("lictor-token"));
 }

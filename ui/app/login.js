@@ -1,7 +1,7 @@
 // Logging in: with a token, at an OpenID provider in a window of its own, or with a JWT. The page behind stays as it is.
 
 import { call, json, put } from "./api.js";
-import { setToken, token } from "./credentials.js";
+import { logoutUrl, setToken, token } from "./credentials.js";
 import { el, notice } from "./dom.js";
 
 const PENDING = "lictor-login", SECRET_BYTES = 24;
@@ -38,7 +38,7 @@ export async function returned(main) {
   try {
     const made = await put("/v1/acl/oidc/callback", { AuthMethod: begun.method, State: given.get("state") || "", Code: given.get("code") || "", ClientNonce: begun.nonce }, "POST");
     history.replaceState(history.state, "", begun.back);  // The token has this page drawn: not every window may be closed.
-    setToken(made.SecretID);
+    setToken(made.SecretID, made.IDPLogoutURL);
   } catch (error) { return say(error.message, "bad"); }
   if (window.opener) close();
   return undefined;
@@ -72,7 +72,11 @@ export function openLogin() {
     try { done((await put("/v1/acl/login", { AuthMethod: method.value.trim(), BearerToken: jwt.value.trim() }, "POST")).SecretID); } catch (error) { say(error.message, "bad"); }
   };
   // A token that came of a login is destroyed; one that was handed out is only forgotten here.
-  const logOut = async () => { await call("POST", "/v1/acl/logout").catch(() => {}); done(""); };
+  const logOut = async () => {
+    if (logoutUrl()) open(logoutUrl(), "_blank", "noopener,noreferrer");  // First: only right after a click may a tab open.
+    await call("POST", "/v1/acl/logout").catch(() => {});
+    done("");
+  };
   const dialog = el("dialog", { class: "login", "aria-labelledby": "login-title" }, el("h2", { id: "login-title" }, "Log in"), own, note, providers,
     el("form", { class: "stack plain", onsubmit: byToken }, el("label", {}, "Token", field), el("div", { class: "actions" }, el("button", { class: "main" }, "Use token"),
       token() ? el("button", { type: "button", onclick: logOut }, "Log out") : null, el("button", { type: "button", onclick: () => dialog.close() }, "Cancel"))),

@@ -71,9 +71,17 @@ AWS_ROLE_ARN, the profile in ~/.aws/credentials, or the metadata service of the 
         "login",
         "logout",
         "Deletes the token of a login",
-        (),
+        (
+            Flag(
+                "open-browser",
+                "Also open the identity provider's logout page. Also set by CONSUL_LOGOUT_OPEN_BROWSER.",
+                "bool",
+                None,
+            ),
+        ),
         """
-Deletes the token that this command uses, if it came from `lictor login`.
+Deletes the token that this command uses, if it came from `lictor login`. For the token file of a login with -type=oidc,
+it also prints the URL that ends your session at the identity provider; that URL contains your ID token.
 
     $ lictor logout -token-file=consul.token
 """,

@@ -5,6 +5,7 @@
 2. They come back with that state and a code. `open_state` opens it; `token_request` is the request that trades the code
    for tokens at the provider, and only we can make it, as it has the verifier that the challenge was made of.
 3. `parse_tokens` and `check_claims` check the response; `jwt` checks the signature and the usual claims.
+4. `logout_url` makes the URL at which the user can end the session at the provider. Only the client keeps it.
 
 Verifier and nonce follow from the state and a secret of this server, so no other server knows the state, nor does this
 one after a restart. The client has a nonce of its own, too (`client_nonce`): a state that was stolen, or that
@@ -20,9 +21,10 @@ from typing import Any, NamedTuple
 from urllib.parse import quote, urlencode
 
 from model.gojson import JsonError, parse_json
+from server.acl.login import client_assertion
 from server.acl.login.asking import HttpRequest, HttpResponse, find_url_problem
 from server.acl.login.errors import LoginRefused
-from server.acl.login.oidc_settings import OidcSettings
+from server.acl.login.oidc_settings import OidcSettings, is_https_url
 
 LOGIN_TIMEOUT = 600
 """Seconds that a user may take to log in at the provider."""
@@ -41,6 +43,7 @@ class Provider(NamedTuple):
     user_info: str
     accepts_basic: bool
     """True if the client's secret goes into the `Authorization` header rather than the form."""
+    end_session: str = ""
 
 
 class LoginAttempt(NamedTuple):
@@ -60,7 +63,7 @@ def parse_provider(document: Mapping[str, Any]) -> Provider:
         if not isinstance(url, str) or find_url_problem(url):
             raise LoginRefused(f"oidc: the provider names no usable {name}_endpoint")
     auth_methods = document.get("token_endpoint_auth_methods_supported")
-    user_info = endpoints["userinfo"]
+    user_info, end_session = endpoints["userinfo"], document.get("end_session_endpoint")
     return Provider(
         str(endpoints["authorization"]),
         str(endpoints["token"]),
@@ -68,6 +71,7 @@ def parse_provider(document: Mapping[str, Any]) -> Provider:
         not isinstance(auth_methods, list)
         or "client_secret_basic" in auth_methods
         or "client_secret_post" not in auth_methods,
+        end_session if isinstance(end_session, str) else "",
     )
 
 
@@ -81,7 +85,6 @@ def authorization_url(
         raise LoginRefused(f"Meta is longer than {MAX_META} bytes")
     content = json.dumps([int(now) + LOGIN_TIMEOUT, _base64url(random), login.redirect_uri, login.meta]).encode()
     state = f"{_base64url(content)}.{_seal(secret, 'state', content, login.method, login.client_nonce)}"
-    challenge = hashlib.sha256(_verifier(secret, state).encode()).digest()
     query = {
         "response_type": "code",
         "client_id": settings.client_id,
@@ -89,13 +92,29 @@ def authorization_url(
         "scope": " ".join(settings.scopes),
         "state": state,
         "nonce": _nonce(secret, state),
-        "code_challenge": _base64url(challenge),
-        "code_challenge_method": "S256",
     }
+    if settings.uses_pkce:
+        challenge = hashlib.sha256(_verifier(secret, state).encode()).digest()
+        query |= {"code_challenge": _base64url(challenge), "code_challenge_method": "S256"}
     if settings.acr_values:
         query["acr_values"] = " ".join(settings.acr_values)
-    separator = "&" if "?" in provider.authorization else "?"
-    return f"{provider.authorization}{separator}{urlencode(query, quote_via=quote)}"
+    return _add_query(provider.authorization, query)
+
+
+def logout_url(settings: OidcSettings, provider: Provider, id_token: str) -> str:
+    """Return the URL at which a user logs out (RP-Initiated Logout 1.0); "" if there is no endpoint with https."""
+    endpoint = settings.logout_url or provider.end_session
+    if not is_https_url(endpoint):  # The URL contains the ID token.
+        return ""
+    query = {"id_token_hint": id_token}
+    if settings.post_logout_redirect_uri:
+        query["post_logout_redirect_uri"] = settings.post_logout_redirect_uri
+    return _add_query(endpoint, query)
+
+
+def _add_query(endpoint: str, query: Mapping[str, str]) -> str:
+    url = endpoint.partition("#")[0]
+    return f"{url}{'&' if '?' in url else '?'}{urlencode(query, quote_via=quote)}"
 
 
 def open_state(method: str, state: str, client_nonce: str, secret: bytes, now: float) -> LoginAttempt:
@@ -116,7 +135,7 @@ def open_state(method: str, state: str, client_nonce: str, secret: bytes, now: f
 
 
 def token_request(
-    settings: OidcSettings, provider: Provider, login: LoginAttempt, state: str, code: str, secret: bytes
+    settings: OidcSettings, provider: Provider, login: LoginAttempt, state: str, code: str, secret: bytes, now: float
 ) -> HttpRequest:
     """Return the request that trades a code for tokens. Raises LoginRefused for a bad code."""
     if not code or len(code) > MAX_CODE:
@@ -125,8 +144,13 @@ def token_request(
         "grant_type": "authorization_code",
         "code": code,
         "redirect_uri": login.redirect_uri,
-        "code_verifier": _verifier(secret, state),
     }
+    if settings.uses_pkce:
+        form["code_verifier"] = _verifier(secret, state)
+    if settings.assertion is not None:
+        identifier = _seal(secret, "assertion", state.encode(), repr(now))
+        form["client_assertion_type"] = client_assertion.TYPE
+        form["client_assertion"] = settings.assertion.sign(settings.client_id, identifier, now)
     headers = [("Accept", "application/json"), ("Content-Type", _FORM)]
     if settings.client_secret and provider.accepts_basic:
         credentials = f"{quote(settings.client_id, safe='')}:{quote(settings.client_secret, safe='')}"

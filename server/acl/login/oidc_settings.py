@@ -8,6 +8,8 @@ from urllib.parse import urlsplit
 
 from model.codec import Name, Wire
 from model.weak_decode import WeakError, decode_settings
+from server.acl.login.asking import find_url_problem
+from server.acl.login.client_assertion import AssertionConfig, ClientAssertion, read_assertion
 from server.acl.login.errors import InvalidSettings
 from server.acl.login.jwt_settings import JwtSettings
 from server.acl.login.jwt_settings import read_settings as read_jwt_settings
@@ -16,6 +18,13 @@ OIDC = "oidc"
 MAX_REDIRECTS = 100
 """Entries of `AllowedRedirectURIs`."""
 _LOCAL = ("localhost", "127.0.0.1", "::1")
+_JWT_KEYS = (
+    *("JWKSURL", "JWKSCACert", "JWTValidationPubKeys", "BoundIssuer"),
+    *("ExpirationLeeway", "NotBeforeLeeway", "ClockSkewLeeway"),
+)
+"""Keys of the type `jwt`, which Go's client always sends, with empty values."""
+_NEWER_KEYS = ("OIDCClientAssertion", "OIDCClientUsePKCE", "OIDCLogoutURL", "OIDCPostLogoutRedirectURIs", *_JWT_KEYS)
+"""Keys for which servers before `LOG_FORMAT` 5 refuse all logins."""
 
 
 class OidcConfig(Wire, frozen=True):
@@ -25,6 +34,10 @@ class OidcConfig(Wire, frozen=True):
     oidc_discovery_ca_cert: Annotated[str, Name("OIDCDiscoveryCACert")] = ""
     oidc_client_id: Annotated[str, Name("OIDCClientID")] = ""
     oidc_client_secret: Annotated[str, Name("OIDCClientSecret")] = ""
+    oidc_client_assertion: Annotated[AssertionConfig | None, Name("OIDCClientAssertion")] = None
+    oidc_client_use_pkce: Annotated[bool, Name("OIDCClientUsePKCE")] = True
+    oidc_logout_url: Annotated[str, Name("OIDCLogoutURL")] = ""
+    oidc_post_logout_redirect_uris: Annotated[list[str] | None, Name("OIDCPostLogoutRedirectURIs")] = None
     oidc_scopes: Annotated[list[str] | None, Name("OIDCScopes")] = None
     oidc_acr_values: Annotated[list[str] | None, Name("OIDCACRValues")] = None
     allowed_redirect_uris: Annotated[list[str] | None, Name("AllowedRedirectURIs")] = None
@@ -44,6 +57,10 @@ class OidcSettings(NamedTuple):
     acr_values: tuple[str, ...]
     redirect_uris: tuple[str, ...]
     token: JwtSettings
+    assertion: ClientAssertion | None
+    uses_pkce: bool
+    logout_url: str
+    post_logout_redirect_uri: str
 
     def allows(self, redirect_uri: str) -> bool:
         """Return whether the provider may redirect to a URI. For this machine any port will do (RFC 8252, 7.3)."""
@@ -65,8 +82,9 @@ def _matches_except_port(requested: str, allowed: str) -> bool:
 
 def read_settings(config: dict[str, Any] | None) -> OidcSettings:
     """Read and check the settings of an auth method. Raises InvalidSettings."""
+    relevant = {key: value for key, value in (config or {}).items() if value or key not in _JWT_KEYS}
     try:
-        config_fields = decode_settings(OidcConfig, config)
+        config_fields = decode_settings(OidcConfig, relevant)
     except WeakError as error:
         raise InvalidSettings(f"error decoding config: {error}") from None
     for name, value in (
@@ -81,6 +99,12 @@ def read_settings(config: dict[str, Any] | None) -> OidcSettings:
         raise InvalidSettings(f"'AllowedRedirectURIs' has more than {MAX_REDIRECTS} entries")
     for uri in redirects:
         _check_redirect(uri)
+    post_logout_uris = config_fields.oidc_post_logout_redirect_uris or []
+    if config_fields.oidc_logout_url and not is_https_url(config_fields.oidc_logout_url):
+        raise InvalidSettings("'OIDCLogoutURL' must be an https URL with a host")
+    if not all(map(is_https_url, post_logout_uris)):
+        raise InvalidSettings("'OIDCPostLogoutRedirectURIs' must be https URLs with a host")
+    assertion = _read_client_credentials(config_fields)
     token_config = {
         "OIDCDiscoveryURL": config_fields.oidc_discovery_url,
         "OIDCDiscoveryCACert": config_fields.oidc_discovery_ca_cert,
@@ -96,7 +120,44 @@ def read_settings(config: dict[str, Any] | None) -> OidcSettings:
         acr_values=tuple(config_fields.oidc_acr_values or ()),
         redirect_uris=redirects,
         token=read_jwt_settings({name: value for name, value in token_config.items() if value}),
+        assertion=assertion,
+        uses_pkce=config_fields.oidc_client_use_pkce,
+        logout_url=config_fields.oidc_logout_url,
+        post_logout_redirect_uri=post_logout_uris[0] if post_logout_uris else "",
     )
+
+
+def _read_client_credentials(config: OidcConfig) -> ClientAssertion | None:
+    """Return the client's assertion, if it has one. Raises InvalidSettings unless a stolen code is of no use."""
+    assertion = config.oidc_client_assertion
+    if assertion is not None and config.oidc_client_secret:
+        raise InvalidSettings("only one of 'OIDCClientSecret' and 'OIDCClientAssertion' can be set")
+    if assertion is None and not config.oidc_client_secret and not config.oidc_client_use_pkce:
+        raise InvalidSettings("without 'OIDCClientUsePKCE', 'OIDCClientSecret' or 'OIDCClientAssertion' must be set")
+    return read_assertion(assertion, config.oidc_discovery_url) if assertion is not None else None
+
+
+def find_newer_keys(config: dict[str, Any] | None) -> list[str]:
+    """Return the keys of settings that need `LOG_FORMAT` 5."""
+    present = {key.lower() for key in config or ()}
+    return [key for key in _NEWER_KEYS if key.lower() in present]
+
+
+def hide_private_key(value: Any, placeholder: str) -> Any:
+    """Return settings, or a part of them, with the client's private key replaced, however it is spelled."""
+    if isinstance(value, list):
+        return [hide_private_key(item, placeholder) for item in value]
+    if not isinstance(value, dict):
+        return value
+    return {
+        key: placeholder if key.lower() == "pemkey" else hide_private_key(item, placeholder)
+        for key, item in value.items()
+    }
+
+
+def is_https_url(url: str) -> bool:
+    """Return whether a URL is one of https with a host, and can be printed on a terminal."""
+    return url.startswith("https://") and url.isprintable() and not find_url_problem(url)
 
 
 def _check_redirect(uri: str) -> None:

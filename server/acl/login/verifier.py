@@ -5,11 +5,12 @@ caches the keys of JWT issuers by auth method, until its settings change.
 """
 
 import asyncio
+import logging
 import secrets
 import time
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from model.structs.acl import ACLAuthMethod
 from server.acl.login import asking, aws_iam, aws_settings, claims, jwt, jwt_settings, kubernetes, oidc, oidc_settings
@@ -23,6 +24,8 @@ from server.acl.login.kubernetes import KUBERNETES
 from server.acl.login.oidc import LoginAttempt, Provider
 from server.acl.login.oidc_settings import OIDC, OidcSettings
 
+log = logging.getLogger("lictor.acl")
+
 T = TypeVar("T")
 TYPES = (AWS_IAM, JWT, KUBERNETES)
 """In Consul's order; its Enterprise edition has `oidc`, too."""
@@ -34,6 +37,14 @@ MAX_REQUESTS = 32
 """Limit of concurrent requests."""
 _RETRY_DELAY = 0.2
 """Seconds before the first retry of a request to AWS; doubled each time."""
+
+
+class BrowserLogin(NamedTuple):
+    """A login at an OpenID provider: the user, the client's metadata, and the URL for logging out there, or ""."""
+
+    identity: Identity
+    meta: dict[str, str] | None
+    logout_url: str
 
 
 def check_settings(kind: str, config: dict[str, Any] | None) -> Shape:
@@ -117,10 +128,8 @@ class Verifier:
         settings, provider = await self._provider(method)
         return oidc.authorization_url(settings, provider, login, self._secret, secrets.token_bytes(16), self._now())
 
-    async def verify_code(
-        self, method: ACLAuthMethod, state: str, code: str, client_nonce: str
-    ) -> tuple[Identity, dict[str, str] | None]:
-        """Return the identity of a user who came back from an OpenID provider, and the login's metadata.
+    async def verify_code(self, method: ACLAuthMethod, state: str, code: str, client_nonce: str) -> BrowserLogin:
+        """Return the login of a user who came back from an OpenID provider.
 
         Raises LoginRefused, or InvalidSettings when the auth method cannot be used.
         """
@@ -128,8 +137,10 @@ class Verifier:
         try:
             async with asyncio.timeout(LOGIN_TIMEOUT):
                 settings, provider = await self._provider(method)
-                response = await self._fetch(oidc.token_request(settings, provider, login, state, code, self._secret))
-                id_token, access_token = oidc.parse_tokens(response)
+                request = await asyncio.to_thread(  # Signing with a large key takes a while.
+                    oidc.token_request, settings, provider, login, state, code, self._secret, self._now()
+                )
+                id_token, access_token = oidc.parse_tokens(await self._fetch(request))
                 token_claims = await self._claims(method.name, settings.token, id_token)
                 oidc.check_claims(settings, token_claims, state, self._secret)
                 if provider.user_info and access_token:
@@ -137,7 +148,12 @@ class Verifier:
                     token_claims = oidc.merge_user_info(token_claims, response)
         except TimeoutError:
             raise LoginRefused(f"the provider has not answered in {LOGIN_TIMEOUT:.0f} seconds") from None
-        return claims.map_claims(settings.token, token_claims), login.meta
+        logout_url = oidc.logout_url(settings, provider, id_token)
+        if not logout_url and provider.end_session:
+            log.warning("OIDC logout endpoint is not a valid https URL: auth_method=%s", method.name)
+        elif not logout_url:
+            log.info("skipping IdP logout: no OIDCLogoutURL configured: auth_method=%s", method.name)
+        return BrowserLogin(claims.map_claims(settings.token, token_claims), login.meta, logout_url)
 
     async def _provider(self, method: ACLAuthMethod) -> tuple[OidcSettings, Provider]:
         if method.type != OIDC:

@@ -24,7 +24,9 @@ from server.acl.login.asking import HttpRequest, HttpResponse, RequestFailed
 from server.acl.login.verifier import Verifier
 from server.acl.resolver import Resolver
 from server.acl.settings import AclSettings
+from server.endpoints.context import ServerMember
 from server.leader.access import create_builtins
+from tests.server.acl.login.provider import Provider, private_pem
 from tests.server.acl.login.tokens import key_set, pem, rsa_key, sign, usual
 from tests.server.endpoints.fake import FakeServer
 
@@ -421,3 +423,25 @@ async def _reader(server: AclServer) -> str:
 async def test_nothing_works_while_access_control_is_off(call: str) -> None:
     server = AclServer(enabled=False)
     assert await refusal(server.call(call)) == "ACL support disabled"
+
+
+async def test_a_private_key_needs_current_servers_and_is_hidden_like_the_secrets_of_tokens() -> None:
+    server, provider, key = await started(), Provider(), private_pem(rsa_key("client"))
+    server.credentials = Verifier()
+    page = "https://consul.example/"
+    config = provider.config(page, OIDCClientSecret="", oidcclientassertion=[{"privatekey": [{"PEMKEY": key}]}])
+    try:
+        server.members = [ServerMember("id-2", "old", "127.0.0.1:8300", "alive", log_format=4)]
+        await server.method("corp", type="oidc", config=provider.config(page))
+        text = await refusal(server.method("corp", type="oidc", config=config))
+        assert "auth methods with OIDCClientAssertion need newer servers: upgrade old first" in text
+        server.members = []
+        await server.method("corp", type="oidc", config=config)
+    finally:
+        provider.shutdown()
+        provider.server_close()
+    await server.call("ACL.PolicySet", policy=ACLPolicy(name="reader", rules='acl = "read"'), token=ROOT)
+    reader = await server.call("ACL.TokenSet", acl_token=ACLToken(policies=[ACLLink(name="reader")]), token=ROOT)
+    for secret, shown in ((reader.secret_id, "<hidden>"), (ROOT, key)):
+        method = (await server.call("ACL.AuthMethodRead", auth_method_name="corp", token=secret)).auth_method
+        assert method.config == {**config, "oidcclientassertion": [{"privatekey": [{"PEMKEY": shown}]}]}
