@@ -275,7 +275,14 @@ async def establish(context: Context, args: PeeringEstablishRequest) -> None:
         remote=token.remote,
     )
     await propose(context, CommandType.PEERING, PeeringWrite(peering=row))
-    secret = await _exchange_secret(context, token)
+    try:
+        secret = await _exchange_secret(context, token)
+    except RpcError:
+        # A bad token must not end a peering that works: a pending one is not dialled.
+        current = context.fsm.store.peerings.rows.get(row.id)
+        if existing is not None and existing.state != PENDING and current is not None and current.state != DELETING:
+            await propose(context, CommandType.PEERING, PeeringWrite(peering=existing))
+        raise
     secrets = PeeringSecrets(peering_id=row.id, active=secret)
     row = msgspec.structs.replace(row, state=ESTABLISHING)
     await propose(context, CommandType.PEERING, PeeringWrite(peering=row, secrets=secrets))

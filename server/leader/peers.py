@@ -55,7 +55,8 @@ class PeerStreams:
 
     def __init__(self, context: Context) -> None:
         self._context = context
-        self._dial_tasks: dict[str, asyncio.Task[None]] = {}
+        self._dial_tasks: dict[str, tuple[object, asyncio.Task[None]]] = {}
+        """By the ID of the peering, with the secrets that it had at their start."""
         self._deleting: set[str] = set()
         self._accepted: dict[str, _InboundStream] = {}
         self._ending = Tasks(log)
@@ -84,8 +85,10 @@ class PeerStreams:
             store, watch = context.fsm.store, Watch()
             rows = {row.id: row for row in store.peerings.list_all(watch)[0]}
             active = {row.id for row in rows.values() if row.state not in (DELETING, TERMINATED)}
-            for peering_id in self._dial_tasks.keys() - active:
-                self._dial_tasks.pop(peering_id).cancel()
+            for peering_id, (secrets, task) in list(self._dial_tasks.items()):
+                if peering_id not in active or secrets != store.peerings.secrets.get(peering_id):  # By a new token.
+                    task.cancel()
+                    del self._dial_tasks[peering_id]
             for peering_id in self._accepted.keys() - rows.keys():
                 self._accepted[peering_id].terminate()
             for row in rows.values():
@@ -94,7 +97,7 @@ class PeerStreams:
                     self._deleting.add(row.id)
                     tasks.create_task(self._delete_imports(row))
                 elif row.id in active and row.peer_id and row.state != PENDING and row.id not in self._dial_tasks:
-                    self._dial_tasks[row.id] = tasks.create_task(self._dial(row.id))
+                    self._dial_tasks[row.id] = store.peerings.secrets.get(row.id), tasks.create_task(self._dial(row.id))
             await watch.wait(store.watches, 60.0)
 
     async def _delete_imports(self, row: Peering) -> None:

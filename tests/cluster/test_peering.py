@@ -124,6 +124,15 @@ def test_who_has_connected_can_end_it_too(pair: tuple[Cluster, Cluster]) -> None
     east.until(lambda: east.state("west") == "TERMINATED" and not east.imported("west"))
 
 
+def test_a_new_token_replaces_the_stream_and_a_used_one_changes_nothing(pair: tuple[Cluster, Cluster]) -> None:
+    east, west = pair
+    for _ in range(2):
+        used = connect(east, west)
+        west.until(lambda: west.state("east") == "ACTIVE")
+    assert west.request("POST", "/v1/peering/establish", {"PeerName": "east", "PeeringToken": used})[0] == 503
+    assert west.state("east") == "ACTIVE"
+
+
 def gateway(mesh: Mesh, name: str = "gw") -> str:
     """Start a mesh gateway; returns where others reach it."""
     place = f"{mesh.agent.host}:{free_ports(1)[0]}"
