@@ -200,11 +200,20 @@ def _fetch_proxy(api: ApiClient, proxy_id: str, node: str) -> dict[str, Any]:
 def _find_agent_address(flags: Flags, api: ApiClient) -> tuple[Address, str | None]:
     """Return the agent's gRPC address for Envoys, and the CAs to trust if it uses TLS; None if not.
 
-    The agent is queried only without an explicit address: a token for one service may lack that permission.
+    A token for one service may lack the permission to ask the agent: then the usual port is taken, as by Consul.
     """
     text = flags["grpc-addr"] or os.environ.get("CONSUL_GRPC_ADDR", "")
     if not text:
-        ports = (api.get("/v1/agent/self").get("xDS") or {}).get("Ports") or {}
+        try:
+            ports = (api.get("/v1/agent/self").get("xDS") or {}).get("Ports") or {}
+        except ApiError as error:
+            if error.status != 403:
+                raise
+            print(
+                "This token may not ask the agent for its gRPC port: using 8502; -grpc-addr names another",
+                file=sys.stderr,
+            )
+            ports = {"Plaintext": 8502}
         secure = ports.get("TLS", -1) > 0
         port = ports["TLS"] if secure else ports.get("Plaintext", -1)
         if port <= 0:

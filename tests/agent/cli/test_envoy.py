@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from agent.proxies import envoy_binary
+from tests.support.process import denying
 
 _ENVOY = """#!{python}
 import os, sys
@@ -29,6 +30,16 @@ def test_envoy_gets_its_configuration_and_no_process_that_it_does_not_know_of(tm
         [sys.executable, "-c", code], input=bootstrap, capture_output=True, text=True, timeout=60, check=True
     )
     assert done.stdout.splitlines() == [f"{len(bootstrap)} ['--mode', 'serve']", "has no child"]
+
+
+def test_a_token_for_the_service_alone_is_enough(tmp_path: Path) -> None:
+    with denying(tmp_path, {"tokens": {"initial_management": "root"}}) as agent:
+        identity = {"ServiceIdentities": [{"ServiceName": "web"}]}
+        token = agent.until(lambda: agent.json("PUT", "/v1/acl/token?token=root", identity))["SecretID"]
+        service = {"Name": "web", "Port": 8080, "Connect": {"SidecarService": {}}}
+        assert agent.request("PUT", f"/v1/agent/service/register?token={token}", service)[0] == 200
+        done = agent.cli("connect", "envoy", "-sidecar-for=web", "-bootstrap", CONSUL_HTTP_TOKEN=token)
+    assert not done.returncode and "8502" in done.stdout and "-grpc-addr" in done.stderr
 
 
 def test_the_advice_fits_how_lictor_was_installed(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
