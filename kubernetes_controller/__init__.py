@@ -6,6 +6,10 @@
     annotations                   what a Pod's annotations ask for, and which of them are invalid (pure)
     injection                     a Pod with its sidecar (pure); webhook serves it to the API server
     registrations                 Pods and Services as catalog entries (pure); service_sync writes them
+    transparency                  where proxies are transparent by default (pure)
+    documents                     the watches of all documents; config_entry_sync makes entries of them
+    peering, gateways             PeeringAcceptors and PeeringDialers; the Gateway API
+    installed_gateways            mesh, ingress and terminating gateways: their registrations and permissions
     cluster                       the servers' HTTP API
     manifests                     everything as YAML (pure)
     controller                    puts it all together

@@ -71,6 +71,35 @@ async def allow_logins(cluster: ClusterApi, name: str, kubernetes: str, reviewer
     await _allow_anonymous_dns(cluster)
 
 
+async def grant_role(
+    cluster: ClusterApi, method: str, account: tuple[str, str], name: str, description: str, rules: str
+) -> None:
+    """Let the logins of a service account, by namespace and name, have some rules: write a policy and a role called
+    `name`, and a binding rule. Raises ClusterError.
+    """
+    policy = await cluster.get(f"/v1/acl/policy/name/{name}")
+    if policy is None or policy["Rules"] != rules:
+        path = "/v1/acl/policy" if policy is None else f"/v1/acl/policy/{policy['ID']}"
+        policy = await cluster.put(path, {"Name": name, "Description": description, "Rules": rules})
+    role = await cluster.get(f"/v1/acl/role/name/{name}")
+    if role is None:
+        await cluster.put(
+            "/v1/acl/role", {"Name": name, "Description": description, "Policies": [{"ID": policy["ID"]}]}
+        )
+    elif not any(link["ID"] == policy["ID"] for link in role.get("Policies") or ()):
+        links = [*(role.get("Policies") or ()), {"ID": policy["ID"]}]
+        await cluster.put(f"/v1/acl/role/{role['ID']}", {**role, "Policies": links})
+    rule = {"AuthMethod": method, "BindType": "role", "BindName": name, "Selector": account_selector(*account)}
+    existing = await cluster.get("/v1/acl/binding-rules", authmethod=method) or ()
+    if not any(rule.items() <= candidate.items() for candidate in existing):
+        await cluster.put("/v1/acl/binding-rule", {**rule, "Description": description})
+
+
+def account_selector(namespace: str, account: str) -> str:
+    """Return the selector of a binding rule for one service account."""
+    return f'serviceaccount.namespace == "{namespace}" and serviceaccount.name == "{account}"'
+
+
 def _is_former(method: dict[str, Any], reviewer: Reviewer) -> bool:
     """Return whether an earlier version wrote this auth method, for this same Kubernetes cluster."""
     return bool(method["Description"] == _FORMER_DESCRIPTION and method["Config"].get("CACert") == reviewer.authority)

@@ -138,7 +138,10 @@ def with_documented_services(
 def routed_addresses(
     translation: Translation, services: Informer[Service], mesh_services: MeshServices
 ) -> dict[str, str]:
-    """Return the cluster IPs of the services that documents describe and that have no Pods."""
+    """Return the cluster IPs of the services that documents describe and that have no Pods.
+
+    So are those of services that fail over: their callers must not lose the address with the last Pod.
+    """
     addresses = {}
     for entry in translation.entries:
         kind, name = entry.key
@@ -146,6 +149,7 @@ def routed_addresses(
             service = services.get((document.namespace, name))
             if service is None or service.spec.cluster_ip in ("", "None") or ":" in service.spec.cluster_ip:
                 continue
-            if mesh_services.name(service.metadata.key) != name:
+            fails_over = kind == "service-resolver" and entry.entry.failover
+            if fails_over or mesh_services.name(service.metadata.key) != name:
                 addresses[name] = service.spec.cluster_ip
     return addresses

@@ -24,6 +24,7 @@ from kubernetes_controller.cluster_names import (
     routed_addresses,
     with_documented_services,
 )
+from kubernetes_controller.definitions import PEERING_KINDS
 from kubernetes_controller.documents import Documents, may_take_over, synced_status
 from kubernetes_controller.events import EventRecorder
 from kubernetes_controller.gateways.gateways import Destinations, GatewayController
@@ -105,7 +106,7 @@ class ConfigEntrySync:
     async def run(self) -> None:
         """Sync until cancelled."""
         with (
-            self._documents.subscribe(lambda resource: self.trigger()),
+            self._documents.subscribe(lambda *_: self.trigger()),
             self._services.subscribe(self._service_changed),
         ):
             while True:
@@ -329,7 +330,7 @@ def _is_mesh_document(resource: Resource, runs_gateways: bool) -> bool:
     controllers. Policies for backends have no effect on our Gateways, which their authors have to know.
     """
     if not resource.api_version.startswith(GATEWAY_API):
-        return True
+        return resource.kind not in PEERING_KINDS
     if resource.kind == "BackendTLSPolicy":
         return runs_gateways
     parents = resource.spec.get("parentRefs")

@@ -23,20 +23,33 @@ from kubernetes_controller.gateways.access import allow_gateways
 from kubernetes_controller.gateways.gateways import GatewayController
 from kubernetes_controller.identities import ServiceOwners
 from kubernetes_controller.informer import Informer
-from kubernetes_controller.injection import Injection
+from kubernetes_controller.injection import NATIVE_SIDECARS, Injection
+from kubernetes_controller.installed_gateways import InstalledGateways
 from kubernetes_controller.leader_election import LeaderElector
 from kubernetes_controller.mesh_services import MeshServices
 from kubernetes_controller.objects import EndpointSlice, Namespace, Pod, Service, ServiceAccount
+from kubernetes_controller.peering.sync import PeeringSync
 from kubernetes_controller.registrations import Options
+from kubernetes_controller.secrets import ensure_secret
 from kubernetes_controller.service_importer import ServiceImporter
 from kubernetes_controller.service_sync import Informers, ServiceSync
 from kubernetes_controller.startup_monitor import StartupMonitor
-from kubernetes_controller.webhook import WebhookServer, ensure_webhook_certificate, publish_authority
+from kubernetes_controller.transparency import suits_installation
+from kubernetes_controller.webhook import (
+    AUTHORITY,
+    KEY,
+    WebhookServer,
+    generate_authority,
+    publish_authority,
+    webhook_context,
+)
 
 log = logging.getLogger("lictor.kubernetes")
 
 NAME = "lictor-controller"
 """Of the Lease, the Secret, the Service and the webhook's configuration."""
+TRANSPARENT_BY_DEFAULT = "transparent-by-default"
+"""A key of that Secret."""
 T = TypeVar("T")
 
 PUBLISH_INTERVAL = 60.0
@@ -51,10 +64,14 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     injection: Injection
     options: Options
     listen: tuple[str, int] = ("", 8443)
+    decides_transparency: bool = False
+    """Whether no flag says if proxies are transparent: they are, unless the installation is older than that default."""
     show_in: str = ""
     """Namespace where the cluster's other services are shown; "": nowhere."""
     gateways: bool = False
     """Whether Gateways of the Gateway API are run."""
+    peering: bool = False
+    """Whether PeeringAcceptors and PeeringDialers take effect."""
     reviewer: Reviewer | None = None
     """How the servers verify Pods' accounts; None: somebody else has set up the auth method of the injection."""
 
@@ -105,13 +122,20 @@ class Controller:
             acl_enabled = await _retry(lambda: is_acl_enabled(self._cluster))
             if not acl_enabled:
                 self._injection = msgspec.structs.replace(self._injection, auth_method="")
-            tls, authority = await _retry(lambda: ensure_webhook_certificate(self._api, namespace, NAME, NAME))
+            await self._sources.pods.synced.wait()
+            stored = await _retry(lambda: ensure_secret(self._api, namespace, NAME, self._begin_installation, KEY))
+            # Without native sidecars, a Pod's own init containers would be redirected to a proxy that does not run yet.
+            if self._settings.decides_transparency and self._injection.minor >= NATIVE_SIDECARS:
+                is_preferred = stored.get(TRANSPARENT_BY_DEFAULT) == "true"
+                self._injection = msgspec.structs.replace(self._injection, prefers_transparent=is_preferred)
+            tls, authority = webhook_context(stored, namespace, NAME), stored[AUTHORITY]
             host, port = self._settings.listen
             await self._webhook.start(host, port, tls)
             await self._namespaces.synced.wait()
             await self._accounts.synced.wait()
             self._ready = True
-            log.info("serving the webhook: port=%d", port)
+            is_transparent = self._injection.prefers_transparent or self._injection.defaults.transparent
+            log.info("serving the webhook: port=%d transparent=%s", port, str(is_transparent).lower())
             self._tasks.keep("telling the API server of the webhooks", lambda: self._publish_webhooks(authority))
             identity = os.environ.get("POD_NAME") or f"{os.uname().nodename}-{os.getpid()}"
             await LeaderElector(self._api, namespace, NAME, identity).run(self._run_as_leader)
@@ -120,6 +144,12 @@ class Controller:
             await self._webhook.stop()
             await self._cluster.close()
             await self._api.close()
+
+    def _begin_installation(self) -> dict[str, str]:
+        """Return the data of our Secret. It is empty only before the first start, so upgrades never get what is new
+        here.
+        """
+        return {**generate_authority(), TRANSPARENT_BY_DEFAULT: str(suits_installation(self._sources.pods)).lower()}
 
     async def _publish_webhooks(self, authority: str) -> None:
         """Write the webhooks' CA again and again: they may be deleted and applied anew."""
@@ -152,8 +182,18 @@ class Controller:
             if method:
                 await _retry(lambda: allow_gateways(self._cluster, method, namespace))
         backends = gateways.backends if gateways is not None else None
+        installed = InstalledGateways(self._cluster, identities, namespace)
         service_sync = ServiceSync(
-            self._sources, self._cluster, self._events, options, defaults, identities, kubernetes, meshed, backends
+            self._sources,
+            self._cluster,
+            self._events,
+            options,
+            defaults,
+            identities,
+            kubernetes,
+            meshed,
+            backends,
+            installed,
         )
         documents = Documents(self._api)
         entries = ConfigEntrySync(
@@ -175,6 +215,10 @@ class Controller:
         monitor = StartupMonitor(self._sources.pods, self._events, service_sync.registration_obstacle)
         tasks.keep("watching Pods that wait for their proxies", monitor.run)
         tasks.keep("keeping configuration entries up to date", entries.run)
+        if method:
+            tasks.keep("keeping the permissions of gateways up to date", lambda: installed.run(meshed.synced))
+        peerings = PeeringSync(self._api, self._cluster, documents, kubernetes, self._settings.peering)
+        tasks.keep("keeping peerings up to date", peerings.run)
         if self._settings.show_in:
             importer = ServiceImporter(
                 self._api, self._cluster, self._sources.services, self._settings.show_in, options.tag

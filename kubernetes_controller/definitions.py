@@ -1,15 +1,17 @@
-"""The custom resource definitions whose documents become configuration entries."""
+"""The custom resource definitions whose documents become configuration entries or peerings."""
 
 from collections.abc import Iterator
 
 import msgspec
 
 from kubernetes_controller.objects import Metadata
-from mesh.documents import istio, security
+from mesh.documents import consul, istio, security
 from mesh.documents.translation import TRANSLATORS
 
 _ISTIO = (istio.GROUP, security.GROUP, "telemetry.istio.io", "extensions.istio.io")
 """Groups whose documents are all for the mesh."""
+ACCEPTOR, DIALER = "PeeringAcceptor", "PeeringDialer"
+PEERING_KINDS = (ACCEPTOR, DIALER)
 
 
 class _Read(msgspec.Struct, rename="camel", frozen=True):
@@ -55,12 +57,13 @@ class Definition(_Read, frozen=True):
 
     @property
     def has_effect(self) -> bool:
-        """Whether entries are made of the kind."""
-        return (self.spec.group, self.spec.names.kind) in TRANSLATORS
+        """Whether entries or peerings are made of the kind."""
+        group, kind = self.spec.group, self.spec.names.kind
+        return (group, kind) in TRANSLATORS or (group == consul.GROUP and kind in PEERING_KINDS)
 
     @property
     def is_watched(self) -> bool:
-        """Whether entries are made of the kind, or its documents are to be told that none are."""
+        """Whether the kind has an effect, or its documents are to be told that it has none."""
         return self.has_effect or self.spec.group in _ISTIO
 
 

@@ -1,16 +1,15 @@
 """The documents of all kinds that concern the mesh: a watch for each kind that is defined, and their statuses."""
 
 import contextlib
-import datetime
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Any
 
 from eventloop.tasks import Tasks
 from kubernetes_controller.api import KubernetesApi, KubernetesError
 from kubernetes_controller.definitions import Definition
-from kubernetes_controller.informer import Informer
-from kubernetes_controller.objects import Resource
+from kubernetes_controller.informer import Handler, Informer
+from kubernetes_controller.objects import Resource, timestamp
 from mesh.documents.consul import GROUP
 
 log = logging.getLogger("lictor.kubernetes")
@@ -18,9 +17,6 @@ log = logging.getLogger("lictor.kubernetes")
 MIGRATE = f"{GROUP}/migrate-entry"
 FINALIZER = f"finalizers.{GROUP}"
 """consul-k8s leaves it on documents, which then could not be deleted any more."""
-
-Handler = Callable[[Resource | None], None]
-"""Called with a document that has changed or is gone; with None when a whole kind is."""
 
 
 class Documents:
@@ -33,11 +29,15 @@ class Documents:
         """By the path of their collection."""
         self._watches: dict[str, Tasks] = {}
         self._closing = Tasks(log)
-        self._handlers: list[Handler] = []
+        self._handlers: list[Handler[Resource]] = []
 
     def __iter__(self) -> Iterator[tuple[str, Resource]]:
         """Yield each document with the path of its kind."""
         return ((path, resource) for path, kind in list(self._kinds.items()) for resource in kind)
+
+    def of_kind(self, path: str) -> Iterator[Resource]:
+        """Return the documents of the kind at a path."""
+        return iter(self._kinds.get(path, ()))
 
     @property
     def is_synced(self) -> bool:
@@ -51,8 +51,8 @@ class Documents:
             await unsynced[0].synced.wait()
 
     @contextlib.contextmanager
-    def subscribe(self, handler: Handler) -> Iterator[None]:
-        """Call a handler for every change while the block lasts."""
+    def subscribe(self, handler: Handler[Resource]) -> Iterator[None]:
+        """Call a handler for every change while the block lasts; without any document when a whole kind is gone."""
         self._handlers.append(handler)
         try:
             yield
@@ -76,7 +76,7 @@ class Documents:
         if old and old != new:
             self._kinds.pop(old).synced.set()  # Release the waiters: it will never sync.
             self._closing.run(f"ending the watch of {old}", self._watches.pop(old).close())
-            self._notify(None)
+            self._notify(None, None)
         if new and new not in self._kinds:
             informer = self._kinds[new] = Informer(self._api, new, Resource)
             if after is not None and not after.has_effect:
@@ -85,12 +85,12 @@ class Documents:
             tasks.keep(f"watching {new}", lambda: self._watch(informer))
 
     async def _watch(self, informer: Informer[Resource]) -> None:
-        with informer.subscribe(lambda before, after: self._notify(after or before)):
+        with informer.subscribe(self._notify):
             await informer.run()
 
-    def _notify(self, resource: Resource | None) -> None:
+    def _notify(self, before: Resource | None, after: Resource | None) -> None:
         for handler in self._handlers:
-            handler(resource)
+            handler(before, after)
 
     async def update_status(self, path: str, resource: Resource, status: dict[str, Any]) -> None:
         """Merge fields into the status of a document of the kind at `path`."""
@@ -143,7 +143,7 @@ def synced_status(resource: Resource, refused: bool, text: str, observed: int = 
     generation = resource.metadata.generation
     if previous_condition == new_condition and generation in (previous.get("observedGeneration"), observed):
         return None
-    now = datetime.datetime.now(datetime.UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+    now = timestamp()
     since = previous.get("lastTransitionTime") if previous.get("status") == new_condition["status"] else None
     times = {"lastTransitionTime": since if isinstance(since, str) else now, "observedGeneration": generation}
     status: dict[str, Any] = {"conditions": [{**new_condition, **times}]}

@@ -1,11 +1,10 @@
 """Events on objects: what `kubectl describe` shows below them."""
 
-import datetime
 import hashlib
 import logging
 
 from kubernetes_controller.api import KubernetesApi, KubernetesError
-from kubernetes_controller.objects import Metadata
+from kubernetes_controller.objects import Metadata, timestamp
 
 log = logging.getLogger("lictor.kubernetes")
 
@@ -26,7 +25,7 @@ class EventRecorder:
         digest = hashlib.sha256(f"{about.uid}{reason}{text}".encode()).hexdigest()[:16]
         if digest in self._recorded:
             return
-        now = datetime.datetime.now(datetime.UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+        now = timestamp()
         event = {
             # The same name for the same text, so that a controller that starts anew does not repeat it.
             "metadata": {"name": f"{about.name[:200]}.{digest}", "namespace": about.namespace or "default"},

@@ -11,6 +11,7 @@ import re
 from collections.abc import Callable, Container
 from typing import Any, NamedTuple
 
+from kubernetes_controller.access_control import account_selector
 from kubernetes_controller.cluster import ClusterApi
 from kubernetes_controller.informer import Informer
 from kubernetes_controller.objects import Namespace, Pod, ServiceAccount
@@ -38,7 +39,7 @@ def binding_rule(method: str, grant: Grant) -> dict[str, Any]:
         "Description": f"The service {grant.service} belongs to the Kubernetes namespace {grant.namespace}",
         "BindType": "service",
         "BindName": grant.service,
-        "Selector": f'serviceaccount.namespace == "{grant.namespace}" and serviceaccount.name == "{grant.account}"',
+        "Selector": account_selector(grant.namespace, grant.account),
     }
 
 

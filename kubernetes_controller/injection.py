@@ -23,6 +23,7 @@ from kubernetes_controller.annotations import (
     parse_annotations,
 )
 from kubernetes_controller.objects import Pod
+from kubernetes_controller.transparency import BY_DEFAULT, TRANSPARENT, find_obstacle
 
 SIDECAR = "lictor-proxy"
 WAIT = "lictor-wait"
@@ -68,6 +69,8 @@ class Injection(msgspec.Struct, frozen=True, kw_only=True):
     auth_method: str = ""
     """With which the Pod's service account logs in; "": there is no access control."""
     defaults: Defaults = Defaults()
+    prefers_transparent: bool = False
+    """Whether proxies are transparent where nothing says otherwise, and their Pods would run with that."""
     minor: int = 37
     """The cluster's version: Kubernetes 1.minor."""
 
@@ -87,12 +90,16 @@ def inject(
     Raises msgspec.ValidationError for an invalid Pod.
     """
     settings = read_pod_settings(pod, injection, labels)
-    metadata, spec = pod.get("metadata") or {}, pod.get("spec") or {}
+    labels, metadata, spec = labels or {}, pod.get("metadata") or {}, pod.get("spec") or {}
     if not settings.inject or STATUS in (metadata.get("annotations") or {}) or spec.get("hostNetwork"):
         return None
     injected = copy.deepcopy(dict(pod))
     metadata, spec = injected.setdefault("metadata", {}), injected.setdefault("spec", {})
     annotations = metadata["annotations"] = {**(metadata.get("annotations") or {}), STATUS: "injected"}
+    if injection.prefers_transparent and TRANSPARENT not in annotations and TRANSPARENT not in labels:
+        obstacle = find_obstacle(pod, settings, labels)
+        annotations[BY_DEFAULT] = obstacle or "true"
+        settings = read_pod_settings(pod, injection, {**labels, TRANSPARENT: str(not obstacle)})
     metadata["labels"] = {**(metadata.get("labels") or {}), STATUS: "injected", MANAGED_BY: MANAGER}
     containers = spec["containers"] = list(spec.get("containers") or ())
     init_containers = list(spec.get("initContainers") or ())

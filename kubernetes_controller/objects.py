@@ -1,8 +1,14 @@
 """The fields of Kubernetes' objects that are read; all others are skipped while decoding."""
 
+import datetime
 from typing import Any
 
 import msgspec
+
+
+def timestamp() -> str:
+    """Return the present time as Kubernetes writes it."""
+    return datetime.datetime.now(datetime.UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
 class _Read(msgspec.Struct, rename="camel", frozen=True, omit_defaults=True):

@@ -129,7 +129,7 @@ def _mesh_registrations(
     address = pod_address(pod, endpoint)
     # Labels tell versions apart; Istio's subsets are about them, too.
     labels = [(key, value) for key, value in pod.metadata.labels.items() if METADATA_KEY.fullmatch(key)]
-    fixed_meta = {**settings.meta, **_origin_metadata(service, pod)}
+    fixed_meta = {**settings.meta, **origin_metadata(service, pod)}
     meta = {**dict(labels[: MAX_PAIRS - len(fixed_meta)]), **fixed_meta}
     service_id, proxy_name = f"{pod.metadata.name}-{name}", f"{name}-sidecar-proxy"
     common: dict[str, Any] = {"Address": address, "Meta": meta, "Tags": list(settings.tags)}
@@ -183,7 +183,7 @@ def pod_address(pod: Pod, endpoint: Endpoint) -> str:
     return pod.status.pod_ip or (endpoint.addresses or [""])[0]
 
 
-def _origin_metadata(service: Service, pod: Pod) -> dict[str, str]:
+def origin_metadata(service: Service, pod: Pod) -> dict[str, str]:
     """Return the metadata that describes where an instance comes from."""
     return {
         "pod-name": pod.metadata.name,

@@ -23,6 +23,7 @@ from kubernetes_controller.events import EventRecorder
 from kubernetes_controller.gateways.backends import Backends
 from kubernetes_controller.identities import ServiceOwners
 from kubernetes_controller.informer import Informer, Key
+from kubernetes_controller.installed_gateways import InstalledGateways
 from kubernetes_controller.mesh_services import MeshServices
 from kubernetes_controller.objects import EndpointSlice, Metadata, Pod, Service
 from kubernetes_controller.registrations import (
@@ -34,6 +35,7 @@ from kubernetes_controller.registrations import (
     Registrations,
     compose_registrations,
 )
+from kubernetes_controller.transparency import describe_exception
 from kubernetes_controller.work_queue import WorkQueue
 
 log = logging.getLogger("lictor.kubernetes")
@@ -74,9 +76,11 @@ class ServiceSync:
         kubernetes: str,
         mesh_services: MeshServices,
         gateways: Backends | None = None,
+        installed: InstalledGateways | None = None,
     ) -> None:
         """`identities` decides which services Pods may be, `kubernetes` identifies their cluster in the catalog,
-        `gateways` adds the registrations that gateways need; `mesh_services` learns what is in the mesh.
+        `gateways` adds the registrations that the Gateway API needs, `installed` those of other gateways;
+        `mesh_services` learns what is in the mesh.
         """
         self._informers = informers
         self._cluster = cluster
@@ -101,6 +105,7 @@ class ServiceSync:
         self._queue = WorkQueue[Key]("registering the Service", self._register)
         self._mesh_services = mesh_services
         self._gateways = gateways
+        self._installed = installed
         if gateways is not None:
             gateways.on_ports_change.append(self._queue.add)
 
@@ -193,6 +198,11 @@ class ServiceSync:
                 self._mesh_services.update(key, desired)
             if self._gateways is not None and standalone_pod is None:
                 desired |= self._gateways.compose_registrations(service, slices, self._informers.pods.get)
+        if self._installed is not None:
+            gateways, obstacles = await self._installed.compose_registrations(
+                key, service, slices, self._informers.pods.get
+            )
+            desired, problems = desired | gateways, problems + obstacles
         before = self._desired.pop(key, {})
         if service is not None:
             self._desired[key] = desired
@@ -218,6 +228,8 @@ class ServiceSync:
         for pod, settings in pods:
             for text in settings.problems:
                 await self._events.warn("Pod", "v1", pod.metadata, "IgnoredAnnotation", text)
+            if text := describe_exception(pod.metadata.annotations):
+                await self._events.warn("Pod", "v1", pod.metadata, "NotTransparent", text)
         if refused is not None:
             raise refused
         if self._gateways is not None and standalone_pod is None:

@@ -4,6 +4,7 @@ import asyncio
 import time
 from collections.abc import Callable
 
+from kubernetes_controller.annotations import TRANSPARENT_STATUS
 from kubernetes_controller.events import EventRecorder
 from kubernetes_controller.informer import Informer
 from kubernetes_controller.injection import JOIN, SIDECAR, WAIT
@@ -55,4 +56,5 @@ class StartupMonitor:
         container = JOIN if waiting_container(pod) == JOIN else SIDECAR
         namespace, name = pod.metadata.key
         reason = self._obstacle(pod) or f"`kubectl -n {namespace} logs {name} -c {container}` says why"
-        return f"its containers start without the mesh if the proxy is not ready within a minute: {reason}"
+        lacking = "a network" if pod.metadata.annotations.get(TRANSPARENT_STATUS) == "enabled" else "the mesh"
+        return f"its containers start without {lacking} if the proxy is not ready within a minute: {reason}"

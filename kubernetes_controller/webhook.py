@@ -17,8 +17,10 @@ import msgspec
 from aiohttp import web
 
 from kubernetes_controller.api import KubernetesApi, KubernetesError
+from kubernetes_controller.definitions import PEERING_KINDS
 from kubernetes_controller.injection import Injection, inject, json_patch, read_pod_settings
-from kubernetes_controller.secrets import ensure_secret
+from kubernetes_controller.objects import Resource
+from kubernetes_controller.peering.plan import Refused, parse_request
 from mesh.agent_ca import CertificateAndKey, CertificateSpec, create_authority, issue_certificate
 from mesh.documents.translation import translate
 from rpc.contexts import server_context, use_certificate
@@ -67,13 +69,23 @@ def review_pod(request: AdmissionRequest, injection: Injection, labels: Mapping[
 
 
 def review_entry(request: AdmissionRequest) -> dict[str, Any]:
-    """Return the response for a document that becomes a configuration entry: refused if it never could."""
-    problems = [problem for problem in translate([request.object]).problems if problem.refused]
-    response: dict[str, Any] = {"uid": request.uid, "allowed": not problems}
-    if problems:
-        text = "; ".join(f"{problem.field} {problem.reason}".strip() for problem in problems)
+    """Return the response for a document of a configuration entry or a peering: refused if it could never be one."""
+    text = _document_problems(request.object)
+    response: dict[str, Any] = {"uid": request.uid, "allowed": not text}
+    if text:
         response["status"] = {"code": 422, "reason": "Invalid", "message": text[:1000]}
     return response
+
+
+def _document_problems(document: dict[str, Any]) -> str:
+    if document.get("kind") in PEERING_KINDS:
+        try:
+            parse_request(msgspec.convert(document, Resource))
+        except (Refused, msgspec.ValidationError) as error:
+            return str(error)
+        return ""
+    problems = (problem for problem in translate([document]).problems if problem.refused)
+    return "; ".join(f"{problem.field} {problem.reason}".strip() for problem in problems)
 
 
 class WebhookServer:
@@ -126,26 +138,20 @@ def _decode_and_review(raw: bytes, review: Callable[[AdmissionRequest], dict[str
     return web.Response(body=msgspec.json.encode(body), content_type="application/json")
 
 
-async def ensure_webhook_certificate(
-    api: KubernetesApi, namespace: str, secret: str, service: str
-) -> tuple[ssl.SSLContext, str]:
-    """Return the webhook's TLS context, and the CA by which the API server verifies it. Raises KubernetesError."""
+def generate_authority() -> dict[str, str]:
+    """Generate the CA by which the API server verifies the webhooks, as the data of a Secret."""
+    pair = create_authority(time.time(), VALIDITY_DAYS, common_name="lictor webhook")
+    return {AUTHORITY: pair.certificate, KEY: pair.key}
 
-    def generate() -> dict[str, str]:
-        pair = create_authority(time.time(), VALIDITY_DAYS, common_name="lictor webhook")
-        return {AUTHORITY: pair.certificate, KEY: pair.key}
 
-    stored = await ensure_secret(api, namespace, secret, generate, KEY)
+def webhook_context(stored: Mapping[str, str], namespace: str, service: str) -> ssl.SSLContext:
+    """Return the TLS context of the webhooks at a Service, with a new certificate of the `stored` CA."""
     names = (f"{service}.{namespace}.svc", f"{service}.{namespace}")
     pair = issue_certificate(
         CertificateAndKey(stored[AUTHORITY], stored[KEY]),
         CertificateSpec("server", dns_names=names, days=VALIDITY_DAYS - 1),
         time.time(),
     )
-    return _context(pair), stored[AUTHORITY]
-
-
-def _context(pair: CertificateAndKey) -> ssl.SSLContext:
     context = server_context()
     with tempfile.TemporaryDirectory() as folder:
         file = Path(folder, "pair.pem")

@@ -24,7 +24,8 @@ def manifests(flags: Flags) -> int:
     if problem := check_argument_count(flags):
         return fail(problem)
     settings = {name.replace("-", "_"): value for name, value in flags.values.items()}
-    settings["server_addresses"] = tuple(settings.pop("server_address"))
+    for name in [name for name, value in settings.items() if isinstance(value, list)]:
+        settings[f"{name}{'es' if name.endswith('s') else 's'}"] = tuple(settings.pop(name))
     try:
         print(manifests(Values(**settings)), end="")
     except InvalidValue as error:
@@ -62,7 +63,7 @@ def _create_injection(flags: Flags, ca: str) -> Any:
     defaults = Defaults(
         inject=values.get("inject-all", True),
         proxies=flags["proxies"],
-        transparent=flags["transparent"],
+        transparent=bool(flags["transparent"]),
         metrics=values.get("metrics", False),
     )
     return Injection(
@@ -136,10 +137,12 @@ def controller(flags: Flags) -> int:
     settings = Settings(
         injection=_create_injection(flags, ca),
         options=Options(sync=flags["sync"], tag=flags["sync-tag"], prefix=flags["sync-prefix"]),
+        decides_transparency=flags["transparent"] is None,
         listen=("", flags["port"]),
         reviewer=token_reviewer,
         show_in=flags["show-in"],
         gateways=flags["gateways"],
+        peering=flags["peering"],
     )
     scheme = "https" if ca else "http"
     urls = [f"{scheme}://{format_address(host, flags['http-port'])}" for host in flags["servers"].split(",")]

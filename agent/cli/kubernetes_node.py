@@ -16,7 +16,7 @@ from pathlib import Path
 from agent.cli.envoy import check_version, find_binary
 from agent.cli.errors import ApiError, CommandError
 from agent.cli.flags import Flags, fail
-from agent.cli.kubernetes_proxy import ADMIN_PORT, PROXY_TIMEOUT, READY_PORT, current_pod, read_service_account_token
+from agent.cli.kubernetes_proxy import ADMIN_PORT, PROXY_TIMEOUT, READY_PORT, current_pod, read_file
 from agent.cli.pod_login import PodIdentity, PodLogin, ServerPool
 from kubernetes_controller.injection import USER
 from kubernetes_controller.nodes.netns_listeners import SOCKET_NAME
@@ -142,9 +142,7 @@ class _LoginAttempt:
 def join(flags: Flags) -> int:
     """Join the proxy of this Pod's node, and wait until it serves the Pod, up to a timeout."""
     pod = current_pod()
-    credential = (
-        functools.partial(read_service_account_token, flags["bearer-token-file"]) if flags["auth-method"] else str
-    )
+    credential = functools.partial(read_file, flags["bearer-token-file"]) if flags["auth-method"] else str
     last_message, deadline = "", 0.0
     while True:
         try:

@@ -31,14 +31,14 @@ def run(flags: Flags) -> int:
     if not flags["servers"]:
         return fail("-servers must be set: this command is for Pods that lictor has changed")
     binary = find_binary(flags["envoy-binary"])
-    authority = os.environ.get("CONSUL_CACERT_PEM", "")
+    authority = read_file(flags["ca-file"]) if flags["ca-file"] else os.environ.get("CONSUL_CACERT_PEM", "")
     with tempfile.TemporaryDirectory() as temporary_directory:
         ca_file = ""
         if authority:
             ca_file = str(Path(temporary_directory, "ca.pem"))
             Path(ca_file).write_text(authority)
         servers = ServerPool(flags, ca_file)
-        credential = functools.partial(read_service_account_token, flags["bearer-token-file"])
+        credential = functools.partial(read_file, flags["bearer-token-file"])
         login = PodLogin(servers, pod, flags["auth-method"], credential, flags["service"], flags["number"])
         proxy = _wait_for_registration(login)
     settings = proxy["Proxy"].get("Config") or {}
@@ -84,8 +84,8 @@ def current_pod() -> PodIdentity:
     return PodIdentity(pod["POD_NAMESPACE"], pod["POD_NAME"], pod["POD_UID"], f"{pod['NODE_NAME']}-virtual")
 
 
-def read_service_account_token(file: str) -> str:
-    """Read the token of the Pod's service account. Raises Problem, as the kubelet may still be writing it."""
+def read_file(file: str) -> str:
+    """Read a file of one of the Pod's volumes. Raises CommandError, as the kubelet may still be writing it."""
     try:
         return Path(file).read_text().strip()
     except OSError as error:

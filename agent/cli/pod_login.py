@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from agent.cli.client import ApiClient
 from agent.cli.errors import ApiError, CommandError
 from agent.cli.flags import Flags
-from model.errors import ACL_NOT_FOUND
+from model.errors import ACL_DISABLED, ACL_NOT_FOUND
 from model.goerrors import format_address
 
 
@@ -83,7 +83,12 @@ class PodLogin:
     def attempt(self) -> dict[str, Any] | None:
         """Return the proxy's row with central defaults; None: it is not registered yet. Raises ApiError, Problem."""
         if self._auth_method and not self.token:
-            self.token = self._log_in()
+            try:
+                self.token = self._log_in()
+            except ApiError as error:
+                if ACL_DISABLED not in str(error):
+                    raise
+                self._auth_method = ""  # Manifests cannot know that of servers that run elsewhere.
         pod = self._pod
         query_filter = f'Kind != "" and Meta["pod-uid"] == "{pod.uid}"'
         if self._service:
@@ -101,15 +106,18 @@ class PodLogin:
             raise
         registration: dict[str, Any] | None = next(iter(result.get("Services") or ()), None)
         if registration is not None and self.token:
-            self._renew_early_token((registration.get("Proxy") or {}).get("DestinationServiceName") or "")
+            self._renew_early_token(registration)
         return registration
 
-    def _renew_early_token(self, service: str) -> None:
-        """Log in once more if the token does not say that the Pod is its service.
+    def _renew_early_token(self, registration: dict[str, Any]) -> None:
+        """Log in once more if the token may lack rights.
 
-        The right to be it comes before the registration, but perhaps after the login: a Pod may be several services.
+        They come before the registration, but perhaps after the login: a Pod may be several services, and a gateway
+        has a role, too.
         """
-        if service and service not in self._identities and not self._has_renewed:
+        service = (registration.get("Proxy") or {}).get("DestinationServiceName")
+        is_early = service not in self._identities if service else registration.get("Kind", "").endswith("-gateway")
+        if is_early and not self._has_renewed:
             self._has_renewed = True
             early_token, self.token = self.token, self._log_in()
             self._servers.request("POST", "/v1/acl/logout", early_token)

@@ -5,7 +5,7 @@ No part of it is a secret: those are generated where they are needed, in Secrets
 
 from collections.abc import Iterator
 
-from kubernetes_controller.manifests import controllers, nodes, parts, resources, servers
+from kubernetes_controller.manifests import controllers, installed_gateways, nodes, parts, resources, servers
 from kubernetes_controller.manifests.values import SECRET, TemplateValues, Values
 from kubernetes_controller.manifests.yaml_text import document, documents_if
 
@@ -33,4 +33,5 @@ def documents(choices: TemplateValues) -> Iterator[str]:
     yield from resources.documents()
     yield from documents_if(choices.own_servers, servers.documents(choices))
     yield from controllers.documents(choices)
+    yield from installed_gateways.documents(choices)
     yield from documents_if(choices.of_nodes, nodes.documents(choices))

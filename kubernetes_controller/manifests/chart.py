@@ -1,117 +1,83 @@
-"""The same installation as a Helm chart, with the names of consul-k8s's most used values. Pure.
+"""The same installation as a Helm chart. Pure.
 
 The documents are those of `lictor kubernetes manifests`, with Helm's expressions in the places of the values.
 """
 
 import json
-from collections.abc import Callable
-from typing import Any, NamedTuple
+from typing import Any
 
 from kubernetes_controller.manifests import documents
-from kubernetes_controller.manifests.values import OWN_API, PROXIES, SERVER, TemplateValues
-from kubernetes_controller.manifests.yaml_text import Commented, Expression, document
+from kubernetes_controller.manifests.chart_values import known_values, values_schema, values_tree
+from kubernetes_controller.manifests.values import (
+    OWN_API,
+    SERVER,
+    Gateway,
+    MeshGateway,
+    ServicePort,
+    TemplateValues,
+    Volume,
+)
+from kubernetes_controller.manifests.yaml_text import Commented, Expression, Loop, document
 
 MIN_KUBERNETES = (1, 28)
 """The oldest version in which Pods may have sidecars."""
 
-
-class _Setting(NamedTuple):
-    """A value of the chart: its path, default, description, and JSON schema."""
-
-    path: str
-    default: Any
-    meaning: str
-    schema: dict[str, Any]
-
-
-_TEXT: dict[str, Any] = {"type": "string"}
-_BOOL: dict[str, Any] = {"type": "boolean"}
-_NAME: dict[str, Any] = {"type": "string", "pattern": "^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$"}
-_SETTINGS = (
-    _Setting("global.datacenter", "dc1", "Name of the datacenter.", _NAME),
-    _Setting("global.image", "lictor", "Image of lictor, with Envoy.", {**_TEXT, "pattern": r"^\S+$"}),
-    _Setting("global.metrics.enabled", False, "Let Prometheus read the metrics of all proxies, at port 20200.", _BOOL),
-    _Setting(
-        "server.replicas",
-        3,
-        "How many servers run, each on a node of its own.",
-        {"type": "integer", "enum": [1, 3, 5, 7]},
-    ),
-    _Setting(
-        "server.storage", "10Gi", "Size of each server's disk.", {**_TEXT, "pattern": r"^[0-9]{1,9}([KMGTP]i?)?$"}
-    ),
-    _Setting(
-        "server.storageClass",
-        None,
-        "Class of the servers' disks; the cluster's default without it.",
-        {"type": ["string", "null"], "pattern": "^[a-z0-9.-]*$"},
-    ),
-    _Setting(
-        "externalServers.enabled",
-        False,
-        "Whether the servers run elsewhere. Their authority and a token have to be in the Secret `lictor` before.",
-        _BOOL,
-    ),
-    _Setting(
-        "externalServers.hosts",
-        [],
-        "Where they are.",
-        {"type": "array", "items": {**_TEXT, "pattern": "^[A-Za-z0-9.:-]+$"}},
-    ),
-    _Setting(
-        "externalServers.k8sAuthMethodHost",
-        None,
-        "Where they reach the API server, such as https://10.0.0.7:6443.",
-        {"type": ["string", "null"], "pattern": r"^(https://[A-Za-z0-9.:\[\]-]+)?$"},
-    ),
-    _Setting(
-        "connectInject.replicas", 2, "How many controllers run.", {"type": "integer", "minimum": 1, "maximum": 10}
-    ),
-    _Setting("connectInject.default", False, "Give every Pod a proxy that does not say no.", _BOOL),
-    _Setting(
-        "connectInject.transparentProxy.defaultEnabled",
-        False,
-        "Lead all connections of Pods through their proxies. It needs the right NET_ADMIN.",
-        _BOOL,
-    ),
-    _Setting(
-        "connectInject.proxies",
-        "pod",
-        "Whose proxies there are: pod, node, or both. Those of nodes need a namespace that allows privileged Pods.",
-        {"type": "string", "enum": list(PROXIES)},
-    ),
-    _Setting(
-        "connectInject.overrideAuthMethodName",
-        "kubernetes",
-        "Auth method with which Pods log in; Kubernetes clusters that share their servers need one each.",
-        _NAME,
-    ),
-    _Setting("apiGateway.enabled", False, "Run the Gateways of the Gateway API whose class says so.", _BOOL),
-    _Setting("syncCatalog.enabled", False, "Sync Services that are not in the mesh.", _BOOL),
-    _Setting("syncCatalog.default", True, "Sync all that do not say no; else they have to say yes.", _BOOL),
-    _Setting("syncCatalog.toConsul", True, "Put Services into the catalog.", _BOOL),
-    _Setting(
-        "syncCatalog.toK8S", True, "Show the catalog's other services as Services, in the release's namespace.", _BOOL
-    ),
-)
-
 _VARIABLES = {
-    "image": ".Values.global.image",
+    # `helm upgrade --reuse-values` has none of the values that an earlier chart lacked.
+    "values": f"mergeOverwrite (fromJson `{json.dumps(values_tree(lambda setting: setting.default))}`) .Values",
+    "image": "$values.global.image",
     "namespace": ".Release.Namespace",
-    "datacenter": ".Values.global.datacenter",
-    "external": ".Values.externalServers.enabled",
-    "hosts": 'join "," .Values.externalServers.hosts',
+    "datacenter": "$values.global.datacenter",
+    "external": "$values.externalServers.enabled",
+    "hosts": 'join "," $values.externalServers.hosts',
     "addresses": f'ternary $hosts (printf "{SERVER}.%s.svc" $namespace) $external',
-    "servers": "int .Values.server.replicas",
-    "storage": ".Values.server.storage",
-    "storageClass": '.Values.server.storageClass | default ""',
-    "controllers": "int .Values.connectInject.replicas",
-    "authMethod": ".Values.connectInject.overrideAuthMethodName",
-    "apiURL": f'.Values.externalServers.k8sAuthMethodHost | default "{OWN_API}"',
-    "proxies": ".Values.connectInject.proxies",
-    "sync": ".Values.syncCatalog.enabled",
+    "servers": "int $values.server.replicas",
+    "storage": "$values.server.storage",
+    "storageClass": '$values.server.storageClass | default ""',
+    "controllers": "int $values.connectInject.replicas",
+    "authMethod": "$values.connectInject.overrideAuthMethodName",
+    "apiURL": f'$values.externalServers.k8sAuthMethodHost | default "{OWN_API}"',
+    "proxies": "$values.connectInject.proxies",
+    "sync": "$values.syncCatalog.enabled",
+    "transparent": "$values.connectInject.transparentProxy.defaultEnabled",
+    "mesh": "$values.meshGateway",
 }
 """The variables that the documents read, so that their lines stay short."""
+
+
+def _gateway_fields(gateway: str, name: str) -> dict[str, Any]:
+    """Return the fields that all gateways have, from the values in a variable."""
+    return {
+        "name": f"{{{{ {gateway}.{name} }}}}",
+        "replicas": Expression(f"int {gateway}.replicas"),
+        "resources": Expression(f"toJson {gateway}.resources"),
+    }
+
+
+def _service_fields(gateway: str) -> dict[str, Any]:
+    given = f"({gateway}.service.annotations | default dict)"
+    parsed = f'ternary (fromYaml (toString {given})) {given} (kindIs "string" {given})'
+    return {
+        "service_type": f"{{{{ {gateway}.service.type }}}}",
+        "service_annotations": Expression(f"toJson ({parsed})"),
+    }
+
+
+def _port(port: str) -> ServicePort:
+    return ServicePort(
+        Expression(f"int {port}.port"), Expression(f"{port}.nodePort"), Expression(f"int {port}.nodePort")
+    )
+
+
+def _each_gateway(section: str, **fields: Any) -> Loop[Gateway]:
+    """Return the loop over the gateways of a section, whose values are in `$gateway`."""
+    actions = (
+        f"range ternary {section}.gateways list {section}.enabled",
+        f"$gateway := mergeOverwrite (deepCopy {section}.defaults) .",
+    )
+    return Loop(actions, Gateway(**_gateway_fields("$gateway", "name"), **fields))
+
+
 _CHOICES = TemplateValues(
     image="{{ $image }}",
     namespace="{{ $namespace }}",
@@ -130,12 +96,38 @@ _CHOICES = TemplateValues(
     several_servers=Expression("gt $servers 1"),
     several_controllers=Expression("gt $controllers 1"),
     names_storage=Expression("$storageClass"),
-    shows=Expression("and $sync .Values.syncCatalog.toK8S"),
-    gateways=Expression(".Values.apiGateway.enabled"),
-    inject_all=Expression(".Values.connectInject.default"),
-    transparent=Expression(".Values.connectInject.transparentProxy.defaultEnabled"),
-    sync=Expression("and $sync .Values.syncCatalog.toConsul .Values.syncCatalog.default"),
-    metrics=Expression(".Values.global.metrics.enabled"),
+    shows=Expression("and $sync $values.syncCatalog.toK8S"),
+    gateways=Expression("$values.apiGateway.enabled"),
+    inject_all=Expression("$values.connectInject.default"),
+    names_transparency=Expression('kindIs "bool" $transparent'),
+    transparent="{{ $transparent }}",
+    sync=Expression("and $sync $values.syncCatalog.toConsul $values.syncCatalog.default"),
+    metrics=Expression("$values.global.metrics.enabled"),
+    peering=Expression("$values.global.peering.enabled"),
+    has_mesh_gateway=Expression("$mesh.enabled"),
+    mesh_gateway=MeshGateway(
+        **_gateway_fields("$mesh", "consulServiceName"),
+        **_service_fields("$mesh"),
+        ports=(_port("$mesh.service"),),
+        wan_source="{{ $mesh.wanAddress.source }}",
+        wan_static="{{ $mesh.wanAddress.static }}",
+        wan_port=Expression("int $mesh.wanAddress.port"),
+        container_port=Expression("int $mesh.containerPort"),
+        has_host_port=Expression("$mesh.hostPort"),
+        host_port=Expression("int $mesh.hostPort"),
+    ),
+    ingress_gateways=_each_gateway(
+        "$values.ingressGateways",
+        **_service_fields("$gateway"),
+        ports=Loop(("range $port := $gateway.service.ports",), _port("$port")),
+    ),
+    terminating_gateways=_each_gateway(
+        "$values.terminatingGateways",
+        volumes=Loop(
+            ("range $gateway.extraVolumes",),
+            Volume("{{ .name }}", Expression('eq .type "secret"'), Expression('eq .type "configMap"')),
+        ),
+    ),
 )
 
 _NOTES = """\
@@ -143,8 +135,10 @@ _NOTES = """\
 {{- range $name, $value := .values }}
 {{- if not (hasKey $.known $name) }}
   {{ $.above }}{{ $name }}
-{{- else if and (kindIs "map" $value) (kindIs "map" (get $.known $name)) }}
-{{- include "lictor.unknown" (dict "values" $value "known" (get $.known $name) "above" (print $.above $name ".")) }}
+{{- else if kindIs "map" (get $.known $name) }}
+{{- range $item := ternary $value (list $value) (kindIs "slice" $value) }}
+{{- include "lictor.unknown" (dict "values" $item "known" (get $.known $name) "above" (print $.above $name ".")) }}
+{{- end }}
 {{- end }}
 {{- end }}
 {{- end -}}
@@ -170,41 +164,12 @@ def compose_chart(version: str) -> dict[str, str]:
         "appVersion": version,
         "kubeVersion": f">={MIN_KUBERNETES[0]}.{MIN_KUBERNETES[1]}.0-0",
     }
+    schema, defaults = values_schema(), values_tree(lambda setting: Commented(setting.meaning, setting.default))
     head = "".join(f"{{{{- ${name} := {text} }}}}\n" for name, text in _VARIABLES.items())
     return {
         "Chart.yaml": document("Made by `lictor kubernetes chart`.", metadata),
-        "values.yaml": document("The other values of consul-k8s have no effect.", _build_tree(_commented_default)),
-        "values.schema.json": json.dumps(_schema(), indent=2) + "\n",
+        "values.yaml": document("The other values of consul-k8s have no effect.", defaults),
+        "values.schema.json": json.dumps(schema, indent=2) + "\n",
         "templates/lictor.yaml": head + "".join(documents(_CHOICES)),
-        "templates/NOTES.txt": _NOTES.replace("KNOWN", json.dumps(_build_tree(lambda setting: True))),
+        "templates/NOTES.txt": _NOTES.replace("KNOWN", json.dumps(known_values(schema))),
     }
-
-
-def _commented_default(setting: _Setting) -> Commented:
-    return Commented(setting.meaning, setting.default)
-
-
-def _build_tree(leaf: Callable[[_Setting], Any]) -> dict[str, Any]:
-    """Return the tree of all settings, with `leaf` applied to each."""
-    tree: dict[str, Any] = {}
-    for setting in _SETTINGS:
-        *parents, name = setting.path.split(".")
-        subtree = tree
-        for parent in parents:
-            subtree = subtree.setdefault(parent, {})
-        subtree[name] = leaf(setting)
-    return tree
-
-
-def _schema() -> dict[str, Any]:
-    """Return the JSON schema of the values: Helm rejects invalid ones, and names them."""
-    schema: dict[str, Any] = {"$schema": "http://json-schema.org/draft-07/schema#", "type": "object"}
-    for setting in _SETTINGS:
-        *parents, name = setting.path.split(".")
-        subschema = schema
-        for parent in parents:
-            subschema = subschema.setdefault("properties", {}).setdefault(parent, {"type": "object"})
-        subschema.setdefault("properties", {})[name] = setting.schema
-    is_enabled = {"properties": {"enabled": {"const": True}}}
-    schema["properties"]["externalServers"] |= {"if": is_enabled, "then": {"properties": {"hosts": {"minItems": 1}}}}
-    return schema

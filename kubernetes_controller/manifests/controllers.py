@@ -13,6 +13,7 @@ from kubernetes_controller.manifests.yaml_text import Conditional, document, doc
 from mesh.documents.consul import GROUP
 
 IMPORTER_ROLE = "lictor-services"
+PEERING_ROLE = "lictor-peering"
 REVIEWER = "lictor-token-review"
 SYSTEM = ("kube-system", "kube-public", "kube-node-lease")
 _PORT = 8443
@@ -36,7 +37,13 @@ def documents(values: TemplateValues) -> Iterator[str]:
                 "create",
             ),
             parts.rule("", "coordination.k8s.io", "leases", "get update", [NAME]),
-            parts.rule("The authority of the webhook.", "core", "secrets", "get update", [NAME]),
+            parts.rule(
+                "The authority of the webhook, and the defaults of this installation.",
+                "core",
+                "secrets",
+                "get update",
+                [NAME],
+            ),
         ],
         namespace,
     )
@@ -49,6 +56,11 @@ def documents(values: TemplateValues) -> Iterator[str]:
         {"apiVersion": "v1", "kind": "Secret", "metadata": parts.metadata(NAME, namespace)},
     )
     yield from gateways.documents(values)
+    tokens = parts.rule(
+        "Peering tokens, in the namespaces of their documents.", "core", "secrets", f"{_READ} create patch delete"
+    )
+    # It is there without peering, too, and then empty: so the right ends, and uninstalling removes it in any case.
+    yield parts.rights("", PEERING_ROLE, namespace, Conditional(values.peering, [tokens], []), account=NAME)
     yield from _reviewer(namespace)
     ports = {"webhook": (443, _PORT)}
     yield parts.service("Where the API server asks about new Pods.", NAME, namespace, "controller", ports)
@@ -111,18 +123,19 @@ def _deployment(values: TemplateValues) -> str:
         f"-servers={values.addresses}",
         f"-datacenter={values.datacenter}",
         f"-image={values.image}",
-        "-ca-file=/etc/lictor/servers/ca.crt",
+        f"-ca-file={parts.AUTHORITY_FILE}",
         "-token-file=/etc/lictor/servers/token",
         "-token-review=/etc/lictor/token-review",
         f"-api-url={values.api_url}",
         f"-auth-method={values.auth_method}",
         f"-proxies={values.proxies}",
         Conditional(values.inject_all, "-inject-all"),
-        Conditional(values.transparent, "-transparent"),
+        Conditional(values.names_transparency, f"-transparent={values.transparent}"),
         Conditional(values.sync, "-sync"),
         Conditional(values.metrics, "-metrics"),
         Conditional(values.shows, f"-show-in={values.show_in}"),
         Conditional(values.gateways, "-gateways"),
+        Conditional(values.peering, "-peering"),
     ]
     container = {
         "name": "controller",
@@ -135,7 +148,7 @@ def _deployment(values: TemplateValues) -> str:
         "resources": {"requests": {"cpu": "50m", "memory": "128Mi"}},
         "securityContext": parts.CONTAINER_SECURITY,
         "volumeMounts": [
-            {"name": "servers", "mountPath": "/etc/lictor/servers", "readOnly": True},
+            parts.AUTHORITY_MOUNT,
             {"name": "token-review", "mountPath": "/etc/lictor/token-review", "readOnly": True},
             {"name": "tmp", "mountPath": "/tmp"},
         ],

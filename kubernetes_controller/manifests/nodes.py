@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from kubernetes_controller.injection import READY_PORT
 from kubernetes_controller.manifests import parts
-from kubernetes_controller.manifests.values import DATA_PORT, SECRET, XDS_PORT, TemplateValues
+from kubernetes_controller.manifests.values import DATA_PORT, XDS_PORT, TemplateValues
 from kubernetes_controller.manifests.yaml_text import Commented, Conditional, document
 
 NAME = "lictor-node"
@@ -39,7 +39,7 @@ def documents(values: TemplateValues) -> Iterator[str]:
             f"-http-port={DATA_PORT}",
             f"-grpc-port={XDS_PORT}",
             f"-datacenter={values.datacenter}",
-            "-ca-file=/etc/lictor/servers/ca.crt",
+            f"-ca-file={parts.AUTHORITY_FILE}",
             f"-networks={_NETWORKS}",
             f"-state={_STATE}",
             Conditional(values.metrics, f"-metrics-port={_METRICS}"),
@@ -58,11 +58,10 @@ def documents(values: TemplateValues) -> Iterator[str]:
         "volumeMounts": [
             {"name": "networks", "mountPath": _NETWORKS, "readOnly": True, "mountPropagation": "HostToContainer"},
             {"name": "state", "mountPath": _STATE},
-            {"name": "servers", "mountPath": "/etc/lictor/servers", "readOnly": True},
+            parts.AUTHORITY_MOUNT,
             {"name": "tmp", "mountPath": "/tmp"},
         ],
     }
-    authority = {"secretName": SECRET, "items": [{"key": "ca.crt", "path": "ca.crt"}]}
     pod = {
         "serviceAccountName": NAME,
         "automountServiceAccountToken": False,
@@ -77,7 +76,7 @@ def documents(values: TemplateValues) -> Iterator[str]:
                 "In memory: the tokens of the node's Pods, for the next proxy.",
                 {"name": "state", "hostPath": {"path": _STATE, "type": "DirectoryOrCreate"}},
             ),
-            {"name": "servers", "secret": authority},
+            parts.AUTHORITY_VOLUME,
             {"name": "tmp", "emptyDir": {"medium": "Memory", "sizeLimit": "16Mi"}},
         ],
     }

@@ -3,6 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from kubernetes_controller.manifests.values import SECRET
 from kubernetes_controller.manifests.yaml_text import Commented, Conditional, document
 
 NAME, COMPONENT = "app.kubernetes.io/name", "app.kubernetes.io/component"
@@ -122,6 +123,10 @@ POD_SECURITY = {
     "seccompProfile": {"type": "RuntimeDefault"},
 }
 """The security context of our Pods."""
+AUTHORITY_FILE = "/etc/lictor/servers/ca.crt"
+"""Where Pods find the servers' CA certificate that have the following volume and mount."""
+AUTHORITY_VOLUME = {"name": "servers", "secret": {"secretName": SECRET, "items": [{"key": "ca.crt", "path": "ca.crt"}]}}
+AUTHORITY_MOUNT = {"name": "servers", "mountPath": "/etc/lictor/servers", "readOnly": True}
 
 
 def field_variable(name: str, path: str) -> dict[str, Any]:

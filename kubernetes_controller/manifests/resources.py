@@ -1,8 +1,9 @@
-"""Custom resource definitions for configuration entries, with the names that consul-k8s gave them."""
+"""Custom resource definitions for configuration entries and peerings, with the names that consul-k8s gave them."""
 
 from collections.abc import Iterator
 from typing import Any
 
+from kubernetes_controller.definitions import PEERING_KINDS
 from kubernetes_controller.manifests import parts
 from kubernetes_controller.manifests.schemas import spec_schema
 from kubernetes_controller.manifests.yaml_text import document
@@ -13,6 +14,8 @@ _KINDS = {
     "IngressGateway": ("ingressgateways", "ingress-gateway"),
     "JWTProvider": ("jwtproviders", "jwt-provider"),
     "Mesh": ("meshes", ""),
+    "PeeringAcceptor": ("peeringacceptors", "peering-acceptor"),
+    "PeeringDialer": ("peeringdialers", "peering-dialer"),
     "ProxyDefaults": ("proxydefaults", "proxy-defaults"),
     "ServiceDefaults": ("servicedefaults", "service-defaults"),
     "ServiceIntentions": ("serviceintentions", "service-intentions"),
@@ -28,11 +31,14 @@ _COLUMNS = (
     ("Last Synced", "date", ".status.lastSyncedTime"),
     ("Age", "date", ".metadata.creationTimestamp"),
 )
+_STATE = ("State", "string", ".status.state")
 
 
 def documents() -> Iterator[str]:
     """Yield a definition for each kind."""
-    comment = "Configuration entries as documents. The servers judge them; the condition `Synced` says what they think."
+    comment = (
+        "Configuration entries and peerings as documents. Their condition `Synced` says whether they are in force."
+    )
     for kind, (plural, short) in _KINDS.items():
         names = {
             "kind": kind,
@@ -55,12 +61,13 @@ def documents() -> Iterator[str]:
 
 def _version(kind: str) -> dict[str, Any]:
     anything = {"type": "object", "x-kubernetes-preserve-unknown-fields": True}
+    columns = (*_COLUMNS, _STATE) if kind in PEERING_KINDS else _COLUMNS
     return {
         "name": "v1alpha1",
         "served": True,
         "storage": True,
         "subresources": {"status": {}},
-        "additionalPrinterColumns": [{"name": name, "type": form, "jsonPath": path} for name, form, path in _COLUMNS],
+        "additionalPrinterColumns": [{"name": name, "type": form, "jsonPath": path} for name, form, path in columns],
         "schema": {
             "openAPIV3Schema": {"type": "object", "properties": {"spec": spec_schema(kind), "status": anything}}
         },

@@ -1,7 +1,7 @@
-"""Schemas of documents that are configuration entries, as `kubectl explain` shows them.
+"""Schemas of our documents, as `kubectl explain` shows them.
 
-They are derived from the entries' structs. Unknown fields are accepted: the servers validate documents, and read
-other spellings of the fields, too.
+Those of configuration entries are derived from the entries' structs. Unknown fields are accepted there: the servers
+validate documents, and read other spellings of the fields, too.
 """
 
 import inspect
@@ -9,6 +9,7 @@ import re
 import typing
 from typing import Any
 
+from kubernetes_controller.definitions import ACCEPTOR, PEERING_KINDS
 from mesh.documents.consul import RESOURCES
 from model.codec import DURATION, READABLE_DURATION, Field, Wire, fields_of
 from model.gotime import GoTime
@@ -38,11 +39,29 @@ _DESTINATION: Schema = {
 
 def spec_schema(kind: str) -> Schema:
     """Return the schema of the `spec` of a kind of document, such as `ServiceIntentions`."""
+    if kind in PEERING_KINDS:
+        return _peering_schema(kind)
     entry = RESOURCES[kind]
     schema = _struct_schema(CONFIG_ENTRY_KINDS[entry], _ENTRY_FIELDS)
     if entry == "service-intentions":
         schema["properties"] = {"destination": _DESTINATION, **schema["properties"]}
     return schema
+
+
+def _peering_schema(kind: str) -> Schema:
+    def parent(description: str, **properties: Schema) -> Schema:
+        return {"type": "object", "description": description, "properties": properties}
+
+    secret = parent(
+        f"The Secret in this namespace that {'gets' if kind == ACCEPTOR else 'has'} the peering token.",
+        name={"type": "string"},
+        key={"type": "string", "description": "The token's key in the Secret."},
+        backend={"type": "string", "description": 'Must be "kubernetes".'},
+    )
+    side = "makes the token" if kind == ACCEPTOR else "connects with the peer's token"
+    return parent(
+        f"A peering, in which this cluster {side}.", peer=parent("It has the document's name.", secret=secret)
+    )
 
 
 def field_name(name: str) -> str:

@@ -1,10 +1,13 @@
 """The settings of an installation."""
 
 import re
+from collections.abc import Iterator
+from typing import Any
 
 import msgspec
 
-from kubernetes_controller.manifests.yaml_text import Condition, Expression
+from kubernetes_controller.installed_gateways import DEFAULT_PORT, MESH
+from kubernetes_controller.manifests.yaml_text import Condition, Expression, Loop
 
 DATA_PORT = 8501
 XDS_PORT = 8503
@@ -14,6 +17,14 @@ SERVER = "lictor-server"
 """The Service at which Pods reach servers that run in the cluster."""
 OWN_API = "https://kubernetes.default.svc"
 PROXIES = ("pod", "node", "both")
+SERVICE_TYPES = ("ClusterIP", "NodePort", "LoadBalancer")
+GATEWAY_NAME = "[a-z0-9]([a-z0-9-]{0,54}[a-z0-9])?"
+"""Shorter than other names: those of its objects begin with `lictor-`."""
+RESERVED_NAMES = ("controller", "default", "dns", "gateway", "node", "server", "servers")
+"""Gateways of these names would have the objects of something else."""
+GATEWAY_RESOURCES = {"requests": {"cpu": "100m", "memory": "100Mi"}}
+INGRESS_PORTS = (8080, 8443)
+WAN_PORT = 443
 _NAME = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
 
 
@@ -35,7 +46,8 @@ class Values(msgspec.Struct, frozen=True, kw_only=True):
     controllers: int = 2
     inject_all: bool = False
     """Whether Pods get a proxy unless they say no; else they have to say yes."""
-    transparent: bool = False
+    transparent: bool | None = None
+    """None: the controller decides."""
     proxies: str = "pod"
     """Whose proxies there are: `pod`, `node`, or `both`."""
     sync: bool = False
@@ -49,6 +61,17 @@ class Values(msgspec.Struct, frozen=True, kw_only=True):
     """Whether lictor runs the Gateways of the Gateway API."""
     show_in: str = ""
     """The namespace where the cluster's other services are shown as Services; "": nowhere."""
+    peering: bool = False
+    mesh_gateway: bool = False
+    mesh_gateway_service: str = "LoadBalancer"
+    mesh_gateway_address: str = ""
+    """HOST:PORT at which other clusters reach it, if not at its Service."""
+    ingress_gateways: tuple[str, ...] = ()
+    ingress_ports: tuple[str, ...] = ()
+    ingress_service: str = "ClusterIP"
+    terminating_gateways: tuple[str, ...] = ()
+    terminating_secrets: tuple[str, ...] = ()
+    gateway_replicas: int = 1
 
     def validate(self) -> None:
         """Raise ValueProblem if a value is invalid."""
@@ -80,10 +103,65 @@ class Values(msgspec.Struct, frozen=True, kw_only=True):
             raise InvalidValue(f"-proxies: must be {', '.join(PROXIES[:-1])} or {PROXIES[-1]}, not {self.proxies!r}")
         if not 1 <= self.controllers <= 10:
             raise InvalidValue("-controllers: must be from 1 to 10")
+        if problem := next(self._gateway_problems(), ""):
+            raise InvalidValue(problem)
+
+    def _gateway_problems(self) -> Iterator[str]:
+        taken = {*RESERVED_NAMES, *([MESH] if self.mesh_gateway else [])}
+        for flag, names in (("ingress", self.ingress_gateways), ("terminating", self.terminating_gateways)):
+            for name in names:
+                if re.fullmatch(GATEWAY_NAME, name) is None:
+                    yield f"-{flag}-gateway: {name!r} is not a name of at most 56 of a-z, 0-9 and '-'"
+                if name in taken or name.startswith("lictor-"):
+                    yield f"-{flag}-gateway: something else has the name {name!r}"
+                taken.add(name)
+        for flag, kind in (("mesh-gateway", self.mesh_gateway_service), ("ingress", self.ingress_service)):
+            if kind not in SERVICE_TYPES:
+                yield f"-{flag}-service: must be one of {', '.join(SERVICE_TYPES)}, not {kind!r}"
+        yield from (f"-ingress-port: {port!r} is not a port" for port in self.ingress_ports if not _is_port(port))
+        for name in self.terminating_secrets:
+            if re.fullmatch(GATEWAY_NAME, name) is None:
+                yield f"-terminating-secret: {name!r} is not a name of at most 56 of a-z, 0-9 and '-'"
+        host, _, port = self.mesh_gateway_address.rpartition(":")
+        if self.mesh_gateway_address and not (
+            re.fullmatch(r"[A-Za-z0-9.-]+|\[[0-9A-Fa-f:]+]", host) and _is_port(port)
+        ):
+            yield f"-mesh-gateway-address: {self.mesh_gateway_address!r} is not HOST:PORT"
+        if not 1 <= self.gateway_replicas <= 100:
+            yield "-gateway-replicas: must be from 1 to 100"
+        for flag, value, needed, gateway in (
+            ("mesh-gateway-address", self.mesh_gateway_address, "mesh", self.mesh_gateway),
+            ("ingress-port", self.ingress_ports, "ingress", self.ingress_gateways),
+            ("terminating-secret", self.terminating_secrets, "terminating", self.terminating_gateways),
+        ):
+            if value and not gateway:
+                yield f"-{flag} needs -{needed}-gateway"
 
     def template_values(self) -> "TemplateValues":
         """Return the values that the documents are made of."""
+        host, _, port = self.mesh_gateway_address.rpartition(":")
+        ports = tuple(ServicePort(port) for port in dict.fromkeys(map(int, self.ingress_ports)) or INGRESS_PORTS)
+        secrets = tuple(Volume(name) for name in dict.fromkeys(self.terminating_secrets))
+        replicas = self.gateway_replicas
         return TemplateValues(
+            peering=self.peering,
+            has_mesh_gateway=self.mesh_gateway,
+            mesh_gateway=MeshGateway(
+                name=MESH,
+                replicas=replicas,
+                service_type=self.mesh_gateway_service,
+                ports=(ServicePort(WAN_PORT),),
+                wan_source="Static" if host else "Service",
+                wan_static=host.strip("[]"),
+                wan_port=int(port or WAN_PORT),
+            ),
+            ingress_gateways=tuple(
+                Gateway(name=name, replicas=replicas, service_type=self.ingress_service, ports=ports)
+                for name in self.ingress_gateways
+            ),
+            terminating_gateways=tuple(
+                Gateway(name=name, replicas=replicas, volumes=secrets) for name in self.terminating_gateways
+            ),
             image=self.image,
             namespace=self.namespace,
             datacenter=self.datacenter,
@@ -104,10 +182,54 @@ class Values(msgspec.Struct, frozen=True, kw_only=True):
             proxies=self.proxies,
             of_nodes=self.proxies != "pod",
             inject_all=self.inject_all,
-            transparent=self.transparent,
+            names_transparency=self.transparent is not None,
+            transparent=str(self.transparent).lower(),
             sync=self.sync,
             metrics=self.metrics,
         )
+
+
+def _is_port(text: str) -> bool:
+    return re.fullmatch("[1-9][0-9]{0,4}", text) is not None and int(text) < 1 << 16
+
+
+class ServicePort(msgspec.Struct, frozen=True):
+    """A port of a gateway's Service."""
+
+    port: int | Expression
+    has_node_port: Condition = False
+    node_port: int | Expression = 0
+
+
+class Volume(msgspec.Struct, frozen=True):
+    """A Secret or ConfigMap whose files a gateway has."""
+
+    name: str
+    is_secret: Condition = True
+    is_config_map: Condition = False
+
+
+class Gateway(msgspec.Struct, frozen=True, kw_only=True):
+    """The values of a mesh, ingress or terminating gateway."""
+
+    name: str
+    replicas: int | Expression
+    resources: dict[str, Any] | Expression = msgspec.field(default_factory=GATEWAY_RESOURCES.copy)
+    service_type: str = ""
+    service_annotations: dict[str, str] | Expression = {}
+    ports: tuple[ServicePort, ...] | Loop[ServicePort] = ()
+    volumes: tuple[Volume, ...] | Loop[Volume] = ()
+
+
+class MeshGateway(Gateway, frozen=True, kw_only=True):
+    """The values of the mesh gateway; those of `wan` say where other clusters reach it."""
+
+    wan_source: str
+    wan_static: str
+    wan_port: int | Expression
+    container_port: int | Expression = DEFAULT_PORT
+    has_host_port: Condition = False
+    host_port: int | Expression = 0
 
 
 class TemplateValues(msgspec.Struct, frozen=True, kw_only=True):
@@ -135,6 +257,12 @@ class TemplateValues(msgspec.Struct, frozen=True, kw_only=True):
     shows: Condition
     gateways: Condition
     inject_all: Condition
-    transparent: Condition
+    names_transparency: Condition
+    transparent: str
     sync: Condition
     metrics: Condition
+    peering: Condition
+    has_mesh_gateway: Condition
+    mesh_gateway: MeshGateway
+    ingress_gateways: tuple[Gateway, ...] | Loop[Gateway]
+    terminating_gateways: tuple[Gateway, ...] | Loop[Gateway]

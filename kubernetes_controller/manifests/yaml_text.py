@@ -1,13 +1,15 @@
 """Writes readable YAML: in the given order, with comments.
 
-Parts may depend on a condition. It is evaluated here, or left to Helm as an `Expression`: so the manifests and the
-chart are the same text.
+Parts may depend on a condition, or be repeated. That is evaluated here, or left to Helm as an `Expression` or a
+`Loop`: so the manifests and the chart are the same text.
 """
 
 import json
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import Any, Generic, NamedTuple, TypeVar
+
+T = TypeVar("T")
 
 _PLAIN_SCALAR = re.compile(r"[A-Za-z/][A-Za-z0-9_./ (),-]*[A-Za-z0-9)]|[A-Za-z]")
 _RESERVED_WORD = re.compile(r"(?i)true|false|yes|no|on|off|null|y|n")
@@ -40,6 +42,33 @@ class Conditional(NamedTuple):
     condition: Condition
     value: Any
     otherwise: Any = None
+
+
+class Loop(NamedTuple, Generic[T]):
+    """A list that only Helm knows: the actions that begin its `range`, and an item with expressions for its values."""
+
+    actions: tuple[str, ...]
+    item: T
+
+    def lines(self) -> Iterator[str]:
+        """Yield the lines that begin the loop."""
+        return (f"{{{{- {action} }}}}" for action in self.actions)
+
+
+def items_for(items: tuple[T, ...] | Loop[T], compose: Callable[[T], Any]) -> list[Any]:
+    """Return items of a list, one for each of some values."""
+    return [Loop(items.actions, compose(items.item))] if isinstance(items, Loop) else list(map(compose, items))
+
+
+def documents_for(items: tuple[T, ...] | Loop[T], compose: Callable[[T], Iterable[str]]) -> Iterator[str]:
+    """Yield documents for each of some values."""
+    if isinstance(items, Loop):
+        yield from (f"{line}\n" for line in items.lines())
+        yield from compose(items.item)
+        yield "{{- end }}\n"
+    else:
+        for item in items:
+            yield from compose(item)
 
 
 def documents_if(condition: Condition, documents: Iterable[str]) -> Iterator[str]:
@@ -83,7 +112,10 @@ def _lines(value: Any) -> Iterator[str]:
             yield from _entry_lines(f"{_scalar(key)}:", item)
     elif isinstance(value, Sequence) and not isinstance(value, str | Expression) and value:
         for item in value:
-            yield from _conditional_lines(item, _item_lines) if isinstance(item, Conditional) else _item_lines(item)
+            if isinstance(item, Loop):
+                yield from (*item.lines(), *_item_lines(item.item), "{{- end }}")
+            else:
+                yield from _conditional_lines(item, _item_lines) if isinstance(item, Conditional) else _item_lines(item)
     else:
         yield _scalar(value)
 

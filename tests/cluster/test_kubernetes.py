@@ -24,6 +24,7 @@ from urllib.request import urlopen
 
 import pytest
 
+from kubernetes_controller.webhook import generate_authority
 from tests.support.kubernetes.app import APP, ask
 from tests.support.kubernetes.containers import DYING
 from tests.support.kubernetes.control_plane import HOST, PORT, ControlPlane
@@ -261,6 +262,14 @@ def test_transparent_proxies_take_all_connections_of_their_pods(kubernetes: Cont
     kubernetes.kubectl("delete", "deployment", "clear-1", "hidden-1", "open-1", "--wait=false")
 
 
+def test_a_namespace_that_would_refuse_a_transparent_proxy_gets_another_one(kubernetes: ControlPlane) -> None:
+    kubernetes.kubectl("create", "namespace", "strict")
+    kubernetes.kubectl("label", "namespace", "strict", "pod-security.kubernetes.io/enforce=baseline")
+    kubernetes.kubectl("apply", "-n", "strict", "-f", "-", text=workload("careful", "careful"))
+    kubernetes.until(lambda: "NET_ADMIN" in events(kubernetes, "NotTransparent", "strict"), "its Pod runs, and is told")
+    kubernetes.kubectl("delete", "namespace", "strict", "--wait=false")
+
+
 def test_a_pod_of_a_stateful_set_is_called_by_its_name(kubernetes: ControlPlane) -> None:
     """Callers reach that Pod through the mesh, at each of its ports."""
     allowed = {"destination": {"name": "db"}, "sources": [{"name": "client", "action": "allow"}]}
@@ -270,7 +279,7 @@ def test_a_pod_of_a_stateful_set_is_called_by_its_name(kubernetes: ControlPlane)
     service["spec"]["clusterIP"] = "None"
     pods["kind"], pods["metadata"]["name"], pods["spec"]["serviceName"] = "StatefulSet", "db", "db"
     kubernetes.apply("\n---\n".join(map(json.dumps, (account, service, pods))))
-    kubernetes.apply(workload("client", "client", transparent_proxy="true"))
+    kubernetes.apply(workload("client", "client"))
     rolled_out(kubernetes, "statefulset", "db")
     rolled_out(kubernetes, "deployment", "client-1")
     address = kubernetes.get("pod", "db-1")["status"]["podIP"]  # What its name `db-1.db` resolves to.
@@ -583,6 +592,7 @@ def test_helm_installs_and_removes_the_same(kubernetes: ControlPlane, tmp_path: 
 
 
 def test_servers_may_run_outside_the_cluster(kubernetes: ControlPlane, tmp_path: Path) -> None:
+    """The controller's Secret is as 0.4.0 left it, so proxies do not become transparent."""
     for words in (["ca", "create"], ["cert", "create", "-server", f"-additional-ipaddress={VM}"]):
         subprocess.run([*LICTOR, "tls", *words], cwd=tmp_path, check=True, capture_output=True)
     token = str(uuid.uuid4())
@@ -608,6 +618,8 @@ def test_servers_may_run_outside_the_cluster(kubernetes: ControlPlane, tmp_path:
             kubernetes.kubectl("create", "namespace", "lictor")
             made = [f"--from-file=ca.crt={tmp_path}/consul-agent-ca.pem", f"--from-file={tmp_path}/token"]
             kubernetes.kubectl("-n", "lictor", "create", "secret", "generic", "lictor", *made)
+            earlier = [f"--from-literal={key}={value}" for key, value in generate_authority().items()]
+            kubernetes.kubectl("-n", "lictor", "create", "secret", "generic", "lictor-controller", *earlier)
             place = (f"-server-address={VM}", f"-api-url=https://{HOST}:{PORT}")
             kubernetes.apply(manifests("-servers=0", "-controllers=1", *place))
             rolled_out(kubernetes, "deployment", "lictor-controller", "lictor")
@@ -619,6 +631,7 @@ def test_servers_may_run_outside_the_cluster(kubernetes: ControlPlane, tmp_path:
             rolled_out(kubernetes, "deployment", "shop-1")
             with kubernetes.inside(pod_of(kubernetes, "shop")):
                 assert kubernetes.until(lambda: ask(5000), "shop reaches web") == "hello from web"
+            assert "lictor-redirect" not in kubernetes.kubectl("get", "pods", "-o", "yaml")
         finally:
             server.kill()
             server.wait()

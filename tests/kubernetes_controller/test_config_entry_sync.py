@@ -9,7 +9,12 @@ import pytest
 import yaml
 
 from kubernetes_controller.api import KubernetesApi
-from kubernetes_controller.cluster_names import ClusterNames, find_foreign_documents, with_documented_services
+from kubernetes_controller.cluster_names import (
+    ClusterNames,
+    find_foreign_documents,
+    routed_addresses,
+    with_documented_services,
+)
 from kubernetes_controller.config_entry_sync import _to_written
 from kubernetes_controller.documents import synced_status
 from kubernetes_controller.gateways.gateways import Destinations
@@ -470,3 +475,13 @@ def test_servers_translate_documents_as_the_controller_does() -> None:
     }
     assert found == {one.key: one.entry for one in here.entries}
     assert found["service-splitter", "own"].splits[0].service == "first", "the older route counts"
+
+
+def test_a_service_that_fails_over_has_its_address_before_its_last_pod_ends() -> None:
+    services = Informer(cast(KubernetesApi, None), "", Service)
+    services._store(("default", "web"), Service(Metadata("web", "default"), ServiceSpec(cluster_ip="10.96.0.9")))
+    meshed = MeshServices(lambda: None)
+    proxy = {"Kind": "connect-proxy", "Proxy": {"DestinationServiceName": "web"}}
+    meshed.update(("default", "web"), {("n", "web"): {"Service": proxy, "Check": {"Status": "passing"}}})
+    for spec, expected in (("", {}), ("failover: {'*': {targets: [{peer: west}]}}", {"web": "10.96.0.9"})):
+        assert routed_addresses(translate([yaml.safe_load(RESOLVER % spec)]), services, meshed) == expected

@@ -22,12 +22,17 @@ _KUBECONFIG = F(
 )
 _TRANSPARENT = F(
     "transparent",
-    "Redirect all connections of Pods through their proxies, unless an annotation disables it.",
+    "Redirect all connections of Pods through their proxies, unless an annotation disables it. Without this flag, new "
+    "installations do so where Pods would run with it.",
     "bool",
-    False,
+    None,
 )
 _METRICS = F("metrics", "Serve the metrics of all proxies for Prometheus, at port 20200.", "bool", False)
 _GATEWAYS = F("gateways", "Run Gateways of the Gateway API with lictor's class.", "bool", False)
+_PEERING = F(
+    "peering", "Let PeeringAcceptors and PeeringDialers take effect. It needs access to all Secrets.", "bool", False
+)
+_SERVICE_TYPES = "|ClusterIP|NodePort|LoadBalancer|"
 _SHOW = F("show-in", "Namespace in which to create Services for the catalog's other services.")
 _BEARER = F(
     "bearer-token-file",
@@ -66,11 +71,19 @@ COMMANDS: dict[str, Command] = {
             _METHOD,
             F("controllers", "Number of controllers.", "count", 2),
             F("datacenter", "Name of the datacenter.", default="dc1"),
+            F("gateway-replicas", "Number of Pods of each mesh, ingress and terminating gateway.", "count", 1),
             _GATEWAYS,
             _IMAGE,
+            F("ingress-gateway", "Name of an ingress gateway to run.", "list"),
+            F("ingress-port", "Port of the ingress gateways' Services. By default, 8080 and 8443.", "list"),
+            F("ingress-service", "Type of the ingress gateways' Services.", default="ClusterIP", names=_SERVICE_TYPES),
             F("inject-all", "Add a proxy to every Pod unless its annotation disables it.", "bool", False),
+            F("mesh-gateway", "Run a mesh gateway, through which other clusters call this one.", "bool", False),
+            F("mesh-gateway-address", "HOST:PORT at which other clusters reach it. By default, that of its Service."),
+            F("mesh-gateway-service", "Type of its Service.", default="LoadBalancer", names=_SERVICE_TYPES),
             _METRICS,
             F("namespace", "Namespace of the installation.", default="lictor"),
+            _PEERING,
             _PROXIES,
             F("server-address", "Address of a server outside the cluster, with -servers=0.", "list"),
             F("servers", "Number of servers in the cluster, each on its own node; 0: none.", "count", 3),
@@ -78,6 +91,8 @@ COMMANDS: dict[str, Command] = {
             F("storage", "Size of each server's disk.", default="10Gi"),
             F("storage-class", "Storage class of the servers' disks. By default, the cluster's."),
             F("sync", "Also register Services outside the mesh in the catalog.", "bool", False),
+            F("terminating-gateway", "Name of a terminating gateway to run.", "list"),
+            F("terminating-secret", "Secret whose files terminating gateways have in /consul/userconfig/NAME.", "list"),
             _TRANSPARENT,
         ),
         about="""
@@ -111,7 +126,7 @@ The chart contains the manifests of `lictor kubernetes manifests`. Its values ha
             _CA,
             _LOGIN,
             _PROXIES,
-            _TRANSPARENT,
+            F("transparent", "Redirect all connections of Pods, unless an annotation disables it.", "bool", False),
         ),
         about="""
 Use this if you may not install webhooks. It adds proxies to Pods, Deployments and the like, unless the annotation
@@ -138,6 +153,7 @@ consul.hashicorp.com/connect-inject disables it, and prints all other manifests 
             F("log-level", "Lowest level to log.", default="info", names="|trace|debug|info|warn|error|"),
             _METRICS,
             F("namespace", "Namespace of the controller's own objects. By default, that of its Pod."),
+            _PEERING,
             F("port", "Port of the webhook.", "count", 8443),
             _PROXIES,
             *_SERVERS,
@@ -180,6 +196,11 @@ token, and stores them in a Secret.
             *_SERVERS,
             _LOGIN,
             _BEARER,
+            F(
+                "ca-file",
+                "File with the servers' CA certificates. By default, CONSUL_CACERT_PEM has them.",
+                names="file",
+            ),
             F("envoy-binary", "Envoy's binary. By default, the installed one.", names="file"),
             F("metrics-path", "Path for Prometheus.", default="/metrics"),
             _NUMBER,

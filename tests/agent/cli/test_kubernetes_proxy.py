@@ -55,14 +55,27 @@ def test_a_token_from_before_the_pod_was_its_service_is_renewed() -> None:
     assert (login.token, servers.ended) == ("late", ["early"])
 
 
+class Open:
+    """They have no access control."""
+
+    def request(self, method: str, path: str, token: str = "", body: Any = None, **query: Any) -> Any:
+        """Refuse a login, or find the gateway."""
+        if path == "/v1/acl/login":
+            raise ApiError("Unexpected response code: 401 (ACL support disabled)", 401)
+        return {"Services": [{"ID": "gateway-1", "Kind": "mesh-gateway"}]}
+
+
+def test_a_gateway_needs_no_token_where_there_are_none() -> None:
+    login = PodLogin(cast(ServerPool, Open()), POD, "kubernetes", lambda: "credential")
+    assert login.attempt() is not None and not login.token
+
+
 def test_it_waits_for_its_credential_and_logs_in_again_when_its_token_is_gone(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     file, servers = tmp_path / "token", Forgetful()
     monkeypatch.setattr(kubernetes_proxy.time, "sleep", lambda seconds: file.write_text("credential\n"))
-    login = PodLogin(
-        cast(ServerPool, servers), POD, "kubernetes", lambda: kubernetes_proxy.read_service_account_token(str(file))
-    )
+    login = PodLogin(cast(ServerPool, servers), POD, "kubernetes", lambda: kubernetes_proxy.read_file(str(file)))
     proxy = kubernetes_proxy._wait_for_registration(login)
     assert (login.token, proxy["ID"], servers.logins) == ("token 2", "web-1-web-sidecar-proxy", ["credential"] * 2)
     said = capsys.readouterr().err

@@ -42,12 +42,44 @@ EVERYTHING: dict[str, Any] = {
     "connectInject": {"default": True, "proxies": "node", "replicas": 1, "transparentProxy": {"defaultEnabled": True}},
     "syncCatalog": {"enabled": True},
 }
+GATEWAYS: dict[str, Any] = {
+    "global": {"peering": {"enabled": True}},
+    "meshGateway": {"enabled": True, "replicas": 2, "wanAddress": {"source": "Static", "static": "::2", "port": 9}},
+    "ingressGateways": {
+        "enabled": True,
+        "defaults": {"replicas": 2, "service": {"type": "NodePort", "ports": [{"port": 80}]}},
+        "gateways": [{"name": "a"}, {"name": "1"}],
+    },
+    "terminatingGateways": {
+        "enabled": True,
+        "gateways": [{"name": "out", "replicas": 2, "extraVolumes": [{"type": "secret", "name": "ca"}]}],
+    },
+}
 
 
 @pytest.mark.parametrize(
     ("given", "values"),
     [
         ({}, Values()),
+        (
+            {"connectInject": {"transparentProxy": {"defaultEnabled": False}}, "ingressGateways": {"enabled": True}},
+            Values(transparent=False, ingress_gateways=("ingress-gateway",)),
+        ),
+        ({"syncCatalog": {"enabled": True, "default": False, "toK8S": False}}, Values()),
+        (
+            GATEWAYS,
+            Values(
+                peering=True,
+                gateway_replicas=2,
+                mesh_gateway=True,
+                mesh_gateway_address="[::2]:9",
+                ingress_gateways=("a", "1"),
+                ingress_service="NodePort",
+                ingress_ports=("80",),
+                terminating_gateways=("out",),
+                terminating_secrets=("ca",),
+            ),
+        ),
         (
             EVERYTHING,
             Values(
@@ -86,11 +118,41 @@ def test_helm_makes_the_same_documents(folder: Path, given: dict[str, Any], valu
         ({"server": {"replicas": 2}}, "replicas"),
         ({"externalServers": {"enabled": True}}, "hosts"),
         ({"global": {"datacenter": "East 1"}}, "datacenter"),
+        ({"meshGateway": {"wanAddress": {"source": "Static"}}}, "static"),
+        ({"ingressGateways": {"gateways": [{"name": "server"}]}}, "name"),
     ],
 )
 def test_helm_names_values_that_make_no_sense(folder: Path, given: dict[str, Any], named: str) -> None:
     done = rendered(folder, given)
     assert done.returncode and named in done.stderr
+
+
+def test_a_gateway_may_differ_from_the_defaults(folder: Path) -> None:
+    own = {"name": "b", "service": {"annotations": {"c": "d"}, "ports": [{"port": 81, "nodePort": 30081}]}}
+    ingress = {
+        "enabled": True,
+        "defaults": {"service": {"annotations": '"a": "b"\n'}},
+        "gateways": [own, {"name": "c"}],
+    }
+    out = {"enabled": True, "defaults": {"extraVolumes": [{"type": "configMap", "name": "ca"}]}}
+    done = rendered(folder, {"ingressGateways": ingress, "terminatingGateways": out})
+    assert not done.returncode, done.stderr
+    found = by_name(done.stdout)
+    first, second = found["Service", "lictor-b"], found["Service", "lictor-c"]
+    assert (first["metadata"]["annotations"], second["metadata"]["annotations"]) == ({"c": "d"}, {"a": "b"})
+    assert first["spec"]["ports"] == [{"name": "port-81", "port": 81, "targetPort": 81, "nodePort": 30081}]
+    assert [port["port"] for port in second["spec"]["ports"]] == [8080, 8443]
+    volumes = found["Deployment", "lictor-terminating-gateway"]["spec"]["template"]["spec"]["volumes"]
+    assert volumes[-1] == {"name": "files-ca", "configMap": {"name": "ca"}}
+
+
+def test_values_that_an_earlier_chart_lacked_have_their_defaults(folder: Path, tmp_path: Path) -> None:
+    """`helm upgrade --reuse-values` does not read the new chart's values.yaml."""
+    bare = shutil.copytree(folder, tmp_path / "lictor")
+    (bare / "values.yaml").unlink()
+    done = rendered(bare, {"server": {"replicas": 1}})
+    assert not done.returncode, done.stderr
+    assert by_name(done.stdout) == by_name(manifests(Values(servers=1)))
 
 
 def test_helm_names_values_that_have_no_effect(folder: Path, tmp_path: Path) -> None:
@@ -106,6 +168,7 @@ def test_helm_names_values_that_have_no_effect(folder: Path, tmp_path: Path) -> 
         text: str = by_name(done.stdout)["Notes", "x"]["text"]
         return text
 
-    assert "rollout status" in notes(EVERYTHING) and "WARNING" not in notes(EVERYTHING)
-    told = notes({**EVERYTHING, "meshGateway": {"enabled": True}, "server": {"replicas": 3, "extraConfig": "{}"}})
-    assert told.partition("WARNING")[2].split()[-2:] == ["meshGateway", "server.extraConfig"], told
+    assert "rollout status" in notes(EVERYTHING) and "WARNING" not in notes(EVERYTHING) + notes(GATEWAYS)
+    ingress = {"gateways": [{"name": "a", "affinity": "b", "resources": {"limits": {"cpu": 1}}}]}
+    told = notes({"cni": {"enabled": True}, "ingressGateways": ingress, "server": {"replicas": 3, "extraConfig": "{}"}})
+    assert told.partition("):")[2].split() == ["cni", "ingressGateways.gateways.affinity", "server.extraConfig"], told

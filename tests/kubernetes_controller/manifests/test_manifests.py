@@ -74,9 +74,12 @@ def test_what_one_choice_adds_for_the_whole_cluster_goes_with_any_other() -> Non
     """Manifests are deleted without the flags with which they were applied."""
     plain = objects()
     more = objects(gateways=True, proxies="both", sync=True, show_in="lictor", metrics=True, inject_all=True)
+    more |= objects(
+        gateways=True, peering=True, mesh_gateway=True, ingress_gateways=("a",), terminating_gateways=("b",)
+    )
     assert not [key for key, one in more.items() if "namespace" not in one["metadata"] and key not in plain]
-    assert plain["ClusterRole", "lictor-gateways"]["rules"] == []
-    assert more["ClusterRole", "lictor-gateways"]["rules"]
+    for role in ("lictor-gateways", "lictor-peering"):
+        assert more["ClusterRole", role]["rules"] and plain["ClusterRole", role]["rules"] == []
 
 
 @pytest.mark.parametrize(
@@ -89,6 +92,13 @@ def test_what_one_choice_adds_for_the_whole_cluster_goes_with_any_other() -> Non
         ({"storage": "much"}, "-storage"),
         ({"controllers": 0}, "-controllers"),
         ({"proxies": "all"}, "-proxies"),
+        ({"ingress_gateways": ("In",)}, "-ingress-gateway: 'In' is not a name"),
+        ({"ingress_gateways": ("a",), "terminating_gateways": ("a",)}, "something else has the name 'a'"),
+        ({"ingress_gateways": ("controller",)}, "something else has the name"),
+        ({"ingress_gateways": ("a",), "ingress_ports": ("65536",)}, "-ingress-port"),
+        ({"ingress_ports": ("80",)}, "-ingress-port needs -ingress-gateway"),
+        ({"mesh_gateway": True, "mesh_gateway_address": "a"}, "is not HOST:PORT"),
+        ({"mesh_gateway_service": "ExternalName"}, "-mesh-gateway-service"),
     ],
 )
 def test_senseless_values_are_named(values: dict[str, Any], reason: str) -> None:

@@ -56,8 +56,12 @@ def need_kubernetes() -> Path:
 class ControlPlane:
     """etcd, API server, controller manager and a kubelet; a context manager."""
 
-    def __init__(self, folder: Path, images: Mapping[str, Sequence[str]] | None) -> None:
-        """`images`: by the beginning of an image's name, the command that it stands for; None: nobody runs Pods."""
+    def __init__(self, folder: Path, images: Mapping[str, Sequence[str]] | None, outside: str = "") -> None:
+        """`images`: by the beginning of an image's name, the command that it stands for; None: nobody runs Pods.
+
+        `outside` begins the addresses of load balancers, such as `10.200.1`; without it they are those of Services.
+        """
+        self.outside = outside
         self.program = need_kubernetes()
         self.folder = folder
         self.kubeconfig = folder / "kubeconfig"
@@ -212,7 +216,9 @@ class ControlPlane:
             subprocess.run(["ip", "netns", "add", name], check=True)
             subprocess.run(["ip", "netns", "delete", name], check=True)
         words = (sys.executable, "-m", "tests.support.kubernetes.kubelet", self.kubeconfig, images, self.folder / "run")
-        self._start("kubelet", *MOUNTING, self.folder, *words, environment={"PYTHONPATH": str(ROOT)})
+        self._start(
+            "kubelet", *MOUNTING, self.folder, *words, environment={"PYTHONPATH": str(ROOT), "OUTSIDE": self.outside}
+        )
 
     # What tests do
 
@@ -278,6 +284,7 @@ class ControlPlane:
                 f"-n {namespace} link set lo up",
                 f"-n {namespace} addr add {address}/16 dev eth0",
                 f"-n {namespace} link set eth0 up",
+                f"-n {namespace} route add default via {HOST}",
             ):
                 subprocess.run(["ip", *words.split()], check=True, capture_output=True)
         try:

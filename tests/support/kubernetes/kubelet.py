@@ -39,6 +39,8 @@ PROJECT = Path(__file__).parents[3]
 NODES = ("n1", "n2")
 USABLE = "10."
 """Begins the addresses that the load balancer may give to a Service."""
+OUTSIDE = os.environ.get("OUTSIDE", "")
+"""The first three numbers of the addresses of load balancers, where other clusters reach this one."""
 NETWORKS = "/var/run/netns"
 """Where a node's programs find the networks of its Pods, as container runtimes have it."""
 ASKED = 10250
@@ -334,6 +336,8 @@ class PodRun:
             hook = container.spec.get("lifecycle", {}).get("preStop", {})
             if container.running and "sleep" in hook:
                 await asyncio.sleep(min(hook["sleep"]["seconds"], seconds))
+            elif container.running and "exec" in hook:
+                await container.execute(hook["exec"]["command"])
             await container.stop(seconds)
 
         await asyncio.gather(*map(stop, own))
@@ -361,6 +365,8 @@ class Kubelet:
         self.hosts = network.hosts((), ())
         self.pods: dict[str, PodRun] = {}
         self._ending: set[str] = set()
+        self._outside: dict[str, str] = {}
+        """Addresses of load balancers, by the UIDs of their Services."""
         self._tasks: set[asyncio.Task[None]] = set()
         self._services = Informer(api, "/api/v1/services", Service)
         self._slices = Informer(api, "/apis/discovery.k8s.io/v1/endpointslices", EndpointSlice)
@@ -474,12 +480,13 @@ class Kubelet:
         return None
 
     async def _balance(self, service: Service) -> None:
-        """Be the load balancer of a Service: others reach it at its own address."""
+        """Be the load balancer of a Service: others reach it at its own address, or at one outside."""
         if service.spec.type == "LoadBalancer" and not service.status.load_balancer.ingress:
             namespace, name = service.metadata.key
             path = f"/api/v1/namespaces/{namespace}/services/{name}"
             found = await insist(lambda: self.api.get(path))
-            address = found["spec"].get("loadBalancerIP", service.spec.cluster_ip) if found else ""
+            own = self._outside.setdefault(service.metadata.uid, f"{OUTSIDE}.{len(self._outside) + 10}")
+            address = found["spec"].get("loadBalancerIP", own if OUTSIDE else service.spec.cluster_ip) if found else ""
             if not address.startswith(USABLE):
                 return  # It has no such address to give.
             path, status = f"{path}/status", {"loadBalancer": {"ingress": [{"ip": address}]}}

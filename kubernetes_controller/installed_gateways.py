@@ -1,0 +1,182 @@
+"""Mesh, ingress and terminating gateways that the manifests install: their registrations and their permissions.
+
+Their Pods say what they are by the annotations of consul-k8s, which count in our own namespace only. Each gateway has
+the service account of its name, like any service, and a role for what it needs beyond that.
+"""
+
+import asyncio
+import json
+import logging
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, NamedTuple
+
+from kubernetes_controller.access_control import grant_role
+from kubernetes_controller.annotations import PREFIX
+from kubernetes_controller.cluster import ClusterApi, ClusterError
+from kubernetes_controller.identities import ServiceOwners
+from kubernetes_controller.informer import Key
+from kubernetes_controller.objects import Endpoint, EndpointSlice, Pod, Service
+from kubernetes_controller.registrations import Problem, Registrations, node_registrations, origin_metadata, pod_address
+
+log = logging.getLogger("lictor.kubernetes")
+
+MESH, INGRESS, TERMINATING = "mesh-gateway", "ingress-gateway", "terminating-gateway"
+KIND = f"{PREFIX}gateway-kind"
+PORT = f"{PREFIX}mesh-gateway-container-port"
+WAN_SOURCE, WAN_STATIC, WAN_PORT = (
+    f"{PREFIX}gateway-wan-{name}" for name in ("address-source", "address-static", "port")
+)
+WAN_SOURCES = ("Service", "NodeIP", "NodeName", "Static")
+DEFAULT_PORT = 8443
+RESYNC_INTERVAL = "60s"
+RETRY_INTERVAL = 3.0
+_MESH_RULES = 'mesh = "write"\npeering = "read"\n'
+
+
+class _Gateway(NamedTuple):
+    kind: str
+    name: str
+
+
+class InstalledGateways:
+    """The gateways in our own namespace."""
+
+    def __init__(self, cluster: ClusterApi, identities: ServiceOwners, home: str) -> None:
+        self._cluster = cluster
+        self._identities = identities
+        self._home = home
+        self._gateways: dict[Key, _Gateway] = {}
+        """By their Services: those that have their roles."""
+        self._lock = asyncio.Lock()
+
+    async def compose_registrations(
+        self, key: Key, service: Service | None, slices: Iterable[EndpointSlice], pod_of: Callable[[Key], Pod | None]
+    ) -> tuple[Registrations, list[Problem]]:
+        """Return the registrations of the gateways behind a Service. Their roles are written first, since a Pod
+        logs in for good once it is registered. Raises ClusterError.
+        """
+        registrations: Registrations = {}
+        problems: list[Problem] = []
+        if service is None:
+            self._gateways.pop(key, None)
+        elif key[0] == self._home:
+            for pod, endpoint in _gateway_pods(key[0], slices, pod_of):
+                gateway = _Gateway(pod.metadata.annotations[KIND], pod.spec.service_account_name)
+                if reason := self._identities.claim_problem(pod, gateway.name):
+                    problems.append(Problem(pod, gateway.name, f"it cannot be the gateway {gateway.name!r}: {reason}"))
+                    continue
+                await self._identities.write_grants()
+                if self._gateways.get(key) != gateway:
+                    async with self._lock:
+                        await self._write_role(gateway)
+                        self._gateways[key] = gateway
+                try:
+                    registrations |= node_registrations(pod, endpoint, compose_instance(service, pod, endpoint))
+                except LookupError as error:
+                    problems.append(Problem(pod, gateway.name, f"other clusters could not reach it: {error}"))
+        return registrations, problems
+
+    async def run(self, registered: asyncio.Event) -> None:
+        """Keep the roles up to date until cancelled, once all Services have been `registered`."""
+        await registered.wait()
+        index = ""
+        while True:
+            try:
+                _, index = await self._cluster.blocking_get(f"/v1/config/{TERMINATING}", index, RESYNC_INTERVAL)
+                async with self._lock:
+                    for gateway in list(self._gateways.values()):
+                        await self._write_role(gateway)
+                    await self._delete_unused_roles()
+            except ClusterError as error:
+                log.warning("cannot update the permissions of gateways: error=%s", error)
+                index = ""
+                await asyncio.sleep(RETRY_INTERVAL)
+
+    @property
+    def _description(self) -> str:
+        return f"A gateway of the auth method {self._identities.method}, kept by lictor's controller"
+
+    def _role_name(self, gateway: _Gateway) -> str:
+        return f"{self._identities.method}-gateway-{gateway.name}"
+
+    async def _write_role(self, gateway: _Gateway) -> None:
+        method = self._identities.method
+        if not method or gateway.kind == INGRESS:
+            return
+        rules = _MESH_RULES
+        if gateway.kind == TERMINATING:
+            entry = await self._cluster.get(f"/v1/config/{TERMINATING}/{gateway.name}") or {}
+            rules = terminating_rules(link["Name"] for link in entry.get("Services") or ())
+        account = self._home, gateway.name
+        await grant_role(self._cluster, method, account, self._role_name(gateway), self._description, rules)
+
+    async def _delete_unused_roles(self) -> None:
+        used = {self._role_name(gateway) for gateway in self._gateways.values()}
+        for kind, path, name in (
+            ("binding-rule", "binding-rules", "BindName"),
+            ("role", "roles", "Name"),
+            ("policy", "policies", "Name"),
+        ):
+            for row in await self._cluster.get(f"/v1/acl/{path}") or ():
+                if row.get("Description") == self._description and row[name] not in used:
+                    await self._cluster.call("DELETE", f"/v1/acl/{kind}/{row['ID']}")
+
+
+def terminating_rules(services: Iterable[str]) -> str:
+    """Return the rules of a terminating gateway, which shows the certificates of the services behind it."""
+    write = {"policy": "write"}
+    names = sorted(set(services))
+    rules = {"service_prefix": {"": write}} if "*" in names else {"service": dict.fromkeys(names, write)}
+    return json.dumps(rules) if names else ""
+
+
+def _gateway_pods(
+    namespace: str, slices: Iterable[EndpointSlice], pod_of: Callable[[Key], Pod | None]
+) -> Iterator[tuple[Pod, Endpoint]]:
+    for endpoint in (item for endpoint_slice in slices for item in endpoint_slice.endpoints or ()):
+        target = endpoint.target_ref
+        pod = pod_of((namespace, target.name)) if target is not None and target.kind == "Pod" else None
+        if pod is None or pod.metadata.annotations.get(KIND) not in (MESH, INGRESS, TERMINATING):
+            continue
+        if pod.spec.node_name and pod.status.host_ip and endpoint.addresses:
+            yield pod, endpoint
+
+
+def compose_instance(service: Service, pod: Pod, endpoint: Endpoint) -> dict[str, Any]:
+    """Return a gateway's Pod as an instance. Raises LookupError while a mesh gateway has no address for others."""
+    annotations, address = pod.metadata.annotations, pod_address(pod, endpoint)
+    port = pod.resolve_port(annotations.get(PORT, "")) or DEFAULT_PORT
+    instance = {
+        "Kind": annotations[KIND],
+        "ID": pod.metadata.name,
+        "Service": pod.spec.service_account_name,
+        "Address": address,
+        "Port": port,
+        "Meta": origin_metadata(service, pod),
+    }
+    if annotations[KIND] == MESH:
+        wan_address, wan_port = _wan_address(service, pod)
+        tagged = {"lan": {"Address": address, "Port": port}, "wan": {"Address": wan_address, "Port": wan_port}}
+        instance["TaggedAddresses"] = tagged
+    return instance
+
+
+def _wan_address(service: Service, pod: Pod) -> tuple[str, int]:
+    """Return where other clusters reach a mesh gateway. Raises LookupError."""
+    annotations, spec = pod.metadata.annotations, service.spec
+    source, port = annotations.get(WAN_SOURCE, "Service"), pod.resolve_port(annotations.get(WAN_PORT, ""))
+    hosts = {"NodeIP": pod.status.host_ip, "NodeName": pod.spec.node_name, "Static": annotations.get(WAN_STATIC, "")}
+    if source != "Service":
+        if not (hosts.get(source) and port):
+            raise LookupError(f"its annotations {PREFIX}gateway-wan-… name no address with a port")
+        return hosts[source], port
+    if not spec.ports:
+        raise LookupError(f"the Service {service.metadata.name} has no port")
+    if spec.type == "NodePort":
+        return pod.status.host_ip, spec.ports[0].node_port
+    if spec.type != "LoadBalancer":
+        return spec.cluster_ip, spec.ports[0].port
+    for ingress in service.status.load_balancer.ingress:
+        if ingress.ip or ingress.hostname:
+            return ingress.ip or ingress.hostname, spec.ports[0].port
+    raise LookupError(f"the load balancer of the Service {service.metadata.name} has no address yet")

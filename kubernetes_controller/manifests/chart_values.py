@@ -1,0 +1,207 @@
+"""The values of the Helm chart, with the names of consul-k8s's most used ones. Pure."""
+
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, NamedTuple
+
+from kubernetes_controller.installed_gateways import DEFAULT_PORT, INGRESS, MESH, TERMINATING, WAN_SOURCES
+from kubernetes_controller.manifests.values import (
+    GATEWAY_NAME,
+    GATEWAY_RESOURCES,
+    INGRESS_PORTS,
+    PROXIES,
+    RESERVED_NAMES,
+    SERVICE_TYPES,
+    WAN_PORT,
+)
+
+
+class Setting(NamedTuple):
+    """A value of the chart: its path, default, description, and JSON schema."""
+
+    path: str
+    default: Any
+    meaning: str
+    schema: dict[str, Any]
+
+
+_TEXT: dict[str, Any] = {"type": "string"}
+_BOOL: dict[str, Any] = {"type": "boolean"}
+_NAME: dict[str, Any] = {"type": "string", "pattern": "^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$"}
+_PORT: dict[str, Any] = {"type": "integer", "minimum": 1, "maximum": 65535}
+_OPTIONAL_PORT = {**_PORT, "type": ["integer", "null"]}
+_REPLICAS: dict[str, Any] = {"type": "integer", "minimum": 0, "maximum": 100}
+_SHORT_NAME = {**_TEXT, "pattern": f"^{GATEWAY_NAME}$"}
+_GATEWAY_NAME = {**_SHORT_NAME, "not": {"pattern": f"^(lictor-.*|{'|'.join(RESERVED_NAMES)})$"}}
+
+
+def _list_of(required: list[str], **properties: dict[str, Any]) -> dict[str, Any]:
+    return {"type": "array", "items": {"type": "object", "required": required, "properties": properties}}
+
+
+def _of_gateway(prefix: str) -> Iterator[Setting]:
+    yield Setting(f"{prefix}.replicas", 1, "How many Pods it has.", _REPLICAS)
+    yield Setting(f"{prefix}.resources", GATEWAY_RESOURCES, "Resources of each Pod.", {"type": "object"})
+
+
+def _of_service(prefix: str, kind: str) -> Iterator[Setting]:
+    yield Setting(f"{prefix}.service.type", kind, "Type of its Service.", {"enum": list(SERVICE_TYPES)})
+    meaning = "Annotations of its Service, also as a string of YAML."
+    yield Setting(f"{prefix}.service.annotations", None, meaning, {"type": ["object", "string", "null"]})
+
+
+def _with_gateways(section: str, name: str, *defaults: Setting) -> Iterator[Setting]:
+    """Yield the settings of a section with several gateways, each of which may differ from the defaults."""
+    yield from defaults
+    own = [setting._replace(path=setting.path.removeprefix(f"{section}.defaults.")) for setting in defaults]
+    schema = _list_of(["name"], name=_GATEWAY_NAME, **object_schema(own)["properties"])
+    yield Setting(f"{section}.gateways", [{"name": name}], "Their names, and what differs from `defaults`.", schema)
+
+
+def object_schema(settings: Iterable[Setting]) -> dict[str, Any]:
+    """Return the JSON schema of an object with some settings."""
+    schema: dict[str, Any] = {"type": "object"}
+    for setting in settings:
+        *parents, name = setting.path.split(".")
+        subschema = schema
+        for parent in parents:
+            subschema = subschema.setdefault("properties", {}).setdefault(parent, {"type": "object"})
+        subschema.setdefault("properties", {})[name] = setting.schema
+    return schema
+
+
+SETTINGS = (
+    Setting("global.datacenter", "dc1", "Name of the datacenter.", _NAME),
+    Setting("global.image", "lictor", "Image of lictor, with Envoy.", {**_TEXT, "pattern": r"^\S+$"}),
+    Setting("global.metrics.enabled", False, "Let Prometheus read the metrics of all proxies, at port 20200.", _BOOL),
+    Setting("global.peering.enabled", False, "Let PeeringAcceptors and PeeringDialers take effect.", _BOOL),
+    Setting(
+        "server.replicas",
+        3,
+        "How many servers run, each on a node of its own.",
+        {"type": "integer", "enum": [1, 3, 5, 7]},
+    ),
+    Setting("server.storage", "10Gi", "Size of each server's disk.", {**_TEXT, "pattern": r"^[0-9]{1,9}([KMGTP]i?)?$"}),
+    Setting(
+        "server.storageClass",
+        None,
+        "Class of the servers' disks; the cluster's default without it.",
+        {"type": ["string", "null"], "pattern": "^[a-z0-9.-]*$"},
+    ),
+    Setting(
+        "externalServers.enabled",
+        False,
+        "Whether the servers run elsewhere. Their authority and a token have to be in the Secret `lictor` before.",
+        _BOOL,
+    ),
+    Setting(
+        "externalServers.hosts",
+        [],
+        "Where they are.",
+        {"type": "array", "items": {**_TEXT, "pattern": "^[A-Za-z0-9.:-]+$"}},
+    ),
+    Setting(
+        "externalServers.k8sAuthMethodHost",
+        None,
+        "Where they reach the API server, such as https://10.0.0.7:6443.",
+        {"type": ["string", "null"], "pattern": r"^(https://[A-Za-z0-9.:\[\]-]+)?$"},
+    ),
+    Setting("connectInject.replicas", 2, "How many controllers run.", {"type": "integer", "minimum": 1, "maximum": 10}),
+    Setting("connectInject.default", False, "Give every Pod a proxy that does not say no.", _BOOL),
+    Setting(
+        "connectInject.transparentProxy.defaultEnabled",
+        None,
+        "Lead all connections of Pods through their proxies, which needs NET_ADMIN.\n"
+        "Without a value: where Pods may have that, unless the first installation was of 0.4 or earlier.",
+        {"type": ["boolean", "null"]},
+    ),
+    Setting(
+        "connectInject.proxies",
+        "pod",
+        "Whose proxies there are: pod, node, or both. Those of nodes need a namespace that allows privileged Pods.",
+        {"type": "string", "enum": list(PROXIES)},
+    ),
+    Setting(
+        "connectInject.overrideAuthMethodName",
+        "kubernetes",
+        "Auth method with which Pods log in; Kubernetes clusters that share their servers need one each.",
+        _NAME,
+    ),
+    Setting("apiGateway.enabled", False, "Run the Gateways of the Gateway API whose class says so.", _BOOL),
+    Setting("syncCatalog.enabled", False, "Sync Services that are not in the mesh.", _BOOL),
+    Setting("syncCatalog.default", True, "Sync all that do not say no; else they have to say yes.", _BOOL),
+    Setting("syncCatalog.toConsul", True, "Put Services into the catalog.", _BOOL),
+    Setting(
+        "syncCatalog.toK8S", True, "Show the catalog's other services as Services, in the release's namespace.", _BOOL
+    ),
+    Setting("meshGateway.enabled", False, "Run a mesh gateway, through which other clusters call this one.", _BOOL),
+    Setting("meshGateway.consulServiceName", MESH, "Its name in the catalog.", _GATEWAY_NAME),
+    *_of_gateway("meshGateway"),
+    Setting("meshGateway.containerPort", DEFAULT_PORT, "Port at which its Pods listen.", _PORT),
+    Setting("meshGateway.hostPort", None, "Port of their nodes that leads there.", _OPTIONAL_PORT),
+    *_of_service("meshGateway", "LoadBalancer"),
+    Setting("meshGateway.service.port", WAN_PORT, "Port of its Service.", _PORT),
+    Setting("meshGateway.service.nodePort", None, "Port of its Service on all nodes.", _OPTIONAL_PORT),
+    Setting(
+        "meshGateway.wanAddress.source",
+        "Service",
+        f"Where other clusters reach it: {', '.join(WAN_SOURCES)}.",
+        {"enum": list(WAN_SOURCES)},
+    ),
+    Setting("meshGateway.wanAddress.port", WAN_PORT, "The port there, unless it is that of the Service.", _PORT),
+    Setting("meshGateway.wanAddress.static", "", "The address for Static.", {**_TEXT, "pattern": "^[A-Za-z0-9.:-]*$"}),
+    Setting("ingressGateways.enabled", False, "Run ingress gateways, which lead into the mesh.", _BOOL),
+    *_with_gateways(
+        "ingressGateways",
+        INGRESS,
+        *_of_gateway("ingressGateways.defaults"),
+        *_of_service("ingressGateways.defaults", "ClusterIP"),
+        Setting(
+            "ingressGateways.defaults.service.ports",
+            [{"port": port} for port in INGRESS_PORTS],
+            "Ports of its Service, each perhaps with a nodePort.",
+            {**_list_of(["port"], port=_PORT, nodePort=_OPTIONAL_PORT), "minItems": 1},
+        ),
+    ),
+    Setting("terminatingGateways.enabled", False, "Run terminating gateways, which lead out of the mesh.", _BOOL),
+    *_with_gateways(
+        "terminatingGateways",
+        TERMINATING,
+        *_of_gateway("terminatingGateways.defaults"),
+        Setting(
+            "terminatingGateways.defaults.extraVolumes",
+            [],
+            "Each has a type (secret or configMap) and a name; its files are in /consul/userconfig/NAME.",
+            _list_of(["type", "name"], type={"enum": ["secret", "configMap"]}, name=_SHORT_NAME),
+        ),
+    ),
+)
+
+
+def values_tree(leaf: Callable[[Setting], Any]) -> dict[str, Any]:
+    """Return the tree of all settings, with `leaf` applied to each."""
+    tree: dict[str, Any] = {}
+    for setting in SETTINGS:
+        *parents, name = setting.path.split(".")
+        subtree = tree
+        for parent in parents:
+            subtree = subtree.setdefault(parent, {})
+        subtree[name] = leaf(setting)
+    return tree
+
+
+def values_schema() -> dict[str, Any]:
+    """Return the JSON schema of the values: Helm rejects invalid ones, and names them."""
+    schema: dict[str, Any] = {"$schema": "http://json-schema.org/draft-07/schema#", **object_schema(SETTINGS)}
+    is_enabled = {"properties": {"enabled": {"const": True}}}
+    schema["properties"]["externalServers"] |= {"if": is_enabled, "then": {"properties": {"hosts": {"minItems": 1}}}}
+    schema["properties"]["meshGateway"]["properties"]["wanAddress"] |= {
+        "if": {"properties": {"source": {"const": "Static"}}, "required": ["source"]},
+        "then": {"properties": {"static": {"minLength": 1}}},
+    }
+    return schema
+
+
+def known_values(schema: dict[str, Any]) -> Any:
+    """Return the names that a schema knows, as a tree; those of a list are the names in its items."""
+    properties = schema.get("items", schema).get("properties")
+    return {name: known_values(inner) for name, inner in properties.items()} if properties else True

@@ -1,0 +1,120 @@
+"""Mesh, ingress and terminating gateways: for each a service account, a Deployment of Envoys and a Service."""
+
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+from kubernetes_controller import installed_gateways as installed
+from kubernetes_controller.injection import READY_PORT, Injection, proxy_container, volumes
+from kubernetes_controller.manifests import parts
+from kubernetes_controller.manifests.values import Gateway, MeshGateway, ServicePort, TemplateValues
+from kubernetes_controller.manifests.yaml_text import (
+    Commented,
+    Conditional,
+    Expression,
+    document,
+    documents_for,
+    documents_if,
+    items_for,
+)
+
+_FILES = "/consul/userconfig"
+"""Where a terminating gateway has the files of its volumes, as with consul-k8s."""
+
+
+def documents(values: TemplateValues) -> Iterator[str]:
+    """Yield everything that the gateways need."""
+    yield from documents_if(values.has_mesh_gateway, _mesh_gateway(values, values.mesh_gateway))
+    yield from documents_for(values.ingress_gateways, lambda gateway: _ingress_gateway(values, gateway))
+    yield from documents_for(values.terminating_gateways, lambda gateway: _terminating_gateway(values, gateway))
+
+
+def _mesh_gateway(values: TemplateValues, gateway: MeshGateway) -> Iterator[str]:
+    annotations = {
+        installed.PORT: str(gateway.container_port),
+        installed.WAN_SOURCE: gateway.wan_source,
+        installed.WAN_STATIC: gateway.wan_static,
+        installed.WAN_PORT: str(gateway.wan_port),
+    }
+    port = {"containerPort": gateway.container_port, "hostPort": Conditional(gateway.has_host_port, gateway.host_port)}
+    yield from _workload(values, installed.MESH, gateway, annotations, ports=[port])
+    yield _service("Where other clusters reach the services of this one.", values, gateway, gateway.container_port)
+
+
+def _ingress_gateway(values: TemplateValues, gateway: Gateway) -> Iterator[str]:
+    yield from _workload(values, installed.INGRESS, gateway, {})
+    yield _service("The document IngressGateway of its name says what is at these ports.", values, gateway)
+
+
+def _terminating_gateway(values: TemplateValues, gateway: Gateway) -> Iterator[str]:
+    yield from _workload(values, installed.TERMINATING, gateway, {})
+    spec = {"clusterIP": "None", "selector": _selector(gateway)}
+    service = {"apiVersion": "v1", "kind": "Service", "metadata": _metadata(values, gateway), "spec": spec}
+    yield document("The controller finds the gateway's Pods by it.", service)
+
+
+def _selector(gateway: Gateway) -> dict[str, str]:
+    return parts.labels(gateway.name)
+
+
+def _metadata(values: TemplateValues, gateway: Gateway) -> dict[str, Any]:
+    return parts.metadata(f"lictor-{gateway.name}", values.namespace, gateway.name)
+
+
+def _service(comment: str, values: TemplateValues, gateway: Gateway, target: int | Expression | None = None) -> str:
+    def port(item: ServicePort) -> dict[str, Any]:
+        node_port = Conditional(item.has_node_port, item.node_port)
+        return {
+            "name": f"port-{item.port}",
+            "port": item.port,
+            "targetPort": target or item.port,
+            "nodePort": node_port,
+        }
+
+    metadata = {**_metadata(values, gateway), "annotations": gateway.service_annotations}
+    spec = {"type": gateway.service_type, "selector": _selector(gateway), "ports": items_for(gateway.ports, port)}
+    return document(comment, {"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": spec})
+
+
+def _workload(
+    values: TemplateValues, kind: str, gateway: Gateway, annotations: dict[str, str], ports: Sequence[Any] = ()
+) -> Iterator[str]:
+    yield parts.account(f"The {kind} logs in with it. It has no rights in Kubernetes.", gateway.name, values.namespace)
+    injection = Injection(
+        image=values.image, servers=values.addresses, datacenter=values.datacenter, auth_method=values.auth_method
+    )
+    container = proxy_container(injection, flags=[f"-ca-file={parts.AUTHORITY_FILE}"])
+    files = items_for(
+        gateway.volumes,
+        lambda item: {"name": f"files-{item.name}", "mountPath": f"{_FILES}/{item.name}", "readOnly": True},
+    )
+    container |= {
+        "name": "gateway",
+        **({"ports": ports} if ports else {}),
+        "readinessProbe": {"httpGet": {"path": "/ready", "port": READY_PORT}, "periodSeconds": 2},
+        "lifecycle": Commented("It serves until callers know.", {"preStop": {"exec": {"command": ["sleep", "5"]}}}),
+        "resources": gateway.resources,
+        "volumeMounts": [*container["volumeMounts"], parts.AUTHORITY_MOUNT, *files],
+    }
+    sources = items_for(
+        gateway.volumes,
+        lambda item: {
+            "name": f"files-{item.name}",
+            "secret": Conditional(item.is_secret, {"secretName": item.name}),
+            "configMap": Conditional(item.is_config_map, {"name": item.name}),
+        },
+    )
+    low_ports = {"sysctls": [{"name": "net.ipv4.ip_unprivileged_port_start", "value": "0"}]}
+    pod = {
+        "serviceAccountName": gateway.name,
+        "automountServiceAccountToken": False,
+        "affinity": parts.anti_affinity(gateway.name, required=False),
+        "securityContext": Commented("It may listen at 80 and 443.", low_ports),
+        "containers": [container],
+        "volumes": [*volumes(), parts.AUTHORITY_VOLUME, *sources],
+    }
+    labels = _selector(gateway)
+    template = {"metadata": {"labels": labels, "annotations": {installed.KIND: kind, **annotations}}, "spec": pod}
+    spec = {"replicas": gateway.replicas, "selector": {"matchLabels": labels}, "template": template}
+    yield document(
+        "", {"apiVersion": "apps/v1", "kind": "Deployment", "metadata": _metadata(values, gateway), "spec": spec}
+    )

@@ -1,0 +1,218 @@
+"""Keeps peerings in step with their documents.
+
+Documents get no finalizer. Peerings and Secrets say which cluster's document has made them, so they are deleted also
+when that went while no controller ran.
+"""
+
+import asyncio
+import logging
+from collections.abc import Iterator
+from typing import Any, TypeVar
+from urllib.parse import quote
+
+import msgspec
+
+from kubernetes_controller.api import KubernetesApi, KubernetesError
+from kubernetes_controller.cluster import ClusterApi, ClusterError
+from kubernetes_controller.definitions import PEERING_KINDS
+from kubernetes_controller.documents import Documents, document_path, synced_status
+from kubernetes_controller.informer import Informer, Key
+from kubernetes_controller.objects import Resource, timestamp
+from kubernetes_controller.peering import plan
+from kubernetes_controller.peering.plan import Peering, Refused, Request, Secret, Step
+from kubernetes_controller.work_queue import WorkQueue
+from mesh.documents.consul import GROUP
+
+log = logging.getLogger("lictor.kubernetes")
+
+T = TypeVar("T")
+
+RESYNC_INTERVAL = "10s"
+"""After so long, all is compared: Secrets without the label and broken streams are not reported."""
+RETRY_INTERVAL = 3.0
+DISABLED = "lictor is installed without peering: add -peering to its manifests (Helm: global.peering.enabled)"
+_PATHS = {kind: f"/apis/{GROUP}/v1alpha1/{kind.lower()}s" for kind in PEERING_KINDS}
+
+
+class PeeringSync:
+    """Syncs documents to peerings, one peer's name at a time."""
+
+    def __init__(
+        self, api: KubernetesApi, cluster: ClusterApi, documents: Documents, kubernetes: str, enabled: bool
+    ) -> None:
+        """`kubernetes` identifies this Kubernetes cluster. Unless `enabled`, there is no right to read Secrets, and
+        documents are only told so.
+        """
+        self._api = api
+        self._cluster = cluster
+        self._documents = documents
+        self._kubernetes = kubernetes
+        self._enabled = enabled
+        self._secrets = Informer(api, "/api/v1/secrets", Secret, labelSelector=f"{plan.TOKEN_LABEL}=true")
+        self._queue = WorkQueue[str]("peering with", self._sync)
+        self._in_force: set[str] = set()
+        """Peers whose documents have taken effect: peerings that were taken over do not say so themselves."""
+
+    async def run(self) -> None:
+        """Sync until cancelled."""
+        with self._documents.subscribe(self._document_changed), self._secrets.subscribe(self._secret_changed):
+            for document in self._all_documents():
+                self._queue.add(document.metadata.name)
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(self._queue.run())
+                if self._enabled:
+                    tasks.create_task(self._secrets.run())
+                    tasks.create_task(self._follow_peerings())
+
+    def _all_documents(self) -> Iterator[Resource]:
+        for path in _PATHS.values():
+            yield from self._documents.of_kind(path)
+
+    # Changes
+
+    def _document_changed(self, before: Resource | None, after: Resource | None) -> None:
+        def wish(document: Resource | None) -> object:
+            """Return all but the status: reporting a failure must not end the pause before the next attempt."""
+            return document and (document.spec, msgspec.structs.replace(document.metadata, resource_version=""))
+
+        document = after or before
+        if document is not None and document.kind in PEERING_KINDS and wish(before) != wish(after):
+            self._queue.add(document.metadata.name)
+
+    def _secret_changed(self, before: Secret | None, after: Secret | None) -> None:
+        secret = after or before
+        assert secret is not None
+        kubernetes, _, peer = secret.metadata.annotations.get(plan.WRITTEN_FOR, "").partition("/")
+        if kubernetes == self._kubernetes:
+            self._queue.add(peer)
+        for document in self._all_documents():
+            if document.metadata.namespace == secret.metadata.namespace:
+                self._queue.add(document.metadata.name)
+
+    async def _follow_peerings(self) -> None:
+        """Compare all peers whenever a peering changes, and now and then."""
+        index = ""
+        while True:
+            try:
+                rows, index = await self._cluster.blocking_get("/v1/peerings", index, RESYNC_INTERVAL)
+            except ClusterError as error:
+                log.warning("cannot read the peerings: error=%s", error)
+                await asyncio.sleep(RETRY_INTERVAL)
+                continue
+            names = {row["Name"] for row in rows if plan.is_made_in(msgspec.convert(row, Peering), self._kubernetes)}
+            for name in names.union(document.metadata.name for document in self._all_documents()):
+                if not self._queue.error(name):  # A failed attempt changes the peering, too.
+                    self._queue.add(name)
+
+    # Steps
+
+    async def _sync(self, peer: str) -> None:
+        await self._documents.wait_until_synced()
+        named = [document for document in self._all_documents() if document.metadata.name == peer]
+        live = [document for document in named if document.metadata.deletion_timestamp is None]
+        live.sort(key=lambda document: (document.metadata.creation_timestamp, document.metadata.key))
+        if not self._enabled:
+            for document in live:
+                await self._report(document, DISABLED, {})
+        elif not live:
+            await self._end(peer, any("secret" in document.status for document in named))
+        for document in named:
+            if document.metadata.deletion_timestamp is not None:
+                await self._documents.release(_PATHS[document.kind], document)
+        if self._enabled and live:
+            first, *others = live
+            for document in others:
+                await self._report(document, f"{first.kind} {'/'.join(first.metadata.key)} is for this peer", {})
+            await self._sync_document(first)
+
+    async def _sync_document(self, document: Resource) -> None:
+        """Let a document take effect, and report how that went."""
+        # The watch may not have our last status yet, and the last step would be repeated.
+        current = await self._read(document_path(_PATHS[document.kind], document), Resource)
+        if current is None:
+            return
+        peer = current.metadata.name
+        try:
+            status = await self._apply(plan.parse_request(current))
+        except (Refused, ClusterError, KubernetesError) as error:
+            text = " ".join(dict.fromkeys(map(str.strip, str(error).splitlines()))).strip()  # Attempts fail alike.
+            await self._report(current, text, await self._state(peer))
+            raise Refused(text) from None
+        self._in_force.add(peer)
+        await self._report(current, "", status | await self._state(peer))
+
+    async def _apply(self, request: Request) -> dict[str, Any]:
+        """Take the steps that a document needs; returns fields of its status."""
+        (namespace, peer), kubernetes = request.document.metadata.key, self._kubernetes
+        secret = await self._read(_secret_path((namespace, request.secret)), Secret)
+        mesh = await self._cluster.get("/v1/config/mesh/mesh") or {}
+        through_gateways = bool((mesh.get("Peering") or {}).get("PeerThroughMeshGateways"))
+        while (
+            step := plan.next_step(request, secret, await self._peering(peer), kubernetes, through_gateways)
+        ) is Step.DELETE:
+            await self._delete_peering(peer)
+        body = {"PeerName": peer, "Meta": {plan.OWNER: plan.owner(request, kubernetes)}}
+        token = request.token_in(secret)
+        if step is Step.GENERATE:
+            token = (await self._cluster.call("POST", "/v1/peering/token", body))["PeeringToken"]
+            log.info("generated a peering token: peer=%s", peer)
+        elif step is Step.ESTABLISH:
+            await self._cluster.call("POST", "/v1/peering/establish", {**body, "PeeringToken": token})
+            log.info("established a peering: peer=%s", peer)
+        if request.accepts and (
+            step is Step.GENERATE or secret is None or plan.WRITTEN_FOR not in secret.metadata.annotations
+        ):
+            path = _secret_path((namespace, request.secret))
+            await self._api.apply(path, plan.compose_secret(request, token, kubernetes))
+        await self._delete_secrets(peer, but=(namespace, request.secret))
+        status = plan.compose_status(request, secret, through_gateways)
+        return status if step is Step.NOTHING else {**status, "lastSyncedTime": timestamp()}
+
+    async def _end(self, peer: str, was_in_force: bool) -> None:
+        """Delete the peering and the Secret of a document that is gone."""
+        peering = await self._peering(peer)
+        if peering is not None and (
+            was_in_force or peer in self._in_force or plan.is_made_in(peering, self._kubernetes)
+        ):
+            await self._delete_peering(peer)
+        self._in_force.discard(peer)
+        await self._delete_secrets(peer)
+
+    async def _delete_peering(self, peer: str) -> None:
+        await self._cluster.call("DELETE", f"/v1/peering/{quote(peer, safe='')}")
+        log.info("deleted a peering: peer=%s", peer)
+
+    async def _delete_secrets(self, peer: str, but: Key | None = None) -> None:
+        ours = plan.written_for(self._kubernetes, peer)
+        for secret in self._secrets:
+            if secret.metadata.annotations.get(plan.WRITTEN_FOR) == ours and secret.metadata.key != but:
+                await self._api.delete(_secret_path(secret.metadata.key))
+
+    async def _peering(self, peer: str) -> Peering | None:
+        row = await self._cluster.get(f"/v1/peering/{quote(peer, safe='')}")
+        return None if row is None else msgspec.convert(row, Peering)
+
+    async def _state(self, peer: str) -> dict[str, Any]:
+        """Return the field of a status with the peering's state; none while the servers cannot tell."""
+        try:
+            peering = await self._peering(peer)
+        except ClusterError:
+            return {}
+        return {"state": None if peering is None else peering.state}
+
+    async def _read(self, path: str, kind: type[T]) -> T | None:
+        try:
+            return msgspec.json.decode(await self._api.call("GET", path), type=kind)
+        except KubernetesError as error:
+            if error.status != 404:
+                raise
+            return None
+
+    async def _report(self, document: Resource, problem: str, fields: dict[str, Any]) -> None:
+        changed = {name: value for name, value in fields.items() if document.status.get(name) != value}
+        if status := {**(synced_status(document, bool(problem), problem) or {}), **changed}:
+            await self._documents.update_status(_PATHS[document.kind], document, status)
+
+
+def _secret_path(key: Key) -> str:
+    return f"/api/v1/namespaces/{key[0]}/secrets/{key[1]}"

@@ -1,0 +1,168 @@
+"""Peerings of real servers follow documents, also across a controller's absence."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Callable, Iterator
+from typing import Any, cast
+
+import msgspec
+import pytest
+
+from kubernetes_controller.api import KubernetesApi, KubernetesError, WatchEvent
+from kubernetes_controller.cluster import ClusterApi
+from kubernetes_controller.definitions import ACCEPTOR, Definition, DefinitionSpec, Names, Version
+from kubernetes_controller.documents import FINALIZER, Documents
+from kubernetes_controller.objects import Metadata
+from kubernetes_controller.peering.sync import PeeringSync
+from mesh.documents.consul import GROUP
+from tests.support.process import Agent, dev_agent, free_ports
+
+
+class ApiServer:
+    """Objects by their paths, with watches."""
+
+    def __init__(self) -> None:
+        spec = DefinitionSpec(GROUP, Names(ACCEPTOR, "peeringacceptors"), [Version("v1alpha1")])
+        self.objects: dict[str, Any] = {
+            "/customresourcedefinitions/a": msgspec.to_builtins(Definition(Metadata(), spec))
+        }
+        self._watches: list[asyncio.Queue[tuple[str, str, Any]]] = []
+        self._version = 0
+
+    def accept(self, peer: str, namespace: str = "shop", **about: Any) -> str:
+        """Create an acceptor; returns its path."""
+        path = f"/apis/{GROUP}/v1alpha1/namespaces/{namespace}/peeringacceptors/{peer}"
+        spec = {"peer": {"secret": {"name": peer, "key": "data", "backend": "kubernetes"}}}
+        metadata = {"name": peer, "namespace": namespace, "creationTimestamp": f"{self._version:04}", **about}
+        self._store(path, {"kind": ACCEPTOR, "metadata": metadata, "spec": spec, "status": {}})
+        return path
+
+    def condition(self, path: str) -> dict[str, str]:
+        return dict(self.objects[path]["status"].get("conditions", [{}])[0])
+
+    def _store(self, path: str, value: Any) -> None:
+        self._version += 1
+        value["metadata"]["resourceVersion"] = str(self._version)
+        self.objects[path] = value
+        for queue in self._watches:
+            queue.put_nowait(("MODIFIED", path, msgspec.to_builtins(value)))
+
+    async def call(self, method: str, path: str) -> bytes:
+        if path not in self.objects:
+            raise KubernetesError(404, "NotFound", "there is none")
+        return msgspec.json.encode(self.objects[path])
+
+    async def apply(self, path: str, body: Any) -> None:
+        self._store(path, body)
+
+    async def merge(self, path: str, body: Any) -> None:
+        path = path.removesuffix("/status")
+        present = self.objects[path]
+        self._store(path, present | {part: present[part] | fields for part, fields in body.items()})
+
+    async def delete(self, path: str) -> None:
+        if (value := self.objects.pop(path, None)) is not None:
+            for queue in self._watches:
+                queue.put_nowait(("DELETED", path, msgspec.to_builtins(value)))
+
+    async def watch(self, path: str, kind: type[Any], **options: str) -> AsyncIterator[WatchEvent[Any]]:
+        queue = asyncio.Queue[tuple[str, str, Any]]()
+        self._watches.append(queue)
+        yield WatchEvent("LISTING", None)
+        for where, value in list(self.objects.items()):
+            if where.split("/")[-2] == path.split("/")[-1]:
+                yield WatchEvent("ADDED", msgspec.convert(msgspec.to_builtins(value), kind))
+        yield WatchEvent("SYNCED", None)
+        while True:
+            change, where, value = await queue.get()
+            if where.split("/")[-2] == path.split("/")[-1]:
+                yield WatchEvent(change, msgspec.convert(value, kind))
+
+
+@pytest.fixture(scope="module")
+def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:
+    with dev_agent(tmp_path_factory.mktemp("agent"), ports={"grpc_tls": free_ports(1)[0]}) as started:
+        started.until(lambda: started.json("GET", "/v1/connect/ca/roots")["Roots"])
+        yield started
+
+
+@contextlib.asynccontextmanager
+async def controller(server: ApiServer, agent: Agent, enabled: bool = True) -> AsyncIterator[None]:
+    api, cluster = cast(KubernetesApi, server), ClusterApi([f"http://127.0.0.1:{agent.ports['http']}"])
+    documents = Documents(api)
+    running = asyncio.gather(documents.run(), PeeringSync(api, cluster, documents, "here", enabled).run())
+    try:
+        yield
+        assert not running.done()
+    finally:
+        running.cancel()
+        await asyncio.gather(running, return_exceptions=True)
+        await cluster.close()
+
+
+async def until(condition: Callable[[], object]) -> None:
+    async with asyncio.timeout(60):
+        while not condition():
+            await asyncio.sleep(0.01)
+
+
+def has_peer(agent: Agent, peer: str) -> bool:
+    return agent.request("GET", f"/v1/peering/{peer}")[0] == 200
+
+
+def secret_of(peer: str, namespace: str = "shop") -> str:
+    return f"/api/v1/namespaces/{namespace}/secrets/{peer}"
+
+
+async def test_a_new_controller_ends_what_was_deleted_meanwhile_and_nothing_else(agent: Agent) -> None:
+    server = ApiServer()
+    agent.json("POST", "/v1/peering/token", {"PeerName": "by-hand"})
+    stays, goes, refused = map(server.accept, ("stays", "goes", "by-hand"))
+    async with controller(server, agent):
+        await until(lambda: all(map(server.condition, (stays, goes, refused))))
+    assert [server.condition(path)["status"] for path in (stays, goes, refused)] == ["True", "True", "False"]
+    token = server.objects[secret_of("stays")]
+    server.objects[stays]["status"] = {}
+    await server.delete(goes)
+    await server.delete(refused)
+    async with controller(server, agent):
+        await until(lambda: not has_peer(agent, "goes") and secret_of("goes") not in server.objects)
+        await until(lambda: server.condition(stays))
+    assert has_peer(agent, "stays") and has_peer(agent, "by-hand") and server.objects[secret_of("stays")] is token
+
+
+async def test_the_oldest_document_for_a_peer_counts(agent: Agent) -> None:
+    server = ApiServer()
+    first, second = server.accept("twice", "z"), server.accept("twice", "a")
+    async with controller(server, agent):
+        await until(lambda: server.condition(first) and server.condition(second))
+        assert server.condition(second)["message"] == "PeeringAcceptor z/twice is for this peer"
+        earlier = agent.json("GET", "/v1/peering/twice")["ID"]
+        await server.delete(first)
+        await until(lambda: server.condition(second)["status"] == "True")
+        assert agent.json("GET", "/v1/peering/twice")["ID"] != earlier
+        assert secret_of("twice", "a") in server.objects and secret_of("twice", "z") not in server.objects
+
+
+async def test_a_peering_of_consul_k8s_is_kept_and_ends_with_its_document(agent: Agent) -> None:
+    server = ApiServer()
+    token = agent.json("POST", "/v1/peering/token", {"PeerName": "former"})["PeeringToken"].encode()
+    metadata = {"name": "former", "namespace": "shop", "labels": {f"{GROUP}/peering-token": "true"}}
+    await server.apply(secret_of("former"), {"metadata": metadata, "data": {"data": token}})
+    path = server.accept("former", finalizers=[FINALIZER])
+    async with controller(server, agent):
+        await until(lambda: server.condition(path))
+        assert server.objects[secret_of("former")]["data"] == {"data": token}
+        await server.merge(path, {"metadata": {"deletionTimestamp": "now"}})
+        await until(lambda: not server.objects[path]["metadata"]["finalizers"])
+        assert not has_peer(agent, "former") and secret_of("former") not in server.objects
+
+
+async def test_without_peering_documents_are_told_so(agent: Agent) -> None:
+    server = ApiServer()
+    path = server.accept("early")
+    async with controller(server, agent, enabled=False):
+        await until(lambda: server.condition(path))
+    assert "add -peering" in server.condition(path)["message"] and not has_peer(agent, "early")

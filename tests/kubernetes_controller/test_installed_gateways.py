@@ -1,0 +1,127 @@
+"""Mesh, ingress and terminating gateways: where they are reached, and what they may do."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import time
+from pathlib import Path
+from typing import Any, cast
+
+import pytest
+
+from kubernetes_controller import installed_gateways as installed
+from kubernetes_controller.cluster import ClusterApi
+from kubernetes_controller.installed_gateways import InstalledGateways, compose_instance
+from kubernetes_controller.objects import (
+    Endpoint,
+    EndpointSlice,
+    Ingress,
+    LoadBalancer,
+    Metadata,
+    Pod,
+    PodSpec,
+    PodStatus,
+    Reference,
+    Service,
+    ServicePort,
+    ServiceSpec,
+    ServiceStatus,
+)
+from mesh.agent_ca import create_authority
+from tests.kubernetes_controller.peering.test_sync import until
+from tests.kubernetes_controller.test_identities import Servers, made, pod
+from tests.support.process import denying
+
+ENDPOINT = Endpoint(["10.1.0.5"], target_ref=Reference("Pod", "lictor", "p"))
+
+
+def service(kind: str = "ClusterIP", *ingress: Ingress, namespace: str = "lictor", name: str = "gw") -> Service:
+    spec = ServiceSpec(kind, "10.96.0.9", ports=[ServicePort(port=443, node_port=30443)])
+    return Service(Metadata(name, namespace), spec, ServiceStatus(LoadBalancer(list(ingress))))
+
+
+def gateway(kind: str = installed.MESH, source: str = "Service", name: str = "gw") -> Pod:
+    notes = {
+        installed.KIND: kind,
+        installed.WAN_SOURCE: source,
+        installed.WAN_STATIC: "a.example",
+        installed.WAN_PORT: "9",
+    }
+    return Pod(Metadata("p", "lictor", annotations=notes), PodSpec("n1", name), PodStatus(host_ip="10.0.0.1"))
+
+
+async def register(gateways: InstalledGateways, exposed: Service, instance: Pod) -> tuple[list[Any], list[str]]:
+    slices = [EndpointSlice(Metadata(), [ENDPOINT])]
+    bodies, problems = await gateways.compose_registrations(exposed.metadata.key, exposed, slices, lambda _: instance)
+    return [body["Service"] for body in bodies.values()], [problem.text for problem in problems]
+
+
+@pytest.mark.parametrize(
+    ("exposed", "source", "address", "port"),
+    [
+        (service("LoadBalancer", Ingress("192.0.2.1")), "Service", "192.0.2.1", 443),
+        (service("LoadBalancer", Ingress(hostname="lb.example")), "Service", "lb.example", 443),
+        (service("NodePort"), "Service", "10.0.0.1", 30443),
+        (service(), "Service", "10.96.0.9", 443),
+        (service(), "NodeIP", "10.0.0.1", 9),
+        (service(), "NodeName", "n1", 9),
+        (service("LoadBalancer"), "Static", "a.example", 9),
+    ],
+)
+def test_where_other_clusters_reach_a_mesh_gateway(exposed: Service, source: str, address: str, port: int) -> None:
+    tagged = compose_instance(exposed, gateway(source=source), ENDPOINT)["TaggedAddresses"]
+    assert tagged == {"lan": {"Address": "10.1.0.5", "Port": 8443}, "wan": {"Address": address, "Port": port}}
+
+
+async def test_gateways_that_must_not_or_cannot_be_are_not_registered() -> None:
+    owners = made(Servers())
+    gateways = InstalledGateways(cast(ClusterApi, None), owners, "lictor")
+    assert await register(gateways, service(namespace="shop"), gateway()) == ([], [])
+    assert not owners.claim_problem(pod("shop"), "web")
+    _, (reason,) = await register(gateways, service(), gateway(installed.INGRESS, name="web"))
+    assert "a service of the namespace 'shop'" in reason
+    assert (await register(gateways, service(), gateway(installed.INGRESS)))[0]
+    assert "a service of the namespace 'lictor'" in owners.claim_problem(pod("shop", "gw"), "gw")
+    gateways = InstalledGateways(cast(ClusterApi, None), made(Servers(), method=""), "lictor")
+    instances, (reason,) = await register(gateways, service("LoadBalancer"), gateway())
+    assert not instances and "has no address yet" in reason
+
+
+async def test_permissions_follow_the_entry_and_end_with_the_gateway(tmp_path: Path) -> None:
+    with denying(tmp_path, {"tokens": {"initial_management": "root", "default": "root"}}) as agent:
+        config = {"Host": "https://127.0.0.1:1", "CACert": create_authority(time.time(), 1).certificate}
+        method = {
+            "Name": "k",
+            "Type": "kubernetes",
+            "Config": {**config, "ServiceAccountJWT": "eyJhbGciOiJSUzI1NiJ9.e30.AA"},
+        }
+        agent.until(lambda: agent.json("PUT", "/v1/acl/auth-method", method))
+        cluster = ClusterApi([f"http://127.0.0.1:{agent.ports['http']}"], token="root")
+        gateways = InstalledGateways(cluster, made(Servers(), method="k"), "lictor")
+
+        def link(*names: str) -> None:
+            services = [{"Name": name} for name in names]
+            agent.json("PUT", "/v1/config", {"Kind": installed.TERMINATING, "Name": "gw", "Services": services})
+
+        def rules() -> str:
+            status, body = agent.request("GET", "/v1/acl/policy/name/k-gateway-gw")
+            return json.loads(body)["Rules"] if status == 200 else "none"
+
+        await register(gateways, service(), gateway(installed.TERMINATING))
+        assert rules() == ""
+        registered = asyncio.Event()
+        registered.set()
+        task = asyncio.create_task(gateways.run(registered))
+        link("db", "mail")
+        await until(lambda: "mail" in rules())
+        link("db")
+        await until(lambda: rules() == '{"service": {"db": {"policy": "write"}}}')
+        link("*")
+        await until(lambda: "service_prefix" in rules())
+        await gateways.compose_registrations(("lictor", "gw"), None, [], lambda _: None)
+        link()
+        await until(lambda: rules() == "none")
+        assert agent.json("GET", "/v1/acl/roles") == agent.json("GET", "/v1/acl/binding-rules") == []
+        task.cancel()
+        await cluster.close()
