@@ -48,7 +48,7 @@ class Rights:
         self._agent.json("PUT", f"/v1/acl/policy/{self._policy}?token={ROOT}", {"Name": "envoy", "Rules": rules})
 
     def _refusals(self) -> int:
-        return self._agent.log.read_text().count("is refused: Permission denied")
+        return self._agent.log.read_text().count("refused an Envoy")
 
 
 def set_health(mesh: Mesh, name: str, health: str) -> None:

@@ -341,7 +341,7 @@ def run(changes: Changes, name: str) -> None:
     else:
         run_one_by_one(changes, chance)
     until(lambda: is_quiet(changes.mesh))
-    assert "refuses" not in changes.mesh.agent.log.read_text(), "an Envoy refused something"
+    assert "Envoy rejected" not in changes.mesh.agent.log.read_text(), "an Envoy refused something"
 
 
 def run_until_failure(names: Iterator[str], folder: Path) -> str:
