@@ -13,7 +13,7 @@ from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
-from mesh.chains import L7_PROTOCOLS
+from mesh.chains import L7_PROTOCOLS, UDP
 from mesh.direct_response_rules import (
     HOST,
     TOKEN,
@@ -58,7 +58,6 @@ from model.structs.config_entries import GatewayTLSConfig
 GATEWAY, BOUND, CERTIFICATE = "api-gateway", "bound-api-gateway", "inline-certificate"
 CERTIFICATE_KINDS = (CERTIFICATE, "file-system-certificate")
 HTTP_ROUTE, TCP_ROUTE = "http-route", "tcp-route"
-UDP = "udp"
 _HEADER_KINDS = ("present", "exact", "prefix", "suffix", "regex")
 _QUERY_KINDS = ("present", "exact", "regex")
 _ORIGIN = re.compile(r"\*|https?://(\*|(\*\.)?([a-zA-Z0-9-]+\.)*[a-zA-Z0-9-]+)(:[0-9]{1,5})?")

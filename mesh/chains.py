@@ -47,6 +47,7 @@ Lookup = Callable[[str, str], Any]
 
 L7_PROTOCOLS = frozenset(("http", "http2", "grpc"))
 DEFAULT_PROTOCOL = "tcp"
+UDP = "udp"
 _CONNECT_TIMEOUT = 5 * SECOND
 _SCOPE = "default.default"
 """Namespace and partition, which node names carry."""

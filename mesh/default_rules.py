@@ -9,6 +9,7 @@ import re
 import msgspec
 
 from mesh import telemetry_socket
+from mesh.chains import UDP
 from mesh.extensions.rules import check_extensions
 from mesh.header_rules import headers_size_problem
 from mesh.localities import check_localities
@@ -40,7 +41,7 @@ _HOST = re.compile(
 PERMISSIVE = "permissive"
 """The mode of mutual TLS in which a service accepts plain connections, too."""
 _BALANCING = ("", "exact_balance")
-_PORT_PROTOCOLS = ("tcp", "http", "http2", "grpc")
+_PORT_PROTOCOLS = ("tcp", "http", "http2", "grpc", UDP)
 ESCAPED_SLASHES_ACTIONS = (
     *("IMPLEMENTATION_SPECIFIC_DEFAULT", "KEEP_UNCHANGED", "REJECT_REQUEST"),
     *("UNESCAPE_AND_REDIRECT", "UNESCAPE_AND_FORWARD"),

@@ -11,12 +11,11 @@ from mesh.api_gateway_rules import (
     GATEWAY,
     HTTP_ROUTE,
     TCP_ROUTE,
-    UDP,
     has_local_responses,
     hosts_of,
     target_ports,
 )
-from mesh.chains import L7_PROTOCOLS, Lookup, protocol_of
+from mesh.chains import L7_PROTOCOLS, UDP, Lookup, protocol_of
 from mesh.gateway_hosts import ANY, common_hosts
 from mesh.gateway_tokens import providers_of
 from model.gotime import GoTime

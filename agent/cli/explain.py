@@ -2,12 +2,14 @@
 
 import json
 import time
+from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
+from typing import Any, BinaryIO
 
 from agent.cli.client import ApiClient, ApiError, CommandError, error_from_response
 from agent.cli.documents import read_directory
 from agent.cli.flags import Flags, check_format
+from http_client.response import Head
 from mesh.explain.api_cluster import ApiRefusal, InvalidResponse, explain_with
 from mesh.explain.entries import EntriesOnly
 from mesh.explain.explain import explain as explain_call
@@ -27,6 +29,20 @@ VERDICTS = {
 SYMBOLS = {Level.FAULT: "✗", Level.PARTIAL: "✗", Level.HIDDEN: "?", Level.WARNING: "!", Level.NOTE: "·"}
 
 
+class _Client(ApiClient):
+    """Lets an explanation handle the errors for which the agent gives a reason, such as that it knows no server."""
+
+    def request(
+        self, method: str, path: str, params: Mapping[str, Any] | None = None, body: bytes | BinaryIO | None = None
+    ) -> tuple[int, bytes, Head]:
+        try:
+            return super().request(method, path, params, body)
+        except ApiError as error:
+            if not error.status:
+                raise
+            raise ApiRefusal(error.status, str(error).replace("\n", ": ").encode()) from None
+
+
 def explain(flags: Flags) -> int:
     """Explain one call."""
     if len(flags.arguments) != 2 or not all(flags.arguments):
@@ -38,7 +54,7 @@ def explain(flags: Flags) -> int:
         if flags["from"]:
             explanation = explain_call(call, EntriesOnly(read_entries(flags["from"])), time.time())
         else:
-            explanation = explain_with(ApiClient(flags), call, time.time())
+            explanation = explain_with(_Client(flags), call, time.time())
     except ApiRefusal as error:
         raise error_from_response(error.status, error.body) from None
     except InvalidResponse as error:

@@ -13,12 +13,14 @@ import msgspec
 from agent.checks.dial import DialError, dial
 from agent.cluster.delegate import Delegate
 from agent.proxies.snapshots import ProxySnapshots
+from agent.proxies.udp_sockets import is_udp_port_open
 from agent.proxies.unregistered_proxies import CombinedProxyRegistry
 from agent.proxies.xds_server import XdsServer
 from gossip.core import QueryReceived, Status
 from gossip.wire import GossipError
 from http_client.connection import Connection, connect_socket
 from http_client.response import ExchangeError
+from mesh.chains import UDP
 from mesh.explain.facts import (
     MAX_AGENTS,
     PROXY_QUERY,
@@ -31,7 +33,7 @@ from mesh.explain.facts import (
 )
 from mesh.snapshot.compose import PROXY_KINDS
 from mesh.snapshot.inbound import LOCAL_CLUSTER
-from mesh.snapshot.parts import AppProtocol, Endpoint, Snapshot
+from mesh.snapshot.parts import Endpoint, Snapshot, UdpTunnel
 from model.codec import WireError, pack, unpack
 from model.structs.catalog_rpc import ProxyReportsRequest, ProxyReportsResponse
 
@@ -151,6 +153,7 @@ class ProxyInspector:
             refused=self._envoys.problems.get(key, {}),
             valid_before=snapshot.leaf.valid_before if snapshot is not None else 0.0,
             carries_bytes=not reads_http,
+            redelivers=True,
         )
         return state, snapshot
 
@@ -164,13 +167,19 @@ class ProxyInspector:
         known = {format_endpoint(item.address, item.port) for group in groups for item in group}
         endpoints = [item for item in dict.fromkeys(query.endpoints or ()) if item in known][:MAX_ENDPOINTS]
         errors = await asyncio.gather(*map(_try_connecting, endpoints))
+        proxies = [chain.proxy for listener in snapshot.listeners for chain in listener.chains]
+        udp_clusters = {proxy.cluster for proxy in proxies if isinstance(proxy, UdpTunnel)}
         tests = [
-            _test_port(cluster.name.removeprefix(LOCAL_CLUSTER).removeprefix("_"), endpoint, cluster.protocol)
+            (
+                cluster.name.removeprefix(LOCAL_CLUSTER).removeprefix("_"),
+                endpoint,
+                UDP if cluster.name in udp_clusters else cluster.protocol,
+            )
             for cluster in snapshot.clusters
             if cluster.name == LOCAL_CLUSTER or cluster.name.startswith(f"{LOCAL_CLUSTER}_")
             for endpoint in cluster.endpoints
         ]
-        ports = await asyncio.gather(*tests[:MAX_PORTS])
+        ports = await asyncio.gather(*(_test_port(*test) for test in tests[:MAX_PORTS]))
         return ProxyReport(
             node=self._node,
             id=service.id,
@@ -228,9 +237,13 @@ async def _try_connecting(address: str) -> str:
     return ""
 
 
-async def _test_port(name: str, endpoint: Endpoint, protocol: AppProtocol) -> PortTest:
+async def _test_port(name: str, endpoint: Endpoint, protocol: str) -> PortTest:
     """Test whether a service listens at a port, and speaks its protocol there."""
     address = format_endpoint(endpoint.address, endpoint.port) if endpoint.port else endpoint.address
+    if protocol == UDP:
+        is_open = await asyncio.to_thread(is_udp_port_open, endpoint.address, endpoint.port)
+        problem = "unseen" if is_open is None else "" if is_open else "closed"
+        return PortTest(name=name, address=address, problem=problem, reason=UDP)
     connection: Connection | None = None
     try:
         async with asyncio.timeout(CONNECT_TIMEOUT):
@@ -246,7 +259,7 @@ async def _test_port(name: str, endpoint: Endpoint, protocol: AppProtocol) -> Po
     return PortTest(name=name, address=address, problem=problem, reason=protocol)
 
 
-async def _test_protocol(connection: Connection, protocol: AppProtocol) -> str:
+async def _test_protocol(connection: Connection, protocol: str) -> str:
     """Return "protocol" if the service speaks another one, "silence" if it does not respond, "" if all is well."""
     is_http2 = protocol != "http"
     connection.write(_HTTP2 if is_http2 else _HTTP1)

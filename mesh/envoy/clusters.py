@@ -37,6 +37,13 @@ _MAX_RETRIES = 1024
 """Maximum concurrent retries. Envoy's default 3 is too low for one dead endpoint; routes limit those of a request."""
 _HTTP = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions"
 _HTTP2 = pack(http_protocol_options_pb2.HttpProtocolOptions(explicit_http_config={"http2_protocol_options": {}}))
+_PINGS = {"interval": duration(5), "timeout": duration(5)}
+"""A sender of datagrams does not notice that the other host is gone, and TCP only after a quarter of an hour."""
+_TUNNELS = pack(
+    http_protocol_options_pb2.HttpProtocolOptions(
+        explicit_http_config={"http2_protocol_options": {"allow_connect": True, "connection_keepalive": _PINGS}}
+    )
+)
 
 
 def cluster_message(cluster: Cluster) -> Message:
@@ -63,6 +70,8 @@ def cluster_message(cluster: Cluster) -> Message:
         _set_balancing(message, cluster.balancing)
     if cluster.protocol in ("http2", "grpc"):
         message.typed_extension_protocol_options[_HTTP].CopyFrom(_HTTP2)
+    elif cluster.protocol == "tunnel":
+        message.typed_extension_protocol_options[_HTTP].CopyFrom(_TUNNELS)
     if cluster.tls is not None:
         message.transport_socket.CopyFrom(type(message.transport_socket)(**client_socket(cluster.tls)))
     if cluster.discovery != "static":

@@ -7,6 +7,7 @@ from envoy.extensions.filters.network.http_connection_manager.v3 import http_con
 from envoy.extensions.filters.network.tcp_proxy.v3 import tcp_proxy_pb2
 
 from mesh.envoy.messages import Message, pack
+from mesh.snapshot.parts import TUNNEL_PROTOCOL
 
 _HTTP = http_connection_manager_pb2.HttpConnectionManager
 ROUTER = "envoy.filters.http.router"
@@ -35,6 +36,11 @@ def position_at(location: str, name: str) -> FindPosition:
     return find_position
 
 
+def ends_tunnels(chain: Message) -> bool:
+    """Return whether a chain is for datagrams. Though HTTP carries them, filters treat it as one for TCP."""
+    return any(name.startswith(TUNNEL_PROTOCOL) for name in chain.filter_chain_match.application_protocols)
+
+
 def add_http_filter(listener: Message, filter_: dict[str, Any], find_position: FindPosition) -> int:
     """Insert an HTTP filter into every chain that has a connection manager; returns their number."""
     return change_http_managers(listener, lambda manager: _insert_filter(manager.http_filters, filter_, find_position))
@@ -54,7 +60,7 @@ def change_proxies(listener: Message, change: Callable[[Message], None]) -> None
 def _change_filters(listener: Message, kind: Any, change: Callable[[Message], None]) -> int:
     count = 0
     for chain in (*listener.filter_chains, listener.default_filter_chain):
-        for network_filter in chain.filters:
+        for network_filter in () if ends_tunnels(chain) else chain.filters:
             config = kind()
             if network_filter.typed_config.Is(kind.DESCRIPTOR) and network_filter.typed_config.Unpack(config):
                 change(config)
@@ -64,9 +70,11 @@ def _change_filters(listener: Message, kind: Any, change: Callable[[Message], No
 
 
 def add_network_filter(listener: Message, filter_: dict[str, Any], find_position: FindPosition) -> None:
-    """Insert a network filter into every chain without an HTTP connection manager."""
+    """Insert a network filter into every chain that carries no requests."""
     for chain in listener.filter_chains:
-        if not any(network_filter.typed_config.Is(_HTTP.DESCRIPTOR) for network_filter in chain.filters):
+        if ends_tunnels(chain) or not any(
+            network_filter.typed_config.Is(_HTTP.DESCRIPTOR) for network_filter in chain.filters
+        ):
             _insert_filter(chain.filters, filter_, find_position)
 
 

@@ -16,11 +16,10 @@ from envoy.extensions.filters.network.http_connection_manager.v3 import http_con
 from envoy.extensions.filters.network.rbac.v3 import rbac_pb2 as network_rbac_pb2
 from envoy.extensions.filters.network.sni_cluster.v3 import sni_cluster_pb2
 from envoy.extensions.filters.network.tcp_proxy.v3 import tcp_proxy_pb2
-from envoy.extensions.filters.udp.udp_proxy.v3 import route_pb2 as udp_route_pb2
-from envoy.extensions.filters.udp.udp_proxy.v3 import udp_proxy_pb2
 
 from mesh.envoy.clusters import address_message
 from mesh.envoy.custom import parse_message
+from mesh.envoy.datagrams import tunnel_manager
 from mesh.envoy.filters import change_http_managers
 from mesh.envoy.jwt import jwt_filter
 from mesh.envoy.logs import access_logs
@@ -30,13 +29,12 @@ from mesh.envoy.route_filters import RBAC, chain_filters, unauthorized_reply
 from mesh.envoy.tap import tap_log
 from mesh.envoy.tls import server_socket
 from mesh.envoy.undelivered import mark_undelivered
-from mesh.snapshot.parts import PLAIN_TIMEOUT, FilterChain, HttpProxy, Listener, TcpProxy, Telemetry, UdpListener
+from mesh.snapshot.parts import PLAIN_TIMEOUT, FilterChain, HttpProxy, Listener, TcpProxy, Telemetry, UdpTunnel
 from mesh.snapshot.requests import Normalization
 
-_WHOLE_DATAGRAMS = {"max_rx_datagram_size": {"value": 9000}, "prefer_gro": {"value": False}}
-"""By default Envoy drops those above 1,500 bytes, as DNS has them."""
 _DIRECTIONS = {"inbound": "INBOUND", "outbound": "OUTBOUND", "": "UNSPECIFIED"}
 _HttpManager = http_connection_manager_pb2.HttpConnectionManager
+_HTTP_MANAGER = "envoy.filters.network.http_connection_manager"
 _CERTIFICATE_DETAILS = {"subject": {"value": True}, "cert": True, "dns": True, "uri": True, "chain": True}
 
 
@@ -60,23 +58,6 @@ def listener_message(listener: Listener, telemetry: Telemetry) -> Message:
         message.listener_filters_timeout.CopyFrom(duration(PLAIN_TIMEOUT))
         message.continue_on_listener_filters_timeout = True
     return message
-
-
-def udp_listener_message(listener: UdpListener) -> Message:
-    """Translate a listener for datagrams."""
-    action = named_config("route", udp_route_pb2.Route(cluster=listener.cluster))
-    config = udp_proxy_pb2.UdpProxyConfig(
-        stat_prefix=f"ingress_upstream_udp_{listener.port}",
-        matcher={"on_no_match": {"action": action}},
-        upstream_socket_config=_WHOLE_DATAGRAMS,
-    )
-    return listener_pb2.Listener(
-        name=listener.name,
-        address={"socket_address": {"protocol": "UDP", "address": listener.address, "port_value": listener.port}},
-        udp_listener_config={"downstream_socket_config": _WHOLE_DATAGRAMS},
-        listener_filters=[named_config("envoy.filters.udp_listener.udp_proxy", config)],
-        traffic_direction="OUTBOUND",
-    )
 
 
 def _listener_filters(listener: Listener) -> Iterator[dict[str, Any]]:
@@ -121,7 +102,7 @@ def _filter_chain(chain: FilterChain, telemetry: Telemetry) -> Message:
     if any(match.values()):
         message.filter_chain_match.CopyFrom(listener_components_pb2.FilterChainMatch(**match))
     if chain.tls is not None:
-        authorization = chain.proxy.authorization if isinstance(chain.proxy, TcpProxy) else None
+        authorization = chain.proxy.authorization if isinstance(chain.proxy, TcpProxy | UdpTunnel) else None
         callers = allowed_identities(authorization) if authorization is not None else ()
         message.transport_socket.CopyFrom(type(message.transport_socket)(**server_socket(chain.tls, callers)))
         if chain.tls.handshake_timeout is not None:
@@ -138,21 +119,22 @@ def _cidr_range(text: str) -> dict[str, Any]:
 
 def _network_filters(chain: FilterChain, telemetry: Telemetry) -> Iterable[dict[str, Any]]:
     proxy = chain.proxy
-    if proxy.max_connections:
+    if not isinstance(proxy, UdpTunnel) and proxy.max_connections:
         limit = connection_limit_pb2.ConnectionLimit(
             stat_prefix="inbound_connection_limit", max_connections={"value": proxy.max_connections}
         )
         yield named_config("envoy.filters.network.connection_limit", limit)
     if isinstance(proxy, HttpProxy):
-        yield named_config(
-            "envoy.filters.network.http_connection_manager", _http_manager(proxy, chain.stat_prefix, telemetry)
-        )
+        yield named_config(_HTTP_MANAGER, _http_manager(proxy, chain.stat_prefix, telemetry))
         return
     if proxy.authorization is not None:
         rules = rbac_rules(proxy.authorization, http=False)
         yield named_config(
             "envoy.filters.network.rbac", network_rbac_pb2.RBAC(rules=rules, stat_prefix="connect_authz")
         )
+    if isinstance(proxy, UdpTunnel):
+        yield named_config(_HTTP_MANAGER, tunnel_manager(proxy, chain.stat_prefix, telemetry))
+        return
     if proxy.by_server_name:
         yield named_config("envoy.filters.network.sni_cluster", sni_cluster_pb2.SniCluster())
     yield named_config("envoy.filters.network.tcp_proxy", _tcp_proxy(proxy, chain.stat_prefix, telemetry))

@@ -8,6 +8,7 @@ import msgspec
 
 from mesh.envoy.clusters import assignment_message, cluster_message
 from mesh.envoy.custom import custom_cluster, custom_listener
+from mesh.envoy.datagrams import udp_listener_message
 from mesh.envoy.extensions import (
     Assignment,
     apply_extensions,
@@ -18,7 +19,7 @@ from mesh.envoy.extensions import (
 from mesh.envoy.jwt import FILTER as JWT_FILTER
 from mesh.envoy.jwt import jwt_authentication, key_clusters
 from mesh.envoy.key_exchange import cluster_with_groups, listener_with_groups
-from mesh.envoy.listeners import listener_message, udp_listener_message
+from mesh.envoy.listeners import listener_message
 from mesh.envoy.messages import encode_resource, extension_config
 from mesh.envoy.name_servers import name_server_message
 from mesh.envoy.resource import CLUSTER, ENDPOINTS, FILTER, LISTENER, ORDER, ROUTES, SECRET, Resource, Resources
@@ -75,7 +76,7 @@ def translate_snapshot(
     for server in snapshot.name_servers:
         add(LISTENER, f"DNS server {server.name}", functools.partial(_translate_name_server, server))
     for udp in snapshot.udp_listeners:
-        add(LISTENER, f"listener {udp.name}", functools.partial(_translate_udp_listener, udp))
+        add(LISTENER, f"listener {udp.name}", functools.partial(_translate_udp_listener, udp, snapshot.telemetry))
     for table in snapshot.routes:
         add(ROUTES, f"route table {table.name}", functools.partial(_translate_route_table, table, extensions, taps))
     by_route = snapshot.kind == "api-gateway"
@@ -147,8 +148,8 @@ def _translate_listener(listener: Listener, telemetry: Telemetry, extensions: tu
     return encode_resource(listener.name, message)
 
 
-def _translate_udp_listener(listener: UdpListener) -> Resource:
-    return encode_resource(listener.name, udp_listener_message(listener))
+def _translate_udp_listener(listener: UdpListener, telemetry: Telemetry) -> Resource:
+    return encode_resource(listener.name, udp_listener_message(listener, telemetry))
 
 
 def _translate_name_server(server: NameServer) -> Resource:

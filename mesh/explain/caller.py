@@ -7,6 +7,7 @@ import msgspec
 
 from mesh.api_gateway_rules import GATEWAY
 from mesh.central import TRANSPARENT, UPSTREAM_ROUTERS, resolve_defaults, upstreams_of, with_defaults
+from mesh.chains import UDP
 from mesh.explain.extensions import takes_plain_calls
 from mesh.explain.facts import Call, CallPath, Cluster, InstanceQuery, ProxyReport, Unknown
 from mesh.explain.findings import Findings, Level
@@ -14,6 +15,7 @@ from mesh.explain.instances import CRITICAL, NODE_CHECK, Rows, describe_check, i
 from mesh.explain.proxies import check_proxy, find_report
 from mesh.localities import locality_of
 from mesh.service_rules import GATEWAY_KINDS, service_problems
+from mesh.snapshot.datagrams import find_outbound_obstacle
 from mesh.snapshot.dependencies import TERMINATING, Endpoints
 from mesh.snapshot.endpoints import direct_addresses, served_ports
 from mesh.snapshot.sidecar import PREPARED_QUERY
@@ -67,14 +69,17 @@ def _is_sidecar(row: CheckServiceNode, service: str) -> bool:
 
 def _check_proxies(call: Call, cluster: Cluster, now: float, proxies: Rows, findings: Findings) -> CallPath:
     """Check each proxy; a fault of some of them only makes some calls fail."""
-    results = []
+    results: list[Findings] = []
     path = CallPath()
     nodes = tuple(dict.fromkeys(row.node.node for row in proxies if row.node is not None))
     reports = cluster.proxies(call.source, nodes)
     for row in proxies:
         proxy_findings = Findings()
         if (proxy_path := _ProxyCheck(call, cluster, row, reports, proxy_findings).run(now)) is not None:
-            path = proxy_path._replace(place=locality_of(row), nodes=(*path.nodes, *proxy_path.nodes))
+            redelivers = proxy_path.redelivers and (path.redelivers or not results)
+            path = proxy_path._replace(
+                place=locality_of(row), nodes=(*path.nodes, *proxy_path.nodes), redelivers=redelivers
+            )
         results.append(proxy_findings)
     is_partial = not all(result.has_fault for result in results)
     for result in results:
@@ -125,17 +130,30 @@ class _ProxyCheck:
         if report is not None:
             check_proxy(self._service, report.state, self._call.destination, now, self._findings)
         nodes = (node,) if report is not None else ()
+        redelivers = report is not None and report.state.redelivers
         if self._service.kind != CONNECT_PROXY:
-            return CallPath(nodes=nodes)
+            return CallPath(nodes=nodes, redelivers=redelivers)
         for problem in service_problems(self._service):
             if "duplicates by local bind" in problem:
                 self._findings.fault("port-taken", f"{self._service.id}: {problem}")
             elif "duplicates of" in problem and f'name="{self._call.destination}"' in problem:
                 self._findings.fault("upstream-twice", f"{self._service.id}: {problem}")
-        path = self._upstream()
-        if path is not None and report is not None and report.state.carries_bytes:
-            path = path._replace(protocol="tcp", carries_bytes=True)
-        return path._replace(nodes=nodes) if path is not None else None
+        upstream = self._upstream()
+        if upstream is None:
+            return None
+        path = self._call_path(upstream)._replace(nodes=nodes, redelivers=redelivers)
+        carries_bytes = report is not None and report.state.carries_bytes
+        self._check_datagrams(upstream, path, carries_bytes)
+        return path._replace(protocol="tcp", carries_bytes=True) if carries_bytes else path
+
+    def _check_datagrams(self, upstream: Upstream, path: CallPath, carries_bytes: bool) -> None:
+        """Report why the proxy sends no datagrams, if the destination speaks UDP."""
+        if path.peer or not (obstacle := find_outbound_obstacle(upstream, not carries_bytes)):
+            return
+        chain = self._cluster.chain(self._call.destination, path)
+        if not isinstance(chain, Unknown) and chain.protocol == UDP:
+            text = f"{self._service.id} sends no datagrams to {self._call.destination}: {obstacle}"
+            self._findings.fault("udp-not-sent", text)
 
     def _serves_destination(self) -> bool:
         """Return whether a gateway calls the destination: an ingress gateway only calls services of its entry."""
@@ -150,7 +168,8 @@ class _ProxyCheck:
         self._findings.fault("gateway-does-not-serve", text)
         return False
 
-    def _upstream(self) -> CallPath | None:
+    def _upstream(self) -> Upstream | None:
+        """Return the upstream for calls to the destination, and report what is wrong with it."""
         name, proxy = self._call.destination, self._service.proxy
         upstreams = [
             item
@@ -164,16 +183,14 @@ class _ProxyCheck:
         if bound:
             self._check_ports(bound)
             self._check_named_ports(bound)
-            return self._call_path(bound[0])
+            return bound[0]
         if proxy.mode == TRANSPARENT or self._is_transparent_by_default():
             self._check_virtual_address()
-            return self._call_path(
-                upstreams[0] if upstreams else Upstream(destination_name=name, destination_peer=self._call.peer)
-            )
+            return upstreams[0] if upstreams else Upstream(destination_name=name, destination_peer=self._call.peer)
         if upstreams:
             text = f"{self._service.id} declares the upstream {name} without a local port"
             self._findings.fault("upstream-without-port", text)
-            return self._call_path(upstreams[0])
+            return upstreams[0]
         others = ", ".join(sorted(map(_describe_upstream, proxy.upstreams or ()))) or "none"
         description = _describe_upstream(Upstream(destination_name=name, destination_peer=self._call.peer))
         text = f"{self._service.id} does not declare {description} as an upstream (declared: {others})"

@@ -3,6 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
+from mesh.chains import UDP
 from mesh.explain.api_gateway import list_gateway_branches
 from mesh.explain.authorization import check_intentions
 from mesh.explain.caller import check_caller
@@ -11,11 +12,14 @@ from mesh.explain.facts import Call, CallPath, Cluster, InstanceQuery, ProxyRepo
 from mesh.explain.findings import ELSEWHERE, Explanation, Finding, Findings, Level
 from mesh.explain.instances import Rows, check_target, describe_target, report_locality
 from mesh.explain.proxies import check_proxy, find_report
+from mesh.explain.redelivery import InstanceFindings, Redelivery
 from mesh.explain.routing import Branch, check_protocol, list_branches, report_missing_chain
 from mesh.intentions import PLAIN_CALLERS
 from mesh.localities import UNKNOWN_LOCALITY, distance, locality_of
+from mesh.snapshot.datagrams import NO_DATAGRAMS, find_inbound_obstacle
 from mesh.snapshot.dependencies import TERMINATING
 from mesh.snapshot.endpoints import endpoints_of
+from mesh.snapshot.redelivery import RETRIES
 from model.structs.catalog import CheckServiceNode, MeshGatewayConfig, NodeService
 from model.structs.config_entries import MeshConfigEntry
 from model.structs.discovery_chain import CompiledDiscoveryChain, DiscoveryTarget
@@ -45,6 +49,8 @@ def explain(call: Call, cluster: Cluster, now: float) -> Explanation:
     works = next((word for level, word in decided.items() if level in levels), "yes")
     if works == "no":  # What else there may be elsewhere does not help then.
         findings = Findings(item for item in findings if item.kind not in ELSEWHERE)
+    if any(item.kind in ("udp-not-sent", "udp-not-received") for item in findings):  # The proxy says the same.
+        findings = Findings(item for item in findings if item.kind != "proxy-problem" or NO_DATAGRAMS not in item.text)
     return Explanation(call.source, call.destination, works, tuple(sorted(findings, key=_sort_key)))
 
 
@@ -85,6 +91,8 @@ class _Destination(NamedTuple):
     cluster: Cluster
     now: float
     way: CallPath
+    protocol: str = ""
+    """That of the branch that is being checked."""
 
     def check(self, branches: list[Branch], findings: Findings) -> None:
         """Check all branches that calls take; when only some of them fail, so do only some of the calls."""
@@ -108,32 +116,73 @@ class _Destination(NamedTuple):
                 "redirected",
                 f"{branch.which or 'Calls'} to {name} go to {describe_target(branch.targets[0], datacenter)}",
             )
+        is_tcp = branch.protocol == UDP and self.way.api_gateway  # Gateways make no tunnels.
+        self._replace(protocol="tcp" if is_tcp else branch.protocol)._check_targets(branch, findings)
+
+    def _check_targets(self, branch: Branch, findings: Findings) -> None:
+        """Check the target that gets the calls of a branch, and the next ones if none of its instances takes them."""
         reached, rows = self._find_active_target(branch, findings)
         report_locality(reached, self.call.source, self.way.place, rows, findings)
-        call = self.call._replace(request=branch.request or self.call.request)
-        judges_requests = not reached.peer and check_intentions(call, reached.service, self.cluster, findings)
         if reached.peer:  # A peer does not report the state of its proxies.
             return
-        check_extensions(call, reached.service, rows, self.cluster, findings)
-        checked = rows[:MAX_PROXIES]
-        nodes = tuple(dict.fromkeys(row.node.node for row in checked if row.node is not None))
-        datacenter = reached.datacenter if reached.datacenter != self.cluster.datacenter else ""
-        reports = self.cluster.proxies(reached.service, nodes, datacenter=datacenter) if nodes else ()
-        unreachable = self._find_unreachable(checked)
-        results = []
-        for row in checked:
-            row_findings = Findings()
-            if row.service is not None and row.service.kind == "connect-proxy":
-                self._check_sidecar(row, row.service, reports, judges_requests, row_findings)
-            elif row.service is not None and row.service.kind == TERMINATING:
-                self._check_exit(row, row.service, reached.service, datacenter, row_findings)
-            if not row_findings.has_fault:
-                self._check_endpoint(row, unreachable, row_findings)
-            results.append(row_findings)
+        call, rules = self.call._replace(request=branch.request or self.call.request), Findings()
+        judges_requests = check_intentions(call, reached.service, self.cluster, rules)
+        check_extensions(call, reached.service, rows, self.cluster, rules)
+        results = self._check_instances(reached, rows[:MAX_PROXIES], judges_requests)
+        own_chain = self.cluster.chain(reached.service, CallPath(port=self.way.port))
+        received = self.protocol if isinstance(own_chain, Unknown) else own_chain.protocol
+        redelivery = Redelivery(self.way, self.protocol, received)
+        skipped = [item for item in results if redelivery.skips(item)]
+        others = [item for item in results if not redelivery.skips(item)]
+        if rows and len(skipped) == len(rows):
+            applied = Findings() if all(item.is_proxy_down for item in skipped) else rules
+            if not applied.has_fault and self._check_failover(branch, reached, findings):
+                findings.merge(applied)
+                redelivery.report(skipped, reached.service, findings)
+                return
+        findings.merge(rules)
+        if 0 < len(skipped) <= branch.retries and not all(item.has_fault for item in others):
+            redelivery.report(skipped, reached.service, findings)
+            results = others
         _merge_findings(results, findings, is_partial=len(rows) > MAX_PROXIES)
         if len(rows) > MAX_PROXIES:
             text = f"Only {MAX_PROXIES} of {len(rows)} instances of {reached.service} were checked"
             findings.hidden("instances-unseen", text, SRC=self.call.source, DST=self.call.destination)
+
+    def _check_failover(self, branch: Branch, reached: DiscoveryTarget, findings: Findings) -> bool:
+        """Return whether calls that reach no instance of a target work at a later one; if so, report on that."""
+        targets = [branch.targets[0], *self._sort_failover_targets(branch, branch.targets[1:])]
+        later = tuple(targets[targets.index(reached) + 1 :])
+        if not later or branch.retries < RETRIES:
+            return False
+        later_findings = Findings()
+        self._check_targets(branch._replace(targets=later, regions=None), later_findings)
+        if later_findings.has_fault:
+            return False
+        source, destination = (describe_target(item, self.cluster.datacenter) for item in (reached, later[0]))
+        findings.warn("failover-in-use", f"Calls fail over from {source} to {destination}: they reach no instance")
+        findings.merge(later_findings)
+        return True
+
+    def _check_instances(self, target: DiscoveryTarget, rows: Rows, judges_requests: bool) -> list[InstanceFindings]:
+        """Return the findings about each healthy instance of a target."""
+        nodes = tuple(dict.fromkeys(row.node.node for row in rows if row.node is not None))
+        datacenter = target.datacenter if target.datacenter != self.cluster.datacenter else ""
+        reports = self.cluster.proxies(target.service, nodes, datacenter=datacenter) if nodes else ()
+        unreachable = self._find_unreachable(rows)
+        results = []
+        for row in rows:
+            row_findings = InstanceFindings()
+            if row.service is not None and row.service.kind == "connect-proxy":
+                self._check_sidecar(row, row.service, reports, judges_requests, row_findings)
+            elif row.service is not None and self.protocol == UDP:
+                row_findings.fault("udp-not-received", f"{row.service.id} takes no datagrams: only sidecars do")
+            elif row.service is not None and row.service.kind == TERMINATING:
+                self._check_exit(row, row.service, target.service, datacenter, row_findings)
+            if not row_findings.has_fault:
+                self._check_endpoint(row, unreachable, row_findings)
+            results.append(row_findings)
+        return results
 
     def _find_active_target(self, branch: Branch, findings: Findings) -> tuple[DiscoveryTarget, Rows]:
         """Return the first target that gets traffic, and its instances; without one the first target, and none.
@@ -179,7 +228,7 @@ class _Destination(NamedTuple):
         return sorted(others, key=target_distance)
 
     def _check_exit(
-        self, row: CheckServiceNode, gateway: NodeService, service: str, datacenter: str, findings: Findings
+        self, row: CheckServiceNode, gateway: NodeService, service: str, datacenter: str, findings: InstanceFindings
     ) -> None:
         """Check that a terminating gateway runs and reaches the service, which is outside the mesh."""
         node = row.node.node if row.node is not None else ""
@@ -193,6 +242,7 @@ class _Destination(NamedTuple):
         report = find_report(gateway.id, node, reports, self.call, findings)
         if report is None:
             return
+        findings.state = report.state
         check_proxy(gateway, report.state, service, self.now, findings)
         failures = report.endpoints or {}
         for endpoint, reason in failures.items():
@@ -230,7 +280,7 @@ class _Destination(NamedTuple):
         service: NodeService,
         reports: Sequence[ProxyReport] | Unknown,
         judges_requests: bool,
-        findings: Findings,
+        findings: InstanceFindings,
     ) -> None:
         """Check that a sidecar runs and reaches its service."""
         proxy = service.proxy
@@ -241,23 +291,41 @@ class _Destination(NamedTuple):
         report = find_report(service.id, node, reports, self.call, findings)
         if report is None:
             return
+        findings.state, findings.has_one_port = report.state, len(proxy.local_service_ports or ()) <= 1
         check_proxy(service, report.state, proxy.destination_service_name, self.now, findings)
         if judges_requests and report.state.carries_bytes:
             text = f"An intention depends on requests, which {service.id} cannot read, so it refuses all calls"
             findings.fault("permissions-need-envoy", text)
+        if self.protocol == UDP and (obstacle := find_inbound_obstacle(service, not report.state.carries_bytes)):
+            findings.fault("udp-not-received", f"{service.id} takes no datagrams: {obstacle}")
         if not findings.has_fault:
-            _check_ports(service, report, findings)
+            _check_ports(service, report, self.way.port, self.protocol == UDP, findings)
 
 
-def _check_ports(service: NodeService, report: ProxyReport, findings: Findings) -> None:
-    """Check whether a service responds at its ports, by the tests of its agent."""
+def _check_ports(service: NodeService, report: ProxyReport, called: str, is_udp: bool, findings: Findings) -> None:
+    """Check whether a service responds at its ports, by the tests of its agent; calls name the port `called`."""
     if report.ports is None:
         address = format_endpoint(service.proxy.local_service_address or "127.0.0.1", service.proxy.local_service_port)
         text = f"Whether {service.id} reaches its service at {address} can only be seen where it runs"
         findings.hidden("service-unseen", text, ADDRESS=address)
+    if not any(item.name.lower() == called and not item.default for item in service.proxy.local_service_ports or ()):
+        called = ""
     for port in report.ports or ():
-        level = Level.PARTIAL if port.name else Level.FAULT
-        if port.problem == "connection":
+        level = Level.FAULT if port.name == called else Level.PARTIAL
+        if called and not port.name:
+            continue  # The caller has no upstream for the default port.
+        if port.name == called and is_udp and port.reason != UDP:
+            findings.fault("udp-not-received", f"{service.id} takes no datagrams: it is configured for TCP only")
+        elif port.name == called and not is_udp and port.reason == UDP:
+            text = f"Whether the service behind {service.id} accepts TCP at {port.address}, too, was not tried"
+            findings.hidden("service-unseen", text, ADDRESS=port.address)
+        elif port.problem == "closed":
+            text = f"Nothing listens at the UDP port {port.address}, where {service.id} sends its datagrams"
+            findings.add(level, "service-not-listening", text)
+        elif port.problem == "unseen":
+            text = f"Whether the service behind {service.id} listens at the UDP port {port.address} cannot be seen here"
+            findings.hidden("udp-port-unseen", text, ADDRESS=port.address)
+        elif port.problem == "connection":
             text = f"{service.id} cannot connect to its service at {port.address}: {port.reason}"
             findings.add(level, "service-not-listening", text)
         elif port.problem == "protocol":

@@ -56,6 +56,7 @@ class CallPath(NamedTuple):
     those whose agents have reported on it. `place` is its locality. `gateway_mode` is the mode of mesh gateways for
     calls to a peer. `port` is the named one that it calls, `router` the service whose routes it has for the
     destination. Calls of an `api_gateway` take that one's routes, and `plain` ones come without any proxy.
+    `redelivers`: whether all the caller's proxies repeat calls that have not arrived.
     """
 
     datacenter: str = ""
@@ -69,13 +70,14 @@ class CallPath(NamedTuple):
     router: str = ""
     api_gateway: bool = False
     plain: bool = False
+    redelivers: bool = False
 
 
 class ProxyState(Wire, frozen=True):
     """The state of a proxy of the queried agent: whether it runs, and whether its configuration is complete.
 
     `refused` has Envoy's reasons by kind of resource. Its certificate is valid until `valid_before` (Unix time). One
-    without support for HTTP only `carries_bytes`.
+    without support for HTTP only `carries_bytes`. One that `redelivers` takes part in `mesh.snapshot.redelivery`.
     """
 
     running: bool = False
@@ -84,13 +86,15 @@ class ProxyState(Wire, frozen=True):
     refused: dict[str, str] | None = None
     valid_before: float = 0.0
     carries_bytes: bool = False
+    redelivers: bool = False
 
 
 class PortTest(Wire, frozen=True):
     """The test of a port of a service by its own agent; `name` is "" for the default port.
 
     `problem` is "" if calls are possible; "connection", with the reason; "protocol" if the service does not speak the
-    one in `reason`; or "silence" if it accepts a connection and does not respond.
+    one in `reason`; or "silence" if it accepts a connection and does not respond. A UDP port has the `reason`
+    "udp", and may be "closed" or "unseen".
     """
 
     address: str = ""

@@ -33,6 +33,7 @@ ADVICE = {
     "upstream-twice": "Remove one of them.",
     "port-taken": "Give each upstream its own port.",
     "port-unknown": "Correct the upstream's destination_port, or register the service with a port of that name.",
+    "udp-not-sent": "Give the caller an Envoy, and an upstream with a local_bind_port.",
     "around-the-mesh": "Call SERVICE.virtual.consul, or make the proxies of the called service transparent.",
     "no-virtual-address": "Register the service again with a sidecar, or declare an upstream with a port.",
     "gateway-does-not-serve": "Add the service to the gateway's configuration entry.",
@@ -54,7 +55,7 @@ ADVICE = {
     "protocol-without-routing": "Set protocol = http, http2 or grpc in service-defaults.",
     "subset-undefined": "Define the subset in the service-resolver.",
     "chain-broken": "Correct this configuration entry.",
-    "protocol-unknown": "Use tcp, http, http2 or grpc; anything else is treated as tcp.",
+    "protocol-unknown": "Use tcp, udp, http, http2 or grpc; anything else is treated as tcp.",
     "protocol-overridden": "Remove the protocol from the upstream's settings or from service-defaults.",
     "routing-needs-envoy": "Use Envoy as the caller's proxy: lictor connect envoy.",
     "route-never-matches": "Move it before the route that matches its requests.",
@@ -90,12 +91,15 @@ ADVICE = {
     "peer-exports-nothing": "Add the service to the exported-services entry of the peer.",
     "peer-denies": "Allow it in the peer's cluster, with an intention that names the service and its Peer.",
     "peer-decides": "Run it in that cluster: lictor explain -source-peer=PEER SRC DST",
-    "port-unreachable": "Check for a firewall between the hosts, and check the address that the sidecar registered.",
+    "port-unreachable": "Check for a firewall between the hosts, the sidecar's address, and whether it was drained.",
     "address-unusable": "Register it with an IP address or host name, and a port from 1 to 65535.",
     "service-not-listening": "Start the service, or correct its port.",
     "protocol-wrong": "Correct protocol in service-defaults, or the port of the service.",
+    "udp-not-received": "Set protocol = udp in service-defaults, and give it an Envoy and an agent of 0.5 or later.",
     "fault-injected": "Remove lictor/fault from the EnvoyExtensions of SERVICE, or the fault from its document.",
     "instances-left-out": "",
+    "redelivered": "",
+    "mostly-redelivered": "Give the service a check, which takes a dead instance out.",
     "near-first": "",
     "place-unknown": "Set locality { region = …, zone = … } in the configuration of the caller's agent.",
     # Access
@@ -115,6 +119,7 @@ ADVICE = {
     "not-visible": "Use a token that may read it.",
     "proxy-unseen": "On that host, run: lictor explain SRC DST",
     "service-unseen": "Try it where that proxy runs: curl -v ADDRESS",
+    "udp-port-unseen": "Look for ADDRESS where that service runs: ss -lun",
     "service-silent": "Check whether the service is busy, or try it on its host: curl -v ADDRESS",
     "extension-decides": "Send a request, or check what that extension logs.",
     "instances-unseen": "Check the others on their hosts: lictor explain SRC DST",
@@ -122,7 +127,9 @@ ADVICE = {
     "default-unknown": "Check acl.default_policy of the servers.",
 }
 """Every kind of finding, with its advice. Words in capitals stand for names, which a finding has."""
-ELSEWHERE = frozenset(("peer-decides", "proxy-unseen", "service-unseen", "service-silent", "instances-unseen"))
+ELSEWHERE = frozenset(
+    ("peer-decides", "proxy-unseen", "service-unseen", "udp-port-unseen", "service-silent", "instances-unseen")
+)
 """Kinds of findings about what can only be seen elsewhere."""
 _PLACEHOLDER = re.compile(r"\b(?:ADDRESS|DST|ID|PEER|SERVICE|SRC)\b")
 

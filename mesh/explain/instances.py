@@ -7,7 +7,7 @@ from mesh.explain.findings import Findings
 from mesh.idle_sidecars import remove_advice
 from mesh.intentions import WILDCARD
 from mesh.localities import UNKNOWN_LOCALITY, distance, locality_of
-from mesh.snapshot.endpoints import endpoints_of, is_reachable
+from mesh.snapshot.endpoints import MAINTENANCE, endpoints_of, is_reachable
 from mesh.snapshot.traffic import MESH_GATEWAY
 from mesh.stopping_agents import GRACE_PERIOD, ignore_stopping
 from model.structs.catalog import CheckServiceNode, HealthCheck, Locality, PeeringServiceMeta
@@ -18,14 +18,13 @@ Rows = Sequence[CheckServiceNode]
 CRITICAL = "critical"
 NODE_CHECK = "serfHealth"
 _NODE_MAINTENANCE = "_node_maintenance"
-_SERVICE_MAINTENANCE = "_service_maintenance:"
 _MAX_OUTPUT = 200
 """Characters of a check's output that are shown."""
 
 
 def is_maintenance(check: HealthCheck) -> bool:
     """Return whether the check stands for a maintenance mode of the node or the service."""
-    return check.check_id == _NODE_MAINTENANCE or check.check_id.startswith(_SERVICE_MAINTENANCE)
+    return check.check_id == _NODE_MAINTENANCE or check.check_id.startswith(MAINTENANCE)
 
 
 def is_alias(check: HealthCheck) -> bool:

@@ -2,13 +2,14 @@
 
 from typing import NamedTuple
 
-from mesh.chains import L7_PROTOCOLS, dialed_routes
+from mesh.chains import L7_PROTOCOLS, UDP, dialed_routes
 from mesh.explain.facts import Call, CallPath, Unknown
 from mesh.explain.findings import Findings, Level
 from mesh.explain.requests import Request, apply_route, covers, describe_match, matches
 from mesh.localities import BY_LOCALITY
+from mesh.snapshot.redelivery import RETRIES
 from mesh.snapshot.requests import RequestMatch
-from mesh.snapshot.traffic import request_match
+from mesh.snapshot.traffic import request_match, retry_policy
 from model.structs.discovery_chain import (
     CompiledDiscoveryChain,
     DiscoveryFailover,
@@ -32,13 +33,16 @@ class Branch(NamedTuple):
     """Some of the calls, and their targets, of which the first healthy one is used.
 
     `which` describes them, "" for all calls. With `regions` those after the first are tried by their distance, and
-    these regions before other remote ones. `request` is the explained one, as a route changes it.
+    these regions before other remote ones. `request` is the explained one, as a route changes it. `retries` are the
+    further attempts for a call that has not arrived, `protocol` is that of its chain.
     """
 
     which: str
     targets: tuple[DiscoveryTarget, ...]
     regions: tuple[str, ...] | None = None
     request: Request | None = None
+    retries: int = RETRIES
+    protocol: str = ""
 
 
 def report_missing_chain(call: Call, chain: Unknown, findings: Findings) -> None:
@@ -75,9 +79,7 @@ def list_branches(call: Call, chain: CompiledDiscoveryChain, findings: Findings)
                 if is_aborted(destination.fault, "requests of this route", findings) or _ends_at_proxy(route, findings):
                     return []
                 routed_request = apply_route(call.request, match, destination)
-                return [
-                    branch._replace(request=routed_request) for branch in branches_below(chain, route.next_node, "")
-                ]
+                return [branch._replace(request=routed_request) for branch in _route_branches(chain, route, "")]
         return []
     branches: list[Branch] = []
     refused = []
@@ -90,7 +92,7 @@ def list_branches(call: Call, chain: CompiledDiscoveryChain, findings: Findings)
             continue
         local = _local_response(route)
         if local is None:
-            branches += branches_below(chain, route.next_node, description)
+            branches += _route_branches(chain, route, description)
         elif local.direct_response is not None and local.direct_response.status >= 400:
             subject = description[0].upper() + description[1:] if _has_conditions(match) else "All other requests"
             refused.append(f"{subject} get {local.direct_response.status} from a route")
@@ -146,6 +148,14 @@ def _has_conditions(match: RequestMatch) -> bool:
     return match != RequestMatch(path_prefix="/")
 
 
+def _route_branches(chain: CompiledDiscoveryChain, route: DiscoveryRoute, description: str) -> list[Branch]:
+    """Return the branches below a route, with its own number of retries."""
+    destination = route.definition.destination if route.definition is not None else None
+    policy = retry_policy(destination) if destination is not None else None
+    branches = branches_below(chain, route.next_node, description)
+    return branches if policy is None else [branch._replace(retries=policy.attempts) for branch in branches]
+
+
 def branches_below(chain: CompiledDiscoveryChain, key: str, description: str) -> list[Branch]:
     """Return the branches below a splitter or resolver."""
     nodes, targets = chain.nodes or {}, chain.targets or {}
@@ -166,6 +176,7 @@ def branches_below(chain: CompiledDiscoveryChain, key: str, description: str) ->
             description,
             tuple(targets[target_id] for target_id in (resolver.target, *(failover.targets or ()))),
             regions,
+            protocol=chain.protocol,
         )
     ]
 
@@ -178,7 +189,7 @@ def check_protocol(
     findings: Findings,
 ) -> None:
     """Report the effects of the protocol. `default_chain` is the chain without the caller's overrides."""
-    if chain.protocol not in ("tcp", *L7_PROTOCOLS):
+    if chain.protocol not in ("tcp", UDP, *L7_PROTOCOLS):
         text = f'The protocol of {call.destination}, "{chain.protocol}", is unknown, so it is treated as tcp'
         findings.warn("protocol-unknown", text)
     if isinstance(default_chain, Unknown) or default_chain.protocol == chain.protocol:

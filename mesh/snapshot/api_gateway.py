@@ -5,8 +5,8 @@ from typing import Any
 
 import msgspec
 
-from mesh.api_gateway_rules import BOUND, GATEWAY, UDP, has_own_certificate, hosts_of
-from mesh.chains import L7_PROTOCOLS
+from mesh.api_gateway_rules import BOUND, GATEWAY, has_own_certificate, hosts_of
+from mesh.chains import L7_PROTOCOLS, UDP
 from mesh.gateway_hosts import ANY, common_hosts, covers, most_specific_listener
 from mesh.gateway_tokens import accepted_tokens
 from mesh.intentions import jwt_requirements

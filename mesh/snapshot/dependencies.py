@@ -17,6 +17,7 @@ from mesh.snapshot.endpoints import (
     endpoint_of,
     endpoints_of,
     exposes_servers,
+    has_failed,
     is_ip_address,
     named_ports,
 )
@@ -315,6 +316,25 @@ def _tagged_addresses(services: Iterable[NodeService], tag_of: Callable[[NodeSer
 
 def _port_protocol(meta: PeeringServiceMeta, port: str) -> str:
     return next((item.protocol for item in meta.ports or () if item.name.lower() == port), "")
+
+
+class FailingInstances(Dependency[frozenset[tuple[str, str]]], frozen=True):
+    """The instances of a service whose own checks fail, other than for maintenance: each ID with each address."""
+
+    method = "Health.ServiceNodes"
+    service: str
+    datacenter: str
+
+    def request(self) -> Query:
+        return ServiceSpecificRequest(service_name=self.service, datacenter=self.datacenter)
+
+    def extract(self, reply: IndexedCheckServiceNodes) -> frozenset[tuple[str, str]]:
+        return frozenset(
+            (row.service.id, address)
+            for row in reply.nodes or ()
+            if row.service is not None and row.node is not None and has_failed(row)
+            for address in (row.service.address, row.node.address)
+        )
 
 
 class QueryInstances(Part, frozen=True):

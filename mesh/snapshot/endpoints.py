@@ -16,6 +16,8 @@ CLUSTER = "virtual"
 """The tagged address that Kubernetes gives a service of its own."""
 EXPOSES_SERVERS = "consul-wan-federation"
 """The meta data of a mesh gateway that leads to servers, too; its value is "1"."""
+MAINTENANCE = "_service_maintenance:"
+"""How the ID of the check begins that stands for the maintenance of a service."""
 MAX_WEIGHT = MAX_PORT = 65535
 _MAX_PATH_BYTES = 107
 _PROXY = "connect-proxy"
@@ -46,6 +48,12 @@ def is_reachable(address: str, port: int) -> bool:
 def exposes_servers(gateway: NodeService | None) -> bool:
     """Return whether a mesh gateway leads to the servers of its datacenter."""
     return gateway is not None and (gateway.meta or {}).get(EXPOSES_SERVERS) == "1"
+
+
+def has_failed(row: CheckServiceNode) -> bool:
+    """Return whether a check of an instance itself is critical, other than for maintenance."""
+    own = [check for check in row.checks or () if check.service_id and not check.check_id.startswith(MAINTENANCE)]
+    return any(check.status == "critical" for check in own)
 
 
 def direct_addresses(rows: Iterable[CheckServiceNode]) -> tuple[str, ...]:

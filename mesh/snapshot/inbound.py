@@ -5,10 +5,12 @@ from collections.abc import Iterator, Mapping
 import msgspec
 
 from mesh.central import PORT_PROTOCOLS
+from mesh.chains import UDP
 from mesh.default_rules import PERMISSIVE
 from mesh.extensions.rules import PLAIN_CALLERS, validated_providers
 from mesh.header_rules import MAX_HEADERS_KB
 from mesh.snapshot.authorization import compose_authorization, for_plain_callers
+from mesh.snapshot.datagrams import compose_tunnel_chains
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.endpoints import is_address
 from mesh.snapshot.parts import (
@@ -20,6 +22,7 @@ from mesh.snapshot.parts import (
     Listener,
     ServerTls,
     TcpProxy,
+    UdpTunnel,
     port_protocol,
 )
 from mesh.snapshot.requests import Authorization, RequestMatch, Route, RouteTable, VirtualHost, WeightedCluster
@@ -52,10 +55,16 @@ def add_public_listener(draft: Draft, trust_domain: str) -> None:
     _add_local_cluster(draft, "", proxy.local_service_port, protocol)
     # A custom listener has routes of its own, so the rules are part of the chain.
     chains = [_compose_chain(draft, authorization_rules, "", "tcp" if custom_listener else protocol)]
+    tunnels = []
+    if settings.string("protocol") == UDP:
+        names = {item.name.lower() for item in proxy.local_service_ports or ()} - port_numbers.keys()
+        tunnels += compose_tunnel_chains(draft, chains[0], ("", *sorted(names)))
     for name, number in port_numbers.items():
-        protocol = draft.protocol(protocols.string(name) or settings.string("protocol"))
-        _add_local_cluster(draft, name, number, protocol)
-        chains.append(_compose_chain(draft, authorization_rules, name, protocol))
+        declared = protocols.string(name) or settings.string("protocol")
+        _add_local_cluster(draft, name, number, draft.protocol(declared))
+        chains.append(_compose_chain(draft, authorization_rules, name, draft.protocol(declared)))
+        if declared == UDP:
+            tunnels += compose_tunnel_chains(draft, chains[-1], (name,))
     if proxy.mutual_tls_mode == PERMISSIVE:
         numbers = {number: name for name, number in (*port_numbers.items(), ("", proxy.local_service_port))}
         chains += _plain_chains(
@@ -67,7 +76,7 @@ def add_public_listener(draft: Draft, trust_domain: str) -> None:
             address,
             port,
             "inbound",
-            tuple(chains),
+            (*chains, *tunnels),
             redirected=proxy.mutual_tls_mode == PERMISSIVE,
             balance_connections=bool(settings.choice("balance_inbound_connections", (EXACT_BALANCE,))),
             custom=custom_listener,
@@ -88,7 +97,9 @@ def _plain_chains(
     def proxy_for(port: str) -> TcpProxy | HttpProxy:
         if not is_judged:
             return TcpProxy((WeightedCluster(_local_cluster_name(port)),))
-        return _plain_proxy(draft, for_plain_callers(authorization), secure[port].proxy)
+        proxy = secure[port].proxy
+        assert not isinstance(proxy, UdpTunnel)
+        return _plain_proxy(draft, for_plain_callers(authorization), proxy)
 
     for number, name in numbers.items():
         yield FilterChain(proxy_for(name), PERMISSIVE_LISTENER, port=number)

@@ -17,6 +17,7 @@ from mesh.snapshot.requests import Authorization, HashPolicy, Normalization, Par
 AppProtocol = Literal["tcp", "http", "http2", "grpc"]
 PLAIN_TIMEOUT = 1.0
 """Seconds after which a silent caller counts as one without TLS, where both may come: some servers speak first."""
+TUNNEL_PROTOCOL = "lictor-udp"
 
 
 class Leaf(Part, frozen=True):
@@ -168,7 +169,8 @@ class Cluster(Part, frozen=True):
     )
     endpoints: tuple[Endpoint, ...] = ()
     failover: tuple[str, ...] = ()
-    protocol: AppProtocol = "tcp"
+    protocol: AppProtocol | Literal["tunnel"] = "tcp"
+    """One for tunnels has the protocol "tunnel"."""
     tls: ClientTls | None = None
     connect_timeout: float = 5.0
     limits: Limits = Limits()
@@ -190,6 +192,11 @@ def port_protocol(port: str) -> str:
     Unlike a server name it needs no support of the mesh gateways on the way, which choose subsets by that.
     """
     return f"lictor-port/{port.lower()}"
+
+
+def tunnel_protocol(port: str) -> str:
+    """Return the ALPN protocol by which callers ask for tunnels to a UDP port; "" for the default port."""
+    return f"{TUNNEL_PROTOCOL}/{port.lower()}" if port else TUNNEL_PROTOCOL
 
 
 class TcpProxy(Part, frozen=True, tag="tcp"):
@@ -231,6 +238,18 @@ class HttpProxy(Part, frozen=True, tag="http"):
     tokens: bool = False
 
 
+class UdpTunnel(Part, frozen=True, tag="tunnel"):
+    """Ends the tunnels of `UdpListener`s, and relays their datagrams to the UDP port of a cluster's endpoint.
+
+    A sender cannot notice that a program has died, so tunnels are closed when `is_failing` changes.
+    """
+
+    cluster: str
+    authorization: Authorization
+    max_sessions: int
+    is_failing: bool = False
+
+
 class FilterChain(Part, frozen=True):
     """A match for connections, their TLS (None: plain), and the proxy that handles them.
 
@@ -239,7 +258,7 @@ class FilterChain(Part, frozen=True):
     the addresses of callers; `plain_only` matches those without TLS.
     """
 
-    proxy: TcpProxy | HttpProxy
+    proxy: TcpProxy | HttpProxy | UdpTunnel
     stat_prefix: str
     tls: ServerTls | None = None
     server_names: tuple[str, ...] = ()
@@ -274,13 +293,25 @@ class Listener(Part, frozen=True):
     """A custom Envoy listener as JSON, which replaces this one (`envoy_listener_json` …)."""
 
 
+class Tunneling(Part, frozen=True):
+    """The tunnels of a `UdpListener`: each ends after `idle_timeout` seconds without a datagram."""
+
+    idle_timeout: float
+    connect_attempts: int
+
+
 class UdpListener(Part, frozen=True):
-    """A UDP port of a gateway, which relays the datagrams of each client to one endpoint of a cluster."""
+    """A UDP port, which relays the datagrams of each client, a session, to one endpoint of a cluster.
+
+    With `tunneling` the endpoints are sidecars, else services outside the mesh.
+    """
 
     name: str
     address: str
     port: int
     cluster: str
+    stat_prefix: str = ""
+    tunneling: Tunneling | None = None
 
 
 class NameServer(Part, frozen=True):

@@ -65,5 +65,10 @@ def _retrying_route(route: Route, clusters: Mapping[str, Cluster]) -> Route:
 def _retrying_chain(chain: FilterChain, clusters: Mapping[str, Cluster]) -> FilterChain:
     if not isinstance(chain.proxy, TcpProxy) or not (groups := _list_targets(chain.proxy.clusters, clusters)):
         return chain
-    attempts = FAILOVER_CONNECT_ATTEMPTS if max(map(len, groups)) > 1 else 1 + RETRIES
+    attempts = connect_attempts(has_failover=max(map(len, groups)) > 1)
     return msgspec.structs.replace(chain, proxy=msgspec.structs.replace(chain.proxy, connect_attempts=attempts))
+
+
+def connect_attempts(has_failover: bool) -> int:
+    """Return the attempts for a TCP connection, or for a tunnel."""
+    return FAILOVER_CONNECT_ATTEMPTS if has_failover else 1 + RETRIES

@@ -33,7 +33,7 @@ PROXY_KEYS = (
 """The settings of proxies and gateways, some of them for their start."""
 UPSTREAM_KEYS = (
     *("protocol", "connect_timeout_ms", "limits", "passive_health_check", "balance_outbound_connections"),
-    *("envoy_listener_json", "envoy_cluster_json", "mesh_gateway", "envoy_extensions"),
+    *("envoy_listener_json", "envoy_cluster_json", "mesh_gateway", "envoy_extensions", "udp_idle_timeout_ms"),
 )
 LIMIT_KEYS = ("max_connections", "max_pending_requests", "max_concurrent_requests")
 HEALTH_CHECK_KEYS = (

@@ -8,8 +8,9 @@ import msgspec
 
 from mesh import telemetry_socket
 from mesh.central import TRANSPARENT, UPSTREAM_ROUTERS
-from mesh.chains import dialed_routes
+from mesh.chains import UDP, dialed_routes
 from mesh.default_rules import PERMISSIVE
+from mesh.snapshot.datagrams import add_udp_listener
 from mesh.snapshot.dependencies import (
     AllowedUpstreams,
     Chain,
@@ -108,9 +109,10 @@ class _Outbound:
         if not upstream.local_bind_port and not upstream.local_bind_socket_path:
             return  # Transparent proxies reach it at its virtual address.
         settings = self._settings(upstream)
-        chain = self._filter_chain(upstream, settings)
-        if chain is None:
+        traffic = self._traffic(upstream, settings)
+        if traffic is None:
             return
+        chain = self._traffic_chain(upstream, traffic)
         address = upstream.local_bind_socket_path or upstream.local_bind_address or "127.0.0.1"
         if address == "localhost":
             address = "127.0.0.1"
@@ -133,26 +135,31 @@ class _Outbound:
                 custom=self._custom_listener(upstream, settings),
             )
         )
+        if traffic.protocol == "tcp" and UDP in (traffic.declared_protocol, settings.string("protocol")):
+            add_udp_listener(self._draft, self._draft.listeners[-1], upstream, settings)
 
     def _filter_chain(
         self, upstream: Upstream, settings: Settings, addresses: tuple[str, ...] = (), dialed: int = 0
     ) -> FilterChain | None:
         """Return the chain for calls to an upstream, or for those `dialed` at a number; None while it is unknown."""
-        name, label = upstream.destination_name, _label(upstream, dialed)
-        local_datacenter = self._draft.datacenter
-        datacenter = upstream.datacenter or local_datacenter
-        stat_prefix = f"upstream.{name}.default.default.{datacenter}"
-        traffic: Traffic | None
+        traffic = self._traffic(upstream, settings)
+        return self._traffic_chain(upstream, traffic, addresses, dialed) if traffic is not None else None
+
+    def _traffic(self, upstream: Upstream, settings: Settings) -> Traffic | None:
         if upstream.destination_type == PREPARED_QUERY:
-            traffic = self._query_traffic(upstream, settings)
-        elif upstream.destination_peer:
+            return self._query_traffic(upstream, settings)
+        if upstream.destination_peer:
+            return peer_traffic(self._draft, upstream, self._trust_domain, settings)
+        need = self._with_own_router(self._chain_dependency(upstream, settings))
+        return chain_traffic(self._draft, need, self._trust_domain, parse_upstream_options(settings))
+
+    def _traffic_chain(
+        self, upstream: Upstream, traffic: Traffic, addresses: tuple[str, ...] = (), dialed: int = 0
+    ) -> FilterChain:
+        name, label = upstream.destination_name, _label(upstream, dialed)
+        stat_prefix = f"upstream.{name}.default.default.{upstream.datacenter or self._draft.datacenter}"
+        if upstream.destination_peer and upstream.destination_type != PREPARED_QUERY:
             stat_prefix = f"upstream_peered.{name}.default.{upstream.destination_peer}"
-            traffic = peer_traffic(self._draft, upstream, self._trust_domain, settings)
-        else:
-            need = self._with_own_router(self._chain_dependency(upstream, settings))
-            traffic = chain_traffic(self._draft, need, self._trust_domain, parse_upstream_options(settings))
-        if traffic is None:
-            return None
         if traffic.protocol == "tcp":
             return FilterChain(TcpProxy(traffic.clusters), stat_prefix, addresses=addresses)
         routes = traffic.dialed.get(dialed, traffic.routes)

@@ -125,6 +125,8 @@ class Traffic(NamedTuple):
     clusters: tuple[WeightedCluster, ...]
     routes: tuple[Route, ...]
     dialed: Mapping[int, tuple[Route, ...]] = {}
+    declared_protocol: str = ""
+    """The protocol as the entries have it; for `udp` the other one is "tcp"."""
 
 
 def backend_tls(config: BackendTLS | None, certificate: str = "") -> ClientTls | None:
@@ -185,10 +187,11 @@ def peer_traffic(draft: Draft, upstream: Upstream, trust_domain: str, settings: 
     node = DiscoveryGraphNode(
         type="resolver", resolver=DiscoveryResolver(connect_timeout=timeout, default=True, target=peer)
     )
+    protocol = settings.string("protocol") or instances.protocol
     chain = CompiledDiscoveryChain(
         service_name=service,
         default=True,
-        protocol=draft.protocol(settings.string("protocol") or instances.protocol),
+        protocol=draft.protocol(protocol) if protocol in L7_PROTOCOLS else protocol,
         start_node=peer,
         nodes={peer: node},
         targets={peer: target},
@@ -218,7 +221,7 @@ class _ChainTranslator:
             dialed = {number: (*self._routes(items), routes[-1]) for number, items in dialed_routes(start).items()}
             return Traffic(self._protocol, (), routes, dialed)
         route = self._route(ServiceRoute(), self._chain.start_node)
-        return Traffic(self._protocol, route.clusters, (route,))
+        return Traffic(self._protocol, route.clusters, (route,), declared_protocol=self._chain.protocol)
 
     def default_clusters(self) -> tuple[WeightedCluster, ...]:
         """Return the clusters of the default route."""

@@ -26,6 +26,7 @@ from model.structs.config_entries import (
     MeshDirectionalTLSConfig,
     MeshHTTPConfig,
     PassiveHealthCheck,
+    PortConfig,
     ServiceConfigEntry,
     UpstreamConfiguration,
 )
@@ -95,6 +96,8 @@ def newer_fields(value: Any) -> Iterator[NewerField]:
     elif isinstance(value, Wire):
         if isinstance(value, APIGatewayListener) and value.protocol in _NEWER_PROTOCOLS:
             yield NewerField(f"listeners for {value.protocol}", _NEWER_PROTOCOLS[value.protocol])
+        if isinstance(value, PortConfig) and value.protocol == "udp":
+            yield NewerField("ports for udp", 5)
         newer = _NEWER.get(type(value), {})
         for field in fields_of(type(value)):
             item = getattr(value, field.attribute)

@@ -83,7 +83,8 @@ READERS: tuple[tuple[Page, ...], ...] = (
             "docs/mesh.md",
             {
                 "curl -s": See("Directory listing"),
-                'lictor config write - <<< \'{"Kind": "service-defaults"': See("403 Forbidden"),
+                'lictor config write - <<< \'{"Kind": "service-defaults", "Name": "web"': See("403 Forbidden"),
+                'lictor config write - <<< \'{"Kind": "service-defaults", "Name": "names"': See("127.0.0.1"),
                 'lictor config write - <<< \'{"Kind": "service-resolver", "Name": "web", "DefaultSubset"': See(
                     "works for some calls only"
                 ),

@@ -92,6 +92,11 @@ def test_a_page_says_why_a_call_fails(opened, mesh: Agent) -> None:  # type: ign
     page.goto(f"http://127.0.0.1:{mesh.ports['http']}/ui/dc1/intentions?source=api&destination=nobody")
     page.get_by_role("button", name="Can it call?").click()
     page.get_by_text("api cannot call nobody").wait_for()
+    _, *lines = mesh.cli("explain", "api", "nobody").stdout.splitlines()
+    sentences = [line.strip(" ✗?!·") for line in lines if "nobody" in line or "Register" in line]
+    assert len(sentences) > 1
+    for sentence in sentences:
+        page.get_by_text(sentence, exact=True).first.wait_for()
 
 
 def test_an_intention_judges_requests(opened, mesh: Agent) -> None:  # type: ignore[no-untyped-def]

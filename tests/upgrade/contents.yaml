@@ -243,6 +243,7 @@
 - {PUT: config, body: {Kind: http-route, Name: guarded, Parents: [{Name: guarded}], Ordered: true, Rules: [{Filters: {JWT: {Providers: [{Name: okta}]}, Fault: {Delay: 1s,
     DelayPercent: 2.5, Status: 503, StatusPercent: 1}, SessionPersistence: {Cookie: cart, Lifetime: 1h}, RetryFilter: {NumRetries: 2, Backoff: 100ms}, Mirrors: [{Name: api,
     Outside: true, TLS: {SNI: api.example.com}}]}, Services: [{Name: web, Outside: true, TLS: {SNI: web.example.com, CACertificates: '{certificate}', SubjectAltNames: [a.example]}}]}]}}
+- {PUT: config, body: {Kind: service-defaults, Name: chat, Protocol: udp, Ports: [{Name: voice, Protocol: udp}]}}
 - {PUT: config, body: {Kind: tcp-route, Name: dns, Protocol: udp, Parents: [{Name: guarded}], Services: [{Name: dns, Outside: true}]}}
 - {PUT: config, body: {Kind: service-defaults, Name: ported, Protocol: http, UpstreamConfig: {Routers: {web: api}}}}
 - {PUT: config, body: {Kind: service-splitter, Name: ported, Splits: [{Weight: 50}, {Weight: 50, Port: admin}]}}

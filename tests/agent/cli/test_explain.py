@@ -122,6 +122,17 @@ def write(folder: Path, name: str, **entry: Any) -> None:
     (folder / name).write_text(json.dumps(entry))
 
 
+def test_an_agent_without_servers_cannot_see(tmp_path: Path) -> None:
+    agent = Agent(tmp_path, [], {"data_dir": str(tmp_path / "data"), "performance": {"rpc_hold_timeout": "10ms"}})
+    agent.start()
+    try:
+        agent.until(lambda: agent.json("GET", "/v1/agent/self"))
+        done = agent.cli("explain", "web", "db")
+        assert done.returncode == 2 and "The servers cannot be asked" in done.stdout, done.stderr
+    finally:
+        agent.stop()
+
+
 def test_entries_of_a_directory(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     below = tmp_path / "team"
     below.mkdir()

@@ -15,6 +15,7 @@ from mesh.envoy.hosted import HostResources, rename_resources
 from mesh.envoy.messages import encode_resource
 from mesh.envoy.resource import CLUSTER, LISTENER, ORDER, Resource, Resources
 from mesh.pod_proxies import Network
+from mesh.snapshot.parts import tunnel_protocol
 
 
 def proxy(upstream: str, port: int) -> Resources:
@@ -73,6 +74,15 @@ def test_proxies_in_networks_of_their_own_may_have_the_same_addresses() -> None:
     hosted.add("shop-2", rename_resources("shop-2", proxy("web", 5000), Network("/run/netns/shop-3")))
     assert body(hosted.resources()[CLUSTER]["shop-2~local_app"]).Unpack(cluster)
     assert cluster.upstream_bind_config.source_address.network_namespace_filepath == "/run/netns/shop-3"
+
+
+def test_no_datagrams_for_a_pod_reach_its_node() -> None:
+    chains = [{"name": "tcp"}, {"name": "udp", "filter_chain_match": {"application_protocols": [tunnel_protocol("")]}}]
+    public = encode_resource("public", listener_pb2.Listener(name="public", filter_chains=chains))
+    resources = {**proxy("web", 5000), LISTENER: {"public": public}}
+    for network, names in ((None, ["tcp", "udp"]), (Network("/run/netns/dns"), ["tcp"])):
+        (renamed,) = rename_resources("dns", resources, network).renamed[LISTENER].values()
+        assert [chain.name for chain in listener_pb2.Listener.FromString(body(renamed).value).filter_chains] == names
 
 
 def body(resource: Resource) -> Any:

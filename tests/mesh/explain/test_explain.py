@@ -113,6 +113,26 @@ def failover(world: World, **to: Any) -> World:
     return world
 
 
+def second_db(world: World) -> None:
+    """Add an instance whose program is dead."""
+    world.sidecar("db", 2, local_service_port=8081)
+    world.closed[8081] = "connection refused"
+
+
+def with_spare(world: World) -> None:
+    failover(world, Service="spare").sidecar("spare", local_service_port=8081)
+
+
+def redelivering(world: World) -> None:
+    for proxy_id in world.states:
+        world.state(proxy_id, redelivers=True)
+
+
+def udp(world: World, problem: str = "") -> None:
+    world.write(Kind="service-defaults", Name="db", Protocol="udp")
+    world.tested[8080] = PortTest("127.0.0.1:8080", problem=problem, reason="udp")
+
+
 def stop_agent(world: World) -> None:
     world.check("db-1", "serfHealth", output=STOPPED_OUTPUT)
 
@@ -628,6 +648,41 @@ FAULTS = {
         ),
         "jwt-provider-missing",
     ),
+    # Calls that are repeated
+    "one of two programs is dead": Fault(both(http, second_db, redelivering), "service-not-listening", "yes"),
+    "the same beside an older agent": Fault(
+        both(http, second_db, redelivering, lambda w: w.state(CLIENT, redelivers=False)),
+        "service-not-listening",
+        "partly",
+    ),
+    "the same with TCP": Fault(both(second_db, redelivering), "service-not-listening mostly-redelivered", "partly"),
+    "a dead program and a fail-over": Fault(
+        both(http, with_spare, lambda w: w.closed.update({8080: "connection refused"}), redelivering),
+        "service-not-listening failover-in-use",
+        "yes",
+    ),
+    "a dead program behind a denial": Fault(
+        both(
+            http,
+            with_spare,
+            lambda w: w.closed.update({8080: "connection refused"}),
+            lambda w: intention(w, Action="deny"),
+            redelivering,
+        ),
+        "service-not-listening intention-denies",
+    ),
+    "a dead proxy and a fail-over": Fault(
+        both(with_spare, lambda w: w.state(DB, running=False), redelivering), "proxy-not-running failover-in-use", "yes"
+    ),
+    # UDP
+    "datagrams of a built-in proxy": Fault(both(udp, lambda w: w.state(CLIENT, carries_bytes=True)), "udp-not-sent"),
+    "datagrams of a transparent proxy": Fault(
+        both(udp, lambda w: w.change(CLIENT, proxy={"upstreams": None, "mode": "transparent"})), "udp-not-sent"
+    ),
+    "datagrams to a built-in proxy": Fault(both(udp, lambda w: w.state(DB, carries_bytes=True)), "udp-not-received"),
+    "datagrams to an older agent": Fault(both(udp, lambda w: w.tested.clear()), "udp-not-received", text="TCP only"),
+    "a closed UDP port": Fault(lambda w: udp(w, "closed"), "service-not-listening", text="UDP port"),
+    "a UDP port elsewhere": Fault(lambda w: udp(w, "unseen"), "udp-port-unseen", "unknown"),
     # What cannot be seen
     "hidden instances": Fault(lambda w: w.hidden.add("db"), "not-visible", "unknown", "service:read"),
     "a hidden caller": Fault(lambda w: w.hidden.add("client"), "not-visible", "unknown"),

@@ -233,6 +233,12 @@ def explain(mesh: Mesh, path: str) -> Any:
     return mesh.agent.json("GET", f"/v1/internal/ui/explain?source=shop&destination=web&path={path}")
 
 
+def is_by_chance(explanation: Any, seen: str) -> bool:
+    """Whether a few calls may all have worked, though a race in Envoy can cost a TCP connection."""
+    kinds = {item["Kind"] for item in explanation["Findings"] if item["Level"] in ("fault", "partial")}
+    return seen == "yes" and kinds == {"mostly-redelivered"}
+
+
 def compare(mesh: Mesh) -> tuple[str, list[Any]]:
     """Compare all explanations with calls; return the differences, and the explanations."""
     calls = {path: call(path) for path in PATHS}
@@ -242,7 +248,7 @@ def compare(mesh: Mesh) -> tuple[str, list[Any]]:
     wrong = {
         path or "all": (expected[path], explanation["Works"], [item["Text"] for item in explanation["Findings"]])
         for path, explanation in explanations.items()
-        if explanation["Works"] != expected[path]
+        if explanation["Works"] != expected[path] and not is_by_chance(explanation, expected[path])
     }
     return "\n".join(f"{path}: {difference}" for path, difference in wrong.items()), list(explanations.values())
 

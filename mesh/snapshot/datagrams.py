@@ -1,0 +1,106 @@
+"""UDP between sidecars: the datagrams of each sender go through a tunnel, a stream of HTTP/2 over the mesh's TLS.
+
+A service with the protocol `udp` takes TCP connections at the same port, too, as DNS and syslog do. So all that is
+here is added to the listeners and clusters of a TCP service.
+"""
+
+from collections.abc import Sequence
+
+import msgspec
+
+from mesh.snapshot.dependencies import FailingInstances
+from mesh.snapshot.draft import Draft
+from mesh.snapshot.parts import (
+    Cluster,
+    FilterChain,
+    Limits,
+    Listener,
+    TcpProxy,
+    Tunneling,
+    UdpListener,
+    UdpTunnel,
+    tunnel_protocol,
+)
+from mesh.snapshot.redelivery import connect_attempts
+from mesh.snapshot.settings import Settings
+from model.structs.catalog import NodeService, Upstream
+
+IDLE_TIMEOUT = 30.0
+"""Seconds without a datagram after which a session ends, as in the NAT of Linux."""
+MAX_UPSTREAM_SESSIONS = 8192
+"""The sessions of a caller with one upstream."""
+MAX_INBOUND_SESSIONS = 16_384
+"""The sessions of all callers with one port of an instance. Each takes a socket, and so a port of its host."""
+NO_DATAGRAMS = "gets no datagrams"
+"""What the problems of a proxy say of a service if it carries only its connections."""
+_CLUSTER_PREFIX = "udp~"
+_NEEDS_ENVOY = "only Envoy carries them"
+
+
+def find_inbound_obstacle(sidecar: NodeService, is_envoy: bool) -> str:
+    """Return why a sidecar cannot pass datagrams to its service; "" if it can."""
+    if not is_envoy:
+        return _NEEDS_ENVOY
+    if sidecar.proxy.local_service_socket_path:
+        return "its service listens at a Unix socket"
+    if Settings(sidecar.proxy.config, "", lambda problem: None).string("envoy_public_listener_json"):
+        return "envoy_public_listener_json replaces its listener"
+    return ""
+
+
+def find_outbound_obstacle(upstream: Upstream, is_envoy: bool) -> str:
+    """Return why a sidecar cannot send datagrams to an upstream; "" if it can."""
+    if not is_envoy:
+        return _NEEDS_ENVOY
+    if upstream.local_bind_socket_path or not upstream.local_bind_port:
+        return "they need an upstream with a local_bind_port"
+    return ""
+
+
+def compose_tunnel_chains(draft: Draft, chain: FilterChain, ports: Sequence[str]) -> list[FilterChain]:
+    """Return the chain, if any, for the datagrams to the port of an inbound TCP chain; `ports` are its names."""
+    if obstacle := find_inbound_obstacle(draft.service, draft.registration.reads_http):
+        draft.add_problem(f"{draft.service.proxy.destination_service_name} {NO_DATAGRAMS}: {obstacle}")
+        return []
+    tcp, proxy = chain.proxy, draft.service.proxy
+    assert isinstance(tcp, TcpProxy)
+    assert tcp.authorization is not None
+    failing = draft.require(FailingInstances(proxy.destination_service_name, draft.datacenter)) or ()
+    tunnel = UdpTunnel(
+        tcp.clusters[0].cluster,
+        tcp.authorization,
+        tcp.max_connections or MAX_INBOUND_SESSIONS,
+        is_failing=(proxy.destination_service_id, draft.service.address or draft.registration.node_address) in failing,
+    )
+    return [FilterChain(tunnel, f"{chain.stat_prefix}_udp", chain.tls, protocols=tuple(map(tunnel_protocol, ports)))]
+
+
+def add_udp_listener(draft: Draft, tcp_listener: Listener, upstream: Upstream, settings: Settings) -> None:
+    """Add the listener for the datagrams to an upstream, beside the one for its connections."""
+    if obstacle := find_outbound_obstacle(upstream, draft.registration.reads_http):
+        draft.add_problem(f"upstream {upstream.destination_name} {NO_DATAGRAMS}: {obstacle}")
+        return
+    (chain,) = tcp_listener.chains
+    assert isinstance(chain.proxy, TcpProxy)
+    cluster = _add_tunnel_cluster(draft, draft.clusters[chain.proxy.clusters[0].cluster], upstream.destination_port)
+    idle_timeout = settings.milliseconds("udp_idle_timeout_ms") or IDLE_TIMEOUT
+    tunneling = Tunneling(idle_timeout, connect_attempts(has_failover=bool(cluster.failover)))
+    name, address, port = f"{tcp_listener.name}/udp", tcp_listener.address, tcp_listener.port
+    draft.udp_listeners.append(UdpListener(name, address, port, cluster.name, chain.stat_prefix, tunneling))
+
+
+def _add_tunnel_cluster(draft: Draft, cluster: Cluster, port: str) -> Cluster:
+    """Add the cluster for tunnels to the instances of another one, also to those of its failover targets."""
+    members = [_add_tunnel_cluster(draft, draft.clusters[name], port) for name in cluster.failover]
+    sessions = (members[0] if members else cluster).limits.connections or MAX_UPSTREAM_SESSIONS
+    tunnels = msgspec.structs.replace(
+        cluster,
+        name=_CLUSTER_PREFIX + cluster.name,
+        failover=tuple(member.name for member in members),
+        protocol="tunnel",
+        tls=cluster.tls and msgspec.structs.replace(cluster.tls, alpn=(tunnel_protocol(port),)),
+        limits=Limits(sessions, sessions, sessions),
+        custom="",
+    )
+    draft.add_cluster(tunnels, draft.endpoints.get(cluster.name))
+    return tunnels
