@@ -263,7 +263,7 @@ def _judge_snapshots(facts: Facts) -> Iterator[Finding]:
             advice = "The snapshot agent keeps trying. Until it succeeds, save them with `lictor snapshot save FILE`."
             yield Finding(Result.FAULT, "snapshots", text, advice)
         elif alive:
-            text = f"no agent of {service} has saved one since it started"
+            text = f"no agent of {service} is saving them"
             advice = "If this lasts, look at the log of `lictor snapshot agent`: it may not get its lock."
             yield Finding(Result.WARNING, "snapshots", text, advice)
         else:
