@@ -12,7 +12,7 @@ from benchmarks.measure import print_table
 
 NAMES = (
     *("answers", "consensus", "datacenter", "dns", "envoys", "failover", "gossip", "http", "pages", "pods"),
-    *("sidecars", "storage", "watchers"),
+    *("sidecars", "storage", "trouble", "watchers"),
 )
 """Modules of this package with a coroutine `run(full: bool) -> list[Figure]`."""
 
