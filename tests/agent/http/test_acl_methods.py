@@ -288,6 +288,8 @@ CASES: dict[str, list[Case]] = {
         Case(REFUSED, {"op": op, "dir_ent": DirEntry(key="veiled/key", value=b"x", session="{session}")})
         for op in ("set", "cas", "lock", "unlock", "delete", "delete-cas", "delete-tree", "other")
     ],
+    "KVS.ApplyExpiring": [Case(REFUSED, {"op": "set", "dir_ent": DirEntry(key="veiled/key"), "ttl": 10**9})],
+    **{name: [Case(REFUSED, {"key": "veiled/key"})] for name in ("KVS.History", "KVS.ListAt")},
     "KVS.Get": [Case(REFUSED, {"key": "veiled/key"})],
     "KVS.List": [Case(NOTHING, {"key": ""}), Case(NOTHING, {"key": "veiled"})],
     "KVS.ListKeys": [Case(NOTHING, {"prefix": ""}), Case(NOTHING, {"prefix": "v", "seperator": "/"})],
@@ -297,6 +299,8 @@ CASES: dict[str, list[Case]] = {
     "Operator.EnabledFeatures": [Case(Open("proxies depend on them, and their tokens have no right to gates"))],
     "Operator.FeatureGateSet": [Case(REFUSED, {"name": "peering-multiport-upstreams"})],
     "Operator.FeatureGates": [Case(REFUSED), Case(REFUSED, {"name": "peering-multiport-upstreams"})],
+    "Operator.Retention": [Case(Open("agents remove their dead services by it; all else needs operator:read"))],
+    "Operator.RetentionSet": [Case(REFUSED)],
     "Operator.Load": [Case(REFUSED)],
     "Operator.RaftGetConfiguration": [Case(REFUSED)],
     "Operator.RaftRecover": [Case(REFUSED)],
