@@ -15,7 +15,7 @@ from model.metrics import METRICS
 from server.raft import messages as m
 from server.raft.chunking import ChunkReassembler
 from server.raft.disk_thread import DiskThread
-from server.raft.errors import ProposalRejected, Stopped, UnknownEntry
+from server.raft.errors import CorruptLog, ProposalRejected, Stopped, UnknownEntry
 from server.raft.messages import Configuration, Entry, SnapshotMeta
 from server.raft.node_config import StateMachine
 from server.raft.pending_proposals import Proposal
@@ -155,7 +155,7 @@ class Applier:
     async def _apply_in_background(self, entry: Entry | SnapshotMeta, proposal: Proposal | None) -> None:
         try:
             if isinstance(entry, SnapshotMeta):
-                await self._load_snapshot()
+                await self._load_snapshot(entry.index)
             elif entry.index > self.index:
                 if entry.kind == m.CHUNK:
                     await self._apply_chunk(entry, proposal)
@@ -185,9 +185,14 @@ class Applier:
             failure = error
         self._finish(entry, proposal, result, failure)
 
-    async def _load_snapshot(self) -> None:
-        """Replace the state by the newest snapshot. Raises CorruptLog, OSError, and what the state machine raises."""
+    async def _load_snapshot(self, index: int) -> None:
+        """Replace the state by the newest snapshot; the log goes on after `index`.
+
+        Raises CorruptLog, OSError, and what the state machine raises.
+        """
         latest = await self._thread.run(open_latest, self._snapshots)
+        if index > max(self.index, latest[0].meta.index if latest is not None else 0):
+            raise CorruptLog(f"the snapshot up to entry {index} is gone")
         if latest is None or latest[0].meta.index <= self.index:
             return
         stored, source = latest

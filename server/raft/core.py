@@ -306,9 +306,7 @@ class Raft:
                 self._on_append(message)
             case m.Heartbeat():
                 self._on_leader_message(message.sender)
-                self._commit_to(min(message.commit, self.log.last_index))
-                self.leader_commit.on_heartbeat(message, self.now)
-                self._send(m.HeartbeatReply(message.sender, self.id, self.term, message.round))
+                self._on_heartbeat(message)
             case m.InstallSnapshot():
                 self._on_leader_message(message.sender)
                 self._on_snapshot(message)
@@ -600,6 +598,14 @@ class Raft:
         self._commit_to(min(message.commit, last))
         self._send_after(m.AppendReply(reply_to, self.id, self.term, last))
 
+    def _on_heartbeat(self, message: m.Heartbeat) -> None:
+        # The leader goes by what this server has acknowledged, which a disk that lies about its flushes may have lost.
+        if self.log.last_term == message.term:  # Otherwise entries that were replaced may be back.
+            self._commit_to(min(message.commit, self.log.last_index))
+        has_lost_entries = message.commit > self.log.last_index and self.configuration.disks.get(self.id) == self.disk
+        self.leader_commit.on_heartbeat(message, self.now)
+        self._send(m.HeartbeatReply(message.sender, self.id, self.term, message.round, has_lost_entries))
+
     def _replace_from(self, entries: list[Entry]) -> None:
         first = entries[0].index
         if first <= self.commit:
@@ -746,6 +752,8 @@ class Raft:
             return
         peer.active = True
         peer.acked_round = max(peer.acked_round, message.round)
+        if message.has_lost_entries:
+            peer.forget_match(self.log.last_index)
         behind = peer.match < self.log.last_index
         peer.on_heartbeat_reply(behind)
         if behind:

@@ -51,6 +51,9 @@ REPORT_BYTES = 2 << 20
 UNCONFIRMED = 2.0
 """Seconds without an echo of a majority, of which a leader usually hears each second, after which it answers no reads:
 this machine may have stood still, and others may have elected another leader."""
+UNKNOWN_AGE = 365 * 86400.0
+"""The staleness of a server that was never up to date since it started: more than any bound that a client sets, and
+less than the default of DNS, which outlives the quorum."""
 _LEADER = "Leader"
 
 
@@ -75,9 +78,8 @@ class RaftNode:
         self._stats_received_at = 0.0
         """When the last statistics came."""
         self._started_at = clock()
-        self._caught_up = False
         self._current_at = 0.0
-        """When the state here was as new as the leader's, as far as that is known."""
+        """When the state here was last known to be as new as the leader's; 0: not since the start."""
         self._leading_since = 0.0
         self._reported_bytes = 0
         self._is_open = False
@@ -294,8 +296,11 @@ class RaftNode:
     @property
     def ready_for_reads(self) -> bool:
         """True if this leader has applied everything that earlier leaders committed, and lately led for certain."""
-        status = self._status
-        return status.role == _LEADER and self._applier.term == status.term and self._unconfirmed < UNCONFIRMED
+        return self._has_applied_own_term and self._unconfirmed < UNCONFIRMED
+
+    @property
+    def _has_applied_own_term(self) -> bool:
+        return self._status.role == _LEADER and self._applier.term == self._status.term
 
     @property
     def _unconfirmed(self) -> float:
@@ -309,7 +314,7 @@ class RaftNode:
         Also where no leader is found for a while: then no server knows better.
         """
         has_no_leader = not self._status.leader_id and clock() - self._started_at > LEADER_WAIT
-        return self._caught_up or self.ready_for_reads or (has_no_leader and self._applier.index > 0)
+        return self._current_at > 0 or (has_no_leader and self._applier.index > 0)
 
     @property
     def leader(self) -> Server | None:
@@ -344,10 +349,9 @@ class RaftNode:
 
         That is more than `last_contact` while this server catches up, as after a pause.
         """
-        if self.is_leader:
+        if self._has_applied_own_term:
             return self._unconfirmed if self._unconfirmed >= UNCONFIRMED else 0.0
-        heard = self._engine_stats.heard
-        return self._age_of(min(heard, self._current_at or heard))  # Leaders of earlier releases do not tell.
+        return max(0.0, self._age_of(self._current_at)) if self._current_at else UNKNOWN_AGE
 
     def _age_of(self, moment: float) -> float:
         overdue = clock() - self._stats_received_at - self.config.heartbeat
@@ -456,9 +460,11 @@ class RaftNode:
 
     def _update_caught_up(self) -> None:
         stats = self._engine_stats
-        if 0 < stats.leader_commit <= self._applier.index:
-            self._caught_up = True
-            self._current_at = stats.leader_commit_at
+        if self._has_applied_own_term:
+            self._current_at = max(self._leading_since, stats.heard)
+        elif 0 < stats.leader_commit <= self._applier.index:
+            # Leaders of earlier releases do not tell when that was all.
+            self._current_at = max(self._current_at, stats.leader_commit_at or stats.heard)
 
     def _report_applied(self) -> None:
         """Report the applied index to the engine; it also shows that this side is responsive."""

@@ -578,6 +578,8 @@ class Engine:
     def _send_committed(self) -> None:
         """Send committed entries to the server, as far as it keeps up."""
         core = self.core
+        if core.has_pending_snapshot:
+            return  # It waits for the disk, and the log already begins after it.
         while self._sent_index < core.commit and self._bytes_in_flight < MAX_BYTES_IN_FLIGHT:
             entries, size = core.log.batch(self._sent_index + 1, BATCH_BYTES, BATCH_ENTRIES)
             del entries[core.commit - self._sent_index :]

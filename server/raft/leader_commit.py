@@ -4,7 +4,7 @@ from server.raft.messages import Heartbeat
 
 _INITIAL_HEARTBEATS = 3
 """Heartbeats of a leader after which all that it has to send to a server that has just started is under way."""
-_SILENCE, _BACKLOG = 1.0, 0.1
+_SILENCE, _BACKLOG = 0.25, 0.1
 """Seconds without a heartbeat that may have been a pause of this machine, and in which all that waited is read."""
 
 

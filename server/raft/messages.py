@@ -160,12 +160,13 @@ class Heartbeat(msgspec.Struct, array_like=True, frozen=True, tag=5):
 
 
 class HeartbeatReply(msgspec.Struct, array_like=True, frozen=True, tag=6):
-    """Echoes the round."""
+    """Echoes the round. `has_lost_entries`: the log lacks entries that it had acknowledged; since 0.5.0."""
 
     to: ServerId
     sender: ServerId
     term: Number
     round: Number
+    has_lost_entries: bool = False
 
 
 class InstallSnapshot(msgspec.Struct, array_like=True, frozen=True, tag=7):

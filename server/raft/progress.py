@@ -78,6 +78,11 @@ class Progress:
         self._enter_state(ProgressState.PROBE)
         self.next = max(self.match, arrived) + 1
 
+    def forget_match(self, last_index: int) -> None:
+        """Find out again where the logs meet, from the end of the leader's: the peer has lost entries."""
+        self._enter_state(ProgressState.PROBE)
+        self.match, self.next = 0, last_index + 1
+
     def become_replicate(self) -> None:
         """The logs meet at `match`; stream from there."""
         self._enter_state(ProgressState.REPLICATE)

@@ -50,7 +50,7 @@ class Snapshots(Protocol):
         """Open a snapshot's state for reading."""
 
     def create(self, meta: SnapshotMeta, write: Callable[[BinaryIO], None]) -> StoredSnapshot:
-        """Store what `write` writes."""
+        """Store what `write` writes, unless a newer snapshot has arrived meanwhile."""
 
 
 def open_latest(snapshots: Snapshots) -> tuple[StoredSnapshot, BinaryIO] | None:
@@ -108,7 +108,8 @@ class MemorySnapshots:
         write(buffer)
         data = buffer.getvalue()
         stored = StoredSnapshot(meta, len(data), hashlib.sha256(data).digest())
-        self._latest = (stored, data)
+        if self._latest is None or self._latest[0].meta.index <= meta.index:
+            self._latest = (stored, data)
         return stored
 
 

@@ -181,7 +181,7 @@ def test_a_leader_of_an_earlier_release_does_not_tell_how_old_the_state_is() -> 
     node = core("c", term=1, entries=5)
     told_at = []
     for number, commit in enumerate((5, 5, None)):
-        node.now = 10.0 + number
+        node.now = 10.0 + number / 8
         node.step(m.Heartbeat("c", "a", 1, 5, number, commit))
         told_at.append(node.leader_commit.told_at)
-    assert told_at == [0.0, 11.0, 0.0]
+    assert told_at == [0.0, 10.125, 0.0]
