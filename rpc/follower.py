@@ -131,7 +131,7 @@ class Follower(Generic[T]):
 
     async def run(self, index: int = 0) -> None:
         """Follow until cancelled, or until a callback raises Done."""
-        failures = 0
+        failures, self._index = 0, max(self._index, index)
         while True:
             try:
                 index, pause = await self._poll_once(index)

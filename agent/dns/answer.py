@@ -12,12 +12,13 @@ from dnslib import QTYPE, RCODE, RR
 
 from agent.cluster.cache import Cache, CacheControl
 from agent.cluster.wan_addresses import translated
-from agent.config.settings import Config
+from agent.config.settings import Config, DnsConfig
 from agent.dns import names, records, recursors, sizes, wire
 from agent.dns.wire import Labels, Question, Reply, labels_of, text_of
 from model.durations import SECOND, DurationError, parse_duration
-from model.errors import NO_PATH_TO_DATACENTER, PERMISSION_DENIED, RpcError
+from model.errors import NO_PATH_TO_DATACENTER, PERMISSION_DENIED, QUERY_NOT_FOUND, RpcError
 from model.ip import is_same_ip
+from model.structs.base import Query
 from model.structs.catalog import CheckServiceNode
 from model.structs.catalog_rpc import DCSpecificRequest, NodeSpecificRequest, QuerySource, ServiceSpecificRequest
 from model.structs.queries import PreparedQueryExecuteRequest
@@ -29,6 +30,7 @@ MAX_ALIASES = 3
 """How many names are followed from one to the next."""
 MANY = 200
 """Records that are made or written at a time, in 10 ms or so: with EDNS and over TCP there may be thousands."""
+_ANY_AGE = DnsConfig().max_stale
 _ADDRESS_TYPES = (QTYPE.A, QTYPE.AAAA, QTYPE.CNAME)
 
 
@@ -225,7 +227,7 @@ class Resolver:
         args = NodeSpecificRequest(
             node=asked.name.lower(), datacenter=asked.datacenter, allow_stale=dns.allow_stale, peer_name=asked.peer
         )
-        rpc_reply = await self._caller.call("Catalog.NodeServices", args)
+        rpc_reply = await self._read("Catalog.NodeServices", args)
         if rpc_reply.node_services is None or rpc_reply.node_services.node is None:
             self._add_negative_answer(reply, ask.zone)
             return
@@ -291,13 +293,22 @@ class Resolver:
         if dns.use_cache and self._cache is not None:
             cached_reply = await self._read_cache("Health.ServiceNodes", args)
             return [row for row in cached_reply.nodes or () if self._is_healthy(row)]
-        reply = await self._caller.call("Health.ServiceNodes", args)
-        if dns.allow_stale and reply.last_contact > dns.max_stale * SECOND:
-            consistent_args = msgspec.structs.replace(args, allow_stale=False)
-            reply = await self._caller.call("Health.ServiceNodes", consistent_args)
+        reply = await self._read("Health.ServiceNodes", args)
         if reply.refused:
             raise RpcError(PERMISSION_DENIED)
         return [row for row in reply.nodes or () if self._is_healthy(row)]
+
+    async def _read(self, method: str, args: Query) -> Any:
+        """Read from any server if that is allowed; from the leader if the reply may be older than `max_stale`."""
+        max_stale = self.config.dns.max_stale
+        try:
+            reply = await self._caller.call(method, args)
+            if not args.allow_stale or reply.last_contact <= max_stale * SECOND:
+                return reply
+        except RpcError as error:  # It does not tell its age.
+            if not (args.allow_stale and error.contains(QUERY_NOT_FOUND) and max_stale < _ANY_AGE):
+                raise
+        return await self._caller.call(method, msgspec.structs.replace(args, allow_stale=False))
 
     def _is_healthy(self, instance: CheckServiceNode) -> bool:
         statuses = {check.status for check in instance.checks or ()}
@@ -341,9 +352,9 @@ class Resolver:
             if config.dns.use_cache and self._cache is not None:
                 rpc_reply = await self._read_cache("PreparedQuery.Execute", args)
             else:
-                rpc_reply = await self._caller.call("PreparedQuery.Execute", args)
+                rpc_reply = await self._read("PreparedQuery.Execute", args)
         except RpcError as error:
-            if not error.contains("Query not found"):
+            if not error.contains(QUERY_NOT_FOUND):
                 raise
             self._add_negative_answer(reply, ask.zone)
             return

@@ -20,7 +20,15 @@ from model.acl.rules import NAMED_RESOURCES
 from model.acl.topics import ANONYMOUS_SECRET
 from model.codec import Wire
 from model.durations import SECOND, DurationError, parse_duration
-from model.errors import PERMISSION_DENIED, RATE_LIMITED, RETRY_IN, TOO_MANY_READS, TOO_MANY_WRITES, RpcError
+from model.errors import (
+    PERMISSION_DENIED,
+    QUERY_NOT_FOUND,
+    RATE_LIMITED,
+    RETRY_IN,
+    TOO_MANY_READS,
+    TOO_MANY_WRITES,
+    RpcError,
+)
 from model.gojson import JsonError, Style, decode_json, encode_json
 from model.structs.base import Meta, Query
 from rpc.caller import Finish
@@ -35,6 +43,7 @@ LARGE_BODY = 512 << 10
 """Bytes from which on a body is decoded by another process."""
 SMALL_BODY = 64 << 10
 """Bytes of a body that names a few things; and from whoever may do nothing at all, no larger one is read."""
+_UNKNOWN_AGE = 1 << 63
 _RETRY_IN = re.compile(rf"{RETRY_IN}([0-9]+)s")
 _DISCOVERY = ("/v1/catalog/", "/v1/health/")
 """Where `discovery_max_stale` lets any server answer."""
@@ -337,7 +346,7 @@ class ApiRequest:
             )
 
         def complete(reply: Any) -> tuple[Any, int]:
-            return finish(self._translate_addresses(reply)), reply.last_contact if isinstance(reply, Meta) else 0
+            return finish(self._translate_addresses(reply)), _age(reply)
 
         result, _ = await self._enforce_max_stale(
             args, lambda asked: delegate.call(method, asked, complete), _stored_age
@@ -372,11 +381,14 @@ class ApiRequest:
         self, args: Wire, ask: Callable[[Any], Awaitable[Any]], age: Callable[[Any], int]
     ) -> Any:
         """Return the result of `ask`; if its `age` (nanoseconds) exceeds `?max_stale`, ask the leader again."""
-        result = await ask(args)
         if self._max_stale is None or not isinstance(args, Query) or not args.allow_stale:
-            return result
-        if age(result) <= self._max_stale:
-            return result
+            return await ask(args)
+        try:
+            if age(result := await ask(args)) <= self._max_stale:
+                return result
+        except RpcError as error:  # It does not tell its age.
+            if not error.contains(QUERY_NOT_FOUND):
+                raise
         self._max_stale = None
         self.params.pop("stale", None)
         return await ask(msgspec.structs.replace(args, allow_stale=False))
@@ -398,7 +410,7 @@ async def _run_or_offload_large(raw: bytes, parse: Callable[[], T]) -> T:
 
 
 def _age(reply: Any) -> int:
-    return reply.last_contact if isinstance(reply, Meta) else 0
+    return reply.last_contact if isinstance(reply, Meta) else _UNKNOWN_AGE
 
 
 def _stored_age(found: tuple[Any, int]) -> int:

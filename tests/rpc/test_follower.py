@@ -66,6 +66,15 @@ async def test_an_older_answer_is_believed_only_from_the_leader() -> None:
     assert answers == [9, 4]
 
 
+async def test_nor_is_one_that_is_older_than_what_the_caller_began_with() -> None:
+    servers = Servers(3)
+    followed = follower(servers)
+    followed._request = lambda: DCSpecificRequest(allow_stale=True)
+    followed.start(9)
+    await until_held(servers, followed)
+    assert followed.answer is None and servers.asked[-1].require_consistent
+
+
 async def test_an_answer_without_an_index_is_asked_for_now_and_then() -> None:
     servers = Servers(["dc1"], ["dc1", "dc2"])
     followed = follower(servers, take=list, pace=QUICK._replace(poll=0.001))

@@ -1,0 +1,26 @@
+"""`?max_stale` holds also for replies that do not tell their age: the leader is asked."""
+
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from agent.config.settings import Config
+from agent.http.routing import ApiRequest
+from model.errors import QUERY_NOT_FOUND, RpcError
+from model.structs.catalog_rpc import DCSpecificRequest
+from model.structs.operator import AutopilotConfig
+
+
+@pytest.mark.parametrize("stale_reply", [AutopilotConfig(), RpcError(QUERY_NOT_FOUND)])
+async def test_a_reply_without_an_age_comes_from_the_leader(stale_reply: Any) -> None:
+    async def call(method: str, args: DCSpecificRequest) -> Any:
+        if args.allow_stale and isinstance(stale_reply, RpcError):
+            raise stale_reply
+        return stale_reply if args.allow_stale else "the leader's"
+
+    agent: Any = SimpleNamespace(
+        config=Config("n1"), delegate=SimpleNamespace(call=call), tokens=SimpleNamespace(default="")
+    )
+    request = ApiRequest(agent, "GET", "/v1/query/q", {"max_stale": ["5s"]}, {}, agent, "")
+    assert await request.call("Any.Read", DCSpecificRequest(**request.query_options())) == "the leader's"
