@@ -17,7 +17,7 @@ LOG_FORMAT, _LOG_FORMAT_TAG = 5, "ft_log"
 - 2 (0.2.0): templated policies, binding rules for policies, the kind `file-system-certificate`;
 - 3 (0.3.0): the fields of that number in `server/endpoints/newer_fields.py`, feature gates;
 - 4 (0.4.0): those of the number 4 there, checks of the type `session`, the kind `rate-limit`;
-- 5 (0.5.0): those of the number 5 there, keys with a time to live, the history of keys.
+- 5 (0.5.0): those of the number 5 there, keys with a time to live, the history of keys, `JudgedAt` of locks.
 """
 _BUILD = re.compile(r"(\d+\.\d+\.\d+)(?:-?([0-9A-Za-z.]+))?(?::.*)?")
 

@@ -11,7 +11,7 @@ import msgspec
 from kv.history import KvHistory
 from model.budget import charge
 from model.commands import Command, CommandType, Record
-from model.errors import RpcError
+from model.errors import RpcError, StaleCommand
 from model.structs.kv import Author, DirEntry, ExpireKeysRequest, KVSRequest, TombstoneRequest
 from model.tables import KEY_PREFIX, Indexes, Journal, Table, Watch
 
@@ -46,7 +46,7 @@ class KvTable:
         self.history = KvHistory(journal)
         self.tombstones: Table[DirEntry] = Table(journal, lambda row: row.key)
         self.lock_delays: dict[str, float] = {}
-        """The ends of lock delays by key, in seconds of the caller's clock; kept in memory only."""
+        """The ends of lock delays by key, in seconds of the caller's clock."""
 
     # Log and snapshots
 
@@ -91,6 +91,7 @@ class KvTable:
         elif op == "cas":
             return self.set_cas(index, entry) is not None
         elif op == "lock":
+            self.require_not_freed(entry.key, request.judged_at)
             return self.lock(index, entry) is not None
         elif op == "unlock":
             return self.unlock(index, entry) is not None
@@ -245,6 +246,15 @@ class KvTable:
         locked = msgspec.structs.replace(entry, lock_index=lock_index)
         return self.set(index, locked, keep_session=False)
 
+    def require_not_freed(self, key: str, judged_at: int) -> None:
+        """Raise StaleCommand if a key may have lost its holder since the leader looked for a lock delay.
+
+        Delays go by each server's own clock, so only the leader can apply them, before the log.
+        """
+        row = self.entries.get(key) or self.tombstones.get(key)
+        if judged_at and row is not None and not row.session and row.modify_index >= judged_at:
+            raise StaleCommand(f'key "{key}" was released in the meantime')
+
     def unlock(self, index: int, entry: DirEntry) -> DirEntry | None:
         """Write a key and release it; None when `entry.session` does not hold it. Raises RpcError."""
         if not entry.session:
@@ -269,6 +279,16 @@ class KvTable:
             now = self._clock()
             self.lock_delays = {key: until for key, until in self.lock_delays.items() if until > now}
             self._prune_delays_at = max(_PRUNE_DELAYS_AT, 2 * len(self.lock_delays))
+
+    def remaining_lock_delays(self) -> dict[str, float]:
+        """Return the seconds for which keys are still held back."""
+        now = self._clock()
+        return {key: until - now for key, until in self.lock_delays.items() if until > now}
+
+    def resume_lock_delays(self, remaining: dict[str, float]) -> None:
+        """Hold keys back for so many seconds from now."""
+        now = self._clock()
+        self.lock_delays = {key: now + seconds for key, seconds in remaining.items()}
 
     def may_lock(self, key: str, now: float) -> bool:
         """Return whether no lock delay holds a key back."""

@@ -29,6 +29,8 @@ class SessionTimers:
         self._clock = clock
         self._deadlines: dict[str, float] = {}
         self._heap: list[tuple[float, str]] = []
+        self._expired: dict[str, None] = {}
+        """Sessions whose end may be on its way into the log."""
 
     def __len__(self) -> int:
         return len(self._deadlines)
@@ -37,35 +39,37 @@ class SessionTimers:
         """Clear all deadlines and give these sessions their full time."""
         self._deadlines.clear()
         self._heap.clear()
-        for session in sessions:
-            self.renew(session)
+        self._expired.clear()
+        self.add_missing(sessions)
 
-    def renew(self, session: Session) -> None:
-        """Restart a session's time."""
+    def add_missing(self, sessions: Iterable[Session]) -> None:
+        """Give those of these sessions their full time that have no deadline."""
+        for session in sessions:
+            if session.ttl and session.id not in self._deadlines:
+                self.renew(session)
+
+    def renew(self, session: Session) -> bool:
+        """Restart a session's time; False if it has expired."""
+        if session.id in self._expired:
+            return False
         ttl = ttl_seconds(session)
         if ttl > 0:
             deadline = self._clock() + ttl * _TTL_FACTOR
             self._deadlines[session.id] = deadline
             heapq.heappush(self._heap, (deadline, session.id))
-
-    def retry(self, session: Session) -> None:
-        """Let a session expire again at once, because destroying it failed."""
-        if ttl_seconds(session) > 0:
-            deadline = self._clock()
-            self._deadlines[session.id] = deadline
-            heapq.heappush(self._heap, (deadline, session.id))
+        return True
 
     def remove(self, session_id: str) -> None:
-        """Remove the deadline of a session that has ended."""
+        """Forget a session that has ended."""
         self._deadlines.pop(session_id, None)
+        self._expired.pop(session_id, None)
 
-    def pop_expired(self) -> list[str]:
-        """Return the sessions whose deadline has passed; each is returned once."""
+    def find_expired(self) -> list[str]:
+        """Return the sessions whose deadline has passed, until they are removed."""
         now = self._clock()
-        expired = []
         while self._heap and self._heap[0][0] <= now:
             deadline, session_id = heapq.heappop(self._heap)
             if self._deadlines.get(session_id) == deadline:
                 del self._deadlines[session_id]
-                expired.append(session_id)
-        return expired
+                self._expired[session_id] = None
+        return list(self._expired)

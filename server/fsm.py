@@ -160,6 +160,8 @@ class Fsm:
             raise StaleCommand("the configuration entries have changed in the meantime")
 
     def _apply_txn(self, index: int, request: TxnRequest) -> TxnResponse:
+        for key in txn.locked_keys(request.ops or []):
+            self.store.kv.require_not_freed(key, request.judged_at)
         self.store.kv.history.attribute(index, request.author)
         results, errors = txn.apply_operations(self.store, index, request.ops or [])
         if errors:
@@ -170,14 +172,18 @@ class Fsm:
 
     def snapshot(self) -> Callable[[BinaryIO], None]:
         """Capture this server's state, for itself and its peers; see `export`."""
-        numbers = {"EntriesSince": self.entries_since, "IndexOffset": self.index_offset}
-        return self._make_writer({name: number for name, number in numbers.items() if number}, SNAPSHOT_ORDER)
+        header = {
+            "EntriesSince": self.entries_since,
+            "IndexOffset": self.index_offset,
+            "LockDelays": self.store.kv.remaining_lock_delays(),
+        }
+        return self._make_writer({name: value for name, value in header.items() if value}, SNAPSHOT_ORDER)
 
     def export(self) -> Callable[[BinaryIO], None]:
         """Capture the rows; return a function that writes the records of an archive and may run in a thread."""
         return self._make_writer({}, [kind for kind in SNAPSHOT_ORDER if kind != CommandType.KV_HISTORY])
 
-    def _make_writer(self, extra_header: dict[str, int], kinds: Iterable[int]) -> Callable[[BinaryIO], None]:
+    def _make_writer(self, extra_header: dict[str, Any], kinds: Iterable[int]) -> Callable[[BinaryIO], None]:
         captured = list(_capture(self.store, kinds))
         header = pack_builtins({**extra_header, "LastIndex": self.store.indexes.highest()})
 
@@ -204,6 +210,7 @@ class Fsm:
         """Replace the state by the result of `decode`."""
         store, header = decoded
         self.index_offset, self.entries_since = header.get("IndexOffset", 0), header.get("EntriesSince", 0)
+        store.kv.resume_lock_delays(header.get("LockDelays", {}))
         self._install_store(store)
 
     def decode(self, source: BinaryIO) -> tuple[Store, dict[str, Any]]:
@@ -273,6 +280,7 @@ class Fsm:
         highest = max(archive_index, store.indexes.highest())
         self.index_offset = max(self.index_offset, highest + 1 - index)
         self.entries_since = index
+        store.kv.history.oldest_index = index + self.index_offset  # What the restore changes is not in it.
         self._install_store(store)
         return index + self.index_offset
 

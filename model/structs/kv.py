@@ -35,6 +35,8 @@ class KVSRequest(Wire, frozen=True):
     author: Annotated[Author | None, WIRE_OMIT] = None
     datacenter: str = ""
     dir_ent: DirEntry = DirEntry()
+    judged_at: Annotated[int, WIRE_OMIT] = 0
+    """In the log: one more than the state's index when the leader found no lock delay on the key."""
     op: str = ""
     token: Annotated[str, HIDDEN] = ""
     ttl: Annotated[Duration, Name("TTL"), WIRE_OMIT] = 0

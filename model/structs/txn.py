@@ -72,6 +72,8 @@ class TxnRequest(Wire, frozen=True):
 
     author: Annotated[Author | None, WIRE_OMIT] = None
     datacenter: str = ""
+    judged_at: Annotated[int, WIRE_OMIT] = 0
+    """As in `KVSRequest`, for all keys that it locks."""
     ops: list[TxnOp] | None = None
     token: Annotated[str, HIDDEN] = ""
 

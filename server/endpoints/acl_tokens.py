@@ -44,7 +44,7 @@ from server.endpoints.acl_rules import (
     normalize_service_identities,
 )
 from server.endpoints.authorizer import Authorizer, authorizer
-from server.endpoints.context import Context, propose, read, require_current_servers, write
+from server.endpoints.context import Context, confirm_leadership, propose, read, require_current_servers, write
 from server.state.acl import check_uuid, is_expired
 
 log = logging.getLogger("lictor.acl")
@@ -323,6 +323,7 @@ async def delete_token(context: Context, args: ACLTokenDeleteRequest) -> str:
         raise RpcError("Delete operation not permitted on the anonymous token")
     if not is_uuid(args.token_id):
         raise RpcError("Accessor ID is missing or an invalid UUID")
+    await confirm_leadership(context)
     token, _ = context.fsm.store.acl.token(args.token_id)
     if token is None:
         return ""

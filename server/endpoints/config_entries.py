@@ -30,7 +30,7 @@ from model.structs.config_rpc import (
 from model.tables import Watch
 from model.weak_decode import format_errors
 from server.endpoints.authorizer import Authorizer, authorizer
-from server.endpoints.context import Context, read, require_current_servers, write
+from server.endpoints.context import Context, confirm_leadership, read, require_current_servers, write
 from server.endpoints.entry_changes import write_entry
 from server.endpoints.entry_rights import can_read, require_read, require_write
 from server.endpoints.newer_fields import require_known_fields
@@ -88,11 +88,10 @@ async def delete(context: Context, args: ConfigEntryRequest) -> ConfigEntryDelet
         default_rules.check_proxy_defaults_name(args.entry.name)
     require_write(authorizer(context, args.token), args.entry)
     op = args.op if args.op in ("delete", "delete-cas") else "delete"
-    if (
-        op == "delete-cas"
-        and context.fsm.store.config_entries.get(kind_of(args.entry), entry_name(args.entry))[0] is None
-    ):
-        return ConfigEntryDeleteResponse(deleted=True)  # Deletion is idempotent: clean-ups are repeated.
+    if op == "delete-cas":
+        await confirm_leadership(context)
+        if context.fsm.store.config_entries.get(kind_of(args.entry), entry_name(args.entry))[0] is None:
+            return ConfigEntryDeleteResponse(deleted=True)  # Deletion is idempotent: clean-ups are repeated.
     request = ConfigEntryRequest(op=op, datacenter=args.datacenter or context.datacenter, entry=args.entry)
     return ConfigEntryDeleteResponse(deleted=await write_entry(context, request))
 

@@ -21,7 +21,7 @@ from gossip.key_answers import KeyReport
 from kv.session_ttl import SessionTimers
 from model.codec import Wire, WireError
 from model.commands import CommandType, encode_command
-from model.errors import RpcError
+from model.errors import NO_LEADER, RpcError
 from model.structs.acl import ACLAuthMethod
 from model.structs.auto_config import AutoConfigSettings
 from model.structs.coordinate import Coordinate, CoordinateVector
@@ -35,6 +35,7 @@ from server.autopilot.health import Autopilot
 from server.certificate_authority.authority import CertificateAuthority
 from server.endpoints.selection import Selection
 from server.fsm import Fsm
+from server.raft.errors import LeadershipLost, ProposalTimeout
 from server.raft.node_config import Server
 from server.request_limits import RequestLimits
 
@@ -375,17 +376,32 @@ async def propose(context: Context, kind: CommandType, request: Wire) -> Any:
     return await context.raft.propose(encoded)
 
 
+async def confirm_leadership(context: Context) -> None:
+    """Wait until the state has all that was committed. Raises NotLeader, RpcError.
+
+    A write needs that if it answers from the state and proposes nothing: there may be another leader already.
+    """
+    try:
+        await context.raft.read_barrier(context.limits.hold_timeout)
+    except (LeadershipLost, ProposalTimeout):
+        raise RpcError(NO_LEADER) from None
+
+
 C = TypeVar("C", bound=Callable[..., Awaitable[Any]])
 
 
-def require_current_servers(context: Context, what: str, log_format: int) -> None:
-    """Raise RpcError while a server does not know `log_format`: it would drop `what` from the log, or stop there."""
-    older = [
+def find_older_servers(context: Context, log_format: int) -> list[str]:
+    """Return the names of the servers that do not know `log_format`."""
+    return [
         member.name
         for member in context.server_members()
         if member.status in ("alive", "failed") and member.log_format < log_format
     ]
-    if older:
+
+
+def require_current_servers(context: Context, what: str, log_format: int) -> None:
+    """Raise RpcError while a server does not know `log_format`: it would drop `what` from the log, or stop there."""
+    if older := find_older_servers(context, log_format):
         raise RpcError(f"{what} need newer servers: upgrade {', '.join(sorted(older))} first")
 
 
@@ -397,6 +413,7 @@ def one_at_a_time(function: C) -> C:
     @functools.wraps(function)
     async def serialized(context: Context, args: Any) -> Any:
         async with context.edits:
+            await confirm_leadership(context)
             return await function(context, args)
 
     return cast(C, serialized)

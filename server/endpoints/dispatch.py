@@ -113,16 +113,15 @@ async def _dispatch(context: Context, method: str, args: Wire, passed: Forwardin
         if not isinstance(args, Query):
             raise RpcError(f"rpc: {method} takes the options of a query")
         raft = context.raft
-        if can_serve_reads(context):
+        is_stale = args.allow_stale and not args.require_consistent
+        # Also without a leader: stale reads outlive the quorum.
+        if can_serve_reads(context) or (is_stale and await _is_current(context)):
             try:
                 return await _execute(context, method, args, finish)
-            except NotLeader:  # Leadership was lost during the read barrier: the next leader answers.
+            except NotLeader:  # Leadership was lost during a read barrier: the next leader answers.
                 return await _run_on_leader(context, method, args, passed, finish)
-        if args.allow_stale and not args.require_consistent:
-            if await _is_current(context):  # Also without a leader: stale reads outlive the quorum.
-                return await _execute_read(context, method, args, finish)
-            if raft.leader is None and not passed.final and (survivors := context.survivors()):
-                return await _forward_stale_read(context, method, args, survivors, passed)
+        if is_stale and raft.leader is None and not passed.final and (survivors := context.survivors()):
+            return await _forward_stale_read(context, method, args, survivors, passed)
         return await _run_on_leader(context, method, args, passed, finish)
     local_call = LOCAL.get(method)
     if local_call is not None:

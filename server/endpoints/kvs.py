@@ -1,17 +1,22 @@
 """KVS: reads and writes keys."""
 
+import contextlib
+
 import msgspec
 
 from model.commands import CommandType
 from model.durations import SECOND
-from model.errors import RpcError
+from model.errors import RpcError, StaleCommand
 from model.gotime import GoTime
 from model.load import USAGE
 from model.structs.kv import Author, DirEntry, IndexedDirEntries, IndexedKeyList, KeyListRequest, KeyRequest, KVSRequest
 from model.tables import Watch
 from server.endpoints.authorizer import Authorizer, authorizer
-from server.endpoints.context import Context, propose, read, require_current_servers, write
+from server.endpoints.context import Context, find_older_servers, propose, read, require_current_servers, write
 from server.state.store import Store
+
+LOCK_ATTEMPTS = 5
+"""Attempts to lock a key that is released each time while the command is on its way."""
 
 
 @write("KVS.Apply")
@@ -23,19 +28,34 @@ async def apply(context: Context, args: KVSRequest) -> bool:
     if not key and args.op != "delete-tree":
         raise RpcError("Must provide key")
     authz.require("key", "write-prefix" if args.op == "delete-tree" else "write", key)
-    store = context.fsm.store
-    if args.op == "lock" and not store.kv.may_lock(key, store.clock()):
-        return False
     if args.ttl or args.dir_ent.expiration_time is not None:
         args = _with_expiration(context, args)
     author = find_author(context, args.token)
     if args.token or args.author is not author:
         args = msgspec.structs.replace(args, token="", author=author)
     try:
-        result = await propose(context, CommandType.KVS, args)
+        if args.op == "lock":
+            return await _lock(context, args)
+        return bool(await propose(context, CommandType.KVS, args))
     except RpcError as error:
         raise RpcError(f"raft apply failed: {error.text}") from None
-    return bool(result)
+
+
+async def _lock(context: Context, args: KVSRequest) -> bool:
+    """Lock a key, unless a lock delay holds it back; also one that begins while the command is on its way."""
+    for _ in range(LOCK_ATTEMPTS):
+        store = context.fsm.store
+        if not store.kv.may_lock(args.dir_ent.key, store.clock()):
+            break
+        with contextlib.suppress(StaleCommand):
+            request = msgspec.structs.replace(args, judged_at=judged_at(context))
+            return bool(await propose(context, CommandType.KVS, request))
+    return False
+
+
+def judged_at(context: Context) -> int:
+    """Return what a command that locks keys says of the present state; 0 while a server would ignore that."""
+    return 0 if find_older_servers(context, 5) else context.raft.applied_index + context.fsm.index_offset + 1
 
 
 def _with_expiration(context: Context, args: KVSRequest) -> KVSRequest:

@@ -14,13 +14,12 @@ from eventloop.fairness import checkpoint
 from eventloop.offload import BudgetExceeded, run_or_offload, run_within_budget
 from eventloop.offload import Unanswered as Unanswerable
 from model.acl.topics import ANONYMOUS_SECRET
-from model.errors import NO_LEADER, RpcError
+from model.errors import RpcError
 from model.metrics import METRICS
 from model.structs.base import Meta, Query
 from rpc.caller import Finish
 from rpc.replies import QUERIES, WouldBlock
-from server.endpoints.context import READS, Context
-from server.raft.errors import LeadershipLost, NotLeader, ProposalTimeout
+from server.endpoints.context import READS, Context, confirm_leadership
 
 _SECOND = 1_000_000_000
 SETTLING = 10.0
@@ -74,13 +73,8 @@ async def run_read(context: Context, method: str, args: Query, finish: Finish | 
 async def _run_read_barrier(context: Context) -> None:
     """Confirm leadership, and wait until all committed entries are applied. Raises NotLeader, RpcError."""
     started = time.perf_counter()
-    try:
-        await context.raft.read_barrier(context.limits.hold_timeout)
-        _CONSISTENT_READ_TIMES.add((time.perf_counter() - started) * 1000.0)
-    except NotLeader:
-        raise
-    except (LeadershipLost, ProposalTimeout):
-        raise RpcError(NO_LEADER) from None
+    await confirm_leadership(context)
+    _CONSISTENT_READ_TIMES.add((time.perf_counter() - started) * 1000.0)
 
 
 async def _may_be_foreign_index(context: Context, index: int) -> bool:

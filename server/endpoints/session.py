@@ -10,7 +10,7 @@ from model.structs.catalog_rpc import NodeSpecificRequest
 from model.structs.session import IndexedSessions, Session, SessionRequest, SessionSpecificRequest
 from model.tables import Watch
 from server.endpoints.authorizer import Authorizer, authorizer
-from server.endpoints.context import Context, propose, read, write
+from server.endpoints.context import Context, confirm_leadership, propose, read, write
 from server.endpoints.session_checks import prepare_checks, restore_checks
 
 
@@ -19,11 +19,12 @@ async def apply(context: Context, args: SessionRequest) -> str:
     """Create a session (the reply is its ID) or destroy one."""
     authz = authorizer(context, args.token)
     session = args.session
-    store = context.fsm.store
     if args.op == "destroy":
         if not session.id:
             raise RpcError("Must provide ID")
-        existing = store.sessions.rows.get(session.id)
+        if session.id not in context.fsm.store.sessions.rows:
+            await confirm_leadership(context)
+        existing = context.fsm.store.sessions.rows.get(session.id)
         if existing is None:
             return ""
         authz.require("session", "write", existing.node)
@@ -33,7 +34,7 @@ async def apply(context: Context, args: SessionRequest) -> str:
         authz.require("session", "write", session.node)
         _check_settings(session, int(context.limits.min_session_ttl * SECOND))
         identifier = context.uuid()
-        while identifier in store.sessions.rows:
+        while identifier in context.fsm.store.sessions.rows:
             identifier = context.uuid()
         session = msgspec.structs.replace(session, id=identifier)
         await prepare_checks(context, session)
@@ -104,11 +105,28 @@ def node_sessions(context: Context, args: NodeSpecificRequest, watch: Watch | No
 
 @write("Session.Renew")
 async def renew(context: Context, args: SessionSpecificRequest) -> IndexedSessions:
-    """Renew a session's TTL; the reply is empty when the session does not exist."""
+    """Renew a session's TTL; the reply is empty when the session does not exist.
+
+    Holders of locks rely on a renewal for a whole TTL, so no other leader may have ended the session, nor this one be
+    about to.
+    """
     authz = authorizer(context, args.token)
+    await confirm_leadership(context)
     session, index = context.fsm.store.sessions.get(_session_id(args))
     if session is None:
         return IndexedSessions()
     authz.require("session", "write", session.node)
-    context.session_timers.renew(session)
+    if not context.session_timers.renew(session):
+        await expire(context, session.id)
+        return IndexedSessions()
     return IndexedSessions(sessions=[session], index=index)
+
+
+async def expire(context: Context, session_id: str) -> None:
+    """Destroy a session whose TTL is over, if it exists. Raises RaftError, RpcError."""
+    session = context.fsm.store.sessions.rows.get(session_id)
+    if session is not None:
+        ending = Session(id=session_id, node=session.node)
+        request = SessionRequest(op="destroy", datacenter=context.datacenter, session=ending)
+        await propose(context, CommandType.SESSION, request)
+    context.session_timers.remove(session_id)

@@ -91,7 +91,8 @@ def _read_archive(context: Context, archive: IO[bytes]) -> tuple[int, bytes]:
 async def _restore(context: Context, archive: IO[bytes]) -> None:
     index, records = await asyncio.to_thread(_read_archive, context, archive)
     try:
-        await context.raft.propose(restore_command(index, records), CHUNK_TIMEOUT)
+        async with context.edits:  # What was validated against the old state must not be applied to the new one.
+            await context.raft.propose(restore_command(index, records), CHUNK_TIMEOUT)
     except RaftError as error:
         raise RpcError(f"failed to restore snapshot: {error}") from None
     await context.restart_leadership()

@@ -1,11 +1,12 @@
 """Txn: transactions."""
 
+import contextlib
 from itertools import islice
 
 import msgspec
 
 from model.commands import CommandType
-from model.errors import RpcError
+from model.errors import RpcError, StaleCommand
 from model.structs.catalog import service_names
 from model.structs.txn import (
     TxnError,
@@ -20,7 +21,7 @@ from model.structs.txn import (
 from model.tables import Watch
 from server.endpoints.authorizer import Authorizer, authorizer
 from server.endpoints.context import Context, propose, read, write
-from server.endpoints.kvs import find_author
+from server.endpoints.kvs import LOCK_ATTEMPTS, find_author, judged_at
 from server.endpoints.query import Unanswered
 from server.endpoints.registration import (
     check_metadata,
@@ -155,12 +156,20 @@ def _check_tree_reads(context: Context, ops: list[TxnOp]) -> list[TxnError]:
 @write("Txn.Apply")
 async def apply(context: Context, args: TxnRequest) -> TxnResponse:
     """Apply operations, all or none."""
+    for _ in range(LOCK_ATTEMPTS - 1):
+        with contextlib.suppress(StaleCommand):
+            return await _validate_and_propose(context, args)
+    return await _validate_and_propose(context, args)
+
+
+async def _validate_and_propose(context: Context, args: TxnRequest) -> TxnResponse:
     authz = authorizer(context, args.token)
     ops, errors = _prepare_all(context, args.ops or [], authz)
     errors = errors or _check_tree_reads(context, ops)
     if errors:
         return TxnResponse(errors=errors)
-    command = msgspec.structs.replace(args, ops=ops, token="", author=find_author(context, args.token))
+    author, judged = find_author(context, args.token), judged_at(context) if txn.locked_keys(ops) else 0
+    command = msgspec.structs.replace(args, ops=ops, token="", author=author, judged_at=judged)
     result = await propose(context, CommandType.TXN, command)
     assert isinstance(result, TxnResponse)
     if result.results and not authz.allows_all:

@@ -15,9 +15,9 @@ from model.gotime import GoTime
 from model.metrics import METRICS
 from model.structs.kv import ExpireKeysRequest, TombstoneRequest
 from model.structs.operator import AutopilotSetConfigRequest, SystemMetadataEntry, SystemMetadataRequest
-from model.structs.session import Session, SessionRequest
 from server.endpoints.context import Context, propose, require_current_servers
 from server.endpoints.rate_limits import remove_expired_limits
+from server.endpoints.session import expire
 from server.leader.access import remove_expired_tokens
 from server.raft.errors import RaftError
 
@@ -46,6 +46,13 @@ class Housekeeping:
         """Work until cancelled. Run it as a task while this server leads."""
         context = self._context
         context.session_timers.reset(context.fsm.store.sessions.rows)
+        try:
+            await self._work()
+        finally:
+            context.session_timers.reset(())  # What has expired here may be renewed by the next leader.
+
+    async def _work(self) -> None:
+        context = self._context
         loop = asyncio.get_running_loop()
         coordinates_at = tombstones_at = loop.time()
         while True:
@@ -60,6 +67,8 @@ class Housekeeping:
                     await self.write_coordinates()
                 if now >= tombstones_at:
                     tombstones_at = now + TOMBSTONE_PERIOD
+                    # The creation of a session may have timed out here, and succeeded nevertheless.
+                    context.session_timers.add_missing(context.fsm.store.sessions.rows)
                     await self.reap_tombstones(now)
                 await self.expire_keys()
             except (RaftError, RpcError) as error:
@@ -80,21 +89,12 @@ class Housekeeping:
     async def expire_sessions(self) -> None:
         """Destroy the sessions whose TTL is over."""
         context = self._context
-        for session_id in context.session_timers.pop_expired():
-            session = context.fsm.store.sessions.rows.get(session_id)
-            if session is None:
-                continue
-            request = SessionRequest(
-                op="destroy", datacenter=context.datacenter, session=Session(id=session_id, node=session.node)
-            )
-            started = time.perf_counter()
-            try:
-                await propose(context, CommandType.SESSION, request)
+        for session_id in context.session_timers.find_expired():
+            exists, started = session_id in context.fsm.store.sessions.rows, time.perf_counter()
+            await expire(context, session_id)
+            if exists:
                 _INVALIDATED.add((time.perf_counter() - started) * 1000.0)
-            except BaseException:
-                context.session_timers.retry(session)
-                raise
-            log.info("session TTL expired: %s", session_id)
+                log.info("session TTL expired: %s", session_id)
 
     async def expire_keys(self) -> None:
         """Delete the keys whose TTL is over."""

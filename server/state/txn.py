@@ -30,6 +30,11 @@ def apply_operations(
     return (None, errors) if errors else (results, None)
 
 
+def locked_keys(ops: list[TxnOp]) -> list[str]:
+    """Return the keys that operations lock."""
+    return [op.kv.dir_ent.key for op in ops if op.kv is not None and op.kv.verb == "lock"]
+
+
 def _apply_operation(store: Store, index: int, op: TxnOp) -> list[TxnResult]:
     if op.kv is not None:
         return _apply_kv(store, index, op.kv)

@@ -44,13 +44,13 @@ async def test_what_is_cancelled_stays_so() -> None:
 async def test_a_leader_goes_on_with_its_chores_after_a_bug(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(housekeeping, "SESSION_PERIOD", 0.001)
     server = FakeServer()
-    expired, again = server.session_timers.pop_expired, asyncio.Event()
+    expired, again = server.session_timers.find_expired, asyncio.Event()
 
     def fail_once() -> list[str]:
-        monkeypatch.setattr(server.session_timers, "pop_expired", lambda: (again.set(), expired())[1])
+        monkeypatch.setattr(server.session_timers, "find_expired", lambda: (again.set(), expired())[1])
         raise TypeError("a bug")
 
-    monkeypatch.setattr(server.session_timers, "pop_expired", fail_once)
+    monkeypatch.setattr(server.session_timers, "find_expired", fail_once)
     task = supervise("housekeeping", Housekeeping(server).run)
     try:
         async with asyncio.timeout(60):

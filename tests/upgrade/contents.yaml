@@ -237,6 +237,7 @@
 # Since 0.5.0
 - {PUT: operator/retention, body: {KeyHistoryBytes: 100000, KeyHistoryPrefixes: [app/], DeadNodeTimeout: 87600h}}
 - {PUT: 'kv/app/expiring?ttl=876000h', body: in a hundred years}
+- {PUT: 'kv/lock/judged?acquire={holder}', body: with the index at which the leader looked for a lock delay}
 - {PUT: config, body: {Kind: api-gateway, Name: guarded, ClientCertificate: {Name: site}, Listeners: [{Name: https, Port: 8445, Protocol: http, TLS: {Certificates: [
     {Name: site}], ClientValidation: {CACertificates: '{certificate}', InsecureFallback: true}}, Default: {JWT: {Providers: [{Name: okta}]}}, Override: {JWT: {Providers: [
     {Name: okta, VerifyClaims: [{Path: [aud], Value: shop}]}]}}}, {Name: dns, Port: 53, Protocol: udp}]}}

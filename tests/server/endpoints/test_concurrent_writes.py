@@ -1,6 +1,7 @@
 """Writes at the same time: whatever was acknowledged is there afterwards, as if they had come one after the other."""
 
 import asyncio
+import io
 import json
 from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple
@@ -15,12 +16,17 @@ from model.structs.config_entries import ServiceConfigEntry
 from model.structs.connect import CAConfiguration
 from model.structs.intentions import Intention
 from model.structs.kv import DirEntry
+from model.structs.operator import SnapshotRequest
 from model.structs.queries import PreparedQuery, ServiceQuery
 from model.structs.session import Session
 from model.structs.txn import TxnKVOp, TxnOp
+from rpc.snapshot_stream import RESTORE
 from server.certificate_authority.authority import CertificateAuthority
 from server.endpoints.context import WRITES
+from server.endpoints.snapshot import handle_snapshot
+from server.snapshot_archive import ArchiveMeta, write_archive
 from tests.server.endpoints.acl_server import ROOT, AclServer, acl_server
+from tests.server.endpoints.fake import FakeServer
 
 N = 20
 Call = Callable[[AclServer, int], Awaitable[Any]]
@@ -273,3 +279,16 @@ async def test_a_method_that_goes_takes_rules_made_meanwhile_with_it() -> None:
         return_exceptions=True,
     )
     assert not len(server.store.acl.rules)
+
+
+async def test_a_restore_waits_for_a_write_that_was_validated_against_the_state_before() -> None:
+    server = FakeServer()
+    archive = io.BytesIO()
+    write_archive(archive, ArchiveMeta(1, 1, 0), server.fsm.export(), 0.0)
+    archive.seek(0)
+    async with server.edits:
+        restore = asyncio.create_task(handle_snapshot(server, SnapshotRequest(op=RESTORE), archive))
+        await asyncio.wait([restore], timeout=0.2)
+        assert not server.raft.commands
+    await restore
+    assert len(server.raft.commands) == 1

@@ -169,3 +169,15 @@ async def test_nothing_new_enters_the_log_beside_an_older_server() -> None:
         await server.call("KVS.Apply", op="set", dir_ent=entry)
     assert (await server.call("Txn.Apply", ops=[TxnOp(kv=TxnKVOp(verb="set", dir_ent=entry))])).errors
     assert server.raft.commands == []
+
+
+async def test_the_history_knows_nothing_of_the_time_between_a_snapshot_and_its_restore() -> None:
+    server = await with_history()
+    await write(server, "a", b"saved")
+    archive = io.BytesIO()
+    server.fsm.export()(archive)
+    undone = await write(server, "a", b"undone")
+    await server.raft.propose(restore_command(undone - 1, archive.getvalue()))
+    assert (await server.call("KVS.History", key="a")).oldest_index == server.raft.index
+    with pytest.raises(RpcError, match="where it begins"):
+        await server.call("KVS.ListAt", key="a", since=undone)

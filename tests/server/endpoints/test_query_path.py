@@ -334,7 +334,7 @@ async def test_a_new_leader_gives_sessions_their_full_time(server: FakeServer) -
     server.now += 15
     server.session_timers.reset(server.store.sessions.rows)
     server.now += 15
-    assert server.session_timers.pop_expired() == []
+    assert server.session_timers.find_expired() == []
 
 
 async def test_tombstones_are_reaped_after_a_quarter_of_an_hour(server: FakeServer) -> None:
@@ -445,3 +445,16 @@ async def test_a_transaction_refuses_what_a_registration_does(server: FakeServer
     await server.call("Catalog.Register", node="n", address="1.1.1.1")
     reply = await server.call("Txn.Apply", ops=[op])
     assert [one.what for one in reply.errors] == [text]
+
+
+async def test_a_stale_read_goes_on_when_its_server_leads_for_a_moment(server: FakeServer) -> None:
+    async def lose_leadership(timeout: float) -> int:
+        server.raft.is_leader = False
+        raise NotLeader
+
+    server.raft.is_leader, server.forward_to = False, FakeServer()
+    server.raft.read_barrier = lose_leadership  # type: ignore[method-assign]
+    read = asyncio.create_task(server.call("KVS.Get", key="k", allow_stale=True, min_query_index=1000))
+    await asyncio.sleep(0)
+    server.raft.is_leader = True
+    assert (await read).entries is None and server.forwarded
