@@ -1,16 +1,18 @@
-"""Consensus under faults: what clients saw is linearizable and no acknowledged write is lost.
+"""Real processes under faults keep the guarantees of `docs/consistency.md`.
 
-Real servers in network namespaces; clients write, compare-and-set and read a handful of keys through all of them while
-one fault after the other is made and healed. The order of faults, their victims and their times come from a seed.
+Servers and a client agent run in network namespaces. In a round, one fault after the other is made and healed, while
+some clients use a handful of keys, whose history must be linearizable, and `witnesses` check all else. A round ends
+with a restore. The order of faults, their victims and their times come from a seed.
 
-    LICTOR_FAULTS=100 .venv/bin/python -m pytest -s tests/cluster/test_faults.py
+    LICTOR_FAULT_MINUTES=60 .venv/bin/python -m pytest -s tests/cluster/test_faults.py
 
-is the long run, with five servers. LICTOR_FAULT_SEED repeats a run's choices (not its timing); LICTOR_FAULT_SERVERS
-sets the number of servers; LICTOR_FAULT_KINDS=pause,kill restricts the faults.
+is the long run, in clusters of five and of three servers that begin with the last release and are upgraded under load.
+LICTOR_FAULT_SEED repeats a run's choices (not its timing); LICTOR_FAULT_KINDS=pause,kill restricts the faults.
 """
 
 import base64
 import json
+import math
 import os
 import random
 import signal
@@ -18,198 +20,58 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, nullcontext
+from functools import partial
 from pathlib import Path
 
 import pytest
 
+from tests.cluster.faults import RECOVERY, Faults
+from tests.cluster.witnesses import DNS_PORT, Witnesses
 from tests.support.linearizable import check_keys
 from tests.support.load import Clients, Record, missing
 from tests.support.netns import Network, SmallDisk
-from tests.support.servers import Cluster, ServerInNamespace
+from tests.support.servers import PORTS, Cluster, ServerInNamespace
 from tests.support.tools import required
+from tests.upgrade.releases import RELEASES, checkout, program
 
-SHORT = 10
-FAULTS = int(os.environ.get("LICTOR_FAULTS", SHORT))
-LONG = FAULTS > SHORT
+MINUTES = float(os.environ.get("LICTOR_FAULT_MINUTES", "0"))
+CLUSTERS = math.ceil(MINUTES / 15) or 1
 SEED = int(os.environ.get("LICTOR_FAULT_SEED", "0")) or (1 if required() else random.randrange(1, 1 << 32))
 """Where it is decided that a change lands, the faults are the same as for the change before."""
-SERVERS = int(os.environ.get("LICTOR_FAULT_SERVERS", "5" if LONG else "3"))
-RECOVERY = 60.0
-"""Seconds within which the healed cluster must take writes through every server."""
 DISK_BYTES = 12 << 20
 """Less than the log reserves ahead, so that a full disk shows at the next write."""
 MAJORITY_GOES_ON = ("partition", "moving", "one-way", "delay", "pause", "lonely-pause", "disk-full")
 """Faults during which most servers reach each other, so that writes go on."""
-FULL = "writes are paused until there is space again"
-SPACE = "has space again"
+SETTINGS = {
+    "addresses": {"http": "0.0.0.0", "dns": "0.0.0.0"},
+    "ports": {**PORTS, "dns": DNS_PORT},
+    "session_ttl_min": "1s",
+    "leave_on_terminate": False,
+    "autopilot": {"cleanup_dead_servers": False, "server_stabilization_time": "1s", "last_contact_threshold": "1s"},
+    "raft_snapshot_threshold": 1000,
+    "raft_snapshot_interval": "5s",
+    "raft_trailing_logs": 100,
+}
 
-
-class Faults:
-    """Makes one fault at a time and heals it. Each method is one kind: it makes the fault, waits, and heals."""
-
-    def __init__(self, cluster: Cluster, disk: SmallDisk, chance: random.Random) -> None:
-        self.cluster = cluster
-        self.disk = disk
-        self.chance = chance
-        self.kinds: dict[str, Callable[[], str]] = {
-            "partition": self.partition,
-            "moving": self.moving_partition,
-            "one-way": self.one_way,
-            "loss": self.loss,
-            "delay": self.delay,
-            "pause": self.pause,
-            "lonely-pause": self.lonely_pause,
-            "kill": self.kill,
-            "kill-all": self.kill_all,
-            "disk-full": self.disk_full,
-        }
-        wanted = os.environ.get("LICTOR_FAULT_KINDS")
-        if wanted:
-            self.kinds = {kind: self.kinds[kind] for kind in wanted.split(",")}
-
-    def order(self, count: int) -> list[str]:
-        """That many kinds: each once before one comes again."""
-        found: list[str] = []
-        while len(found) < count:
-            found += self.chance.sample(list(self.kinds), len(self.kinds))
-        return found[:count]
-
-    def victim(self) -> ServerInNamespace:
-        """A server; half of the time the leader, because its faults hurt most."""
-        chosen = self.chance.choice(self.cluster.servers)
-        leads = self.chance.random() < 0.5
-        return (self.cluster.leader() or chosen) if leads else chosen
-
-    def minority(self) -> list[ServerInNamespace]:
-        """Servers that the others can do without."""
-        first = self.victim()
-        rest = [server for server in self.cluster.servers if server is not first]
-        return [first, *self.chance.sample(rest, (len(self.cluster.servers) - 1) // 2 - 1)]
-
-    def wait(self, least: float = 1.0, most: float = 3.5) -> None:
-        """Let the fault last."""
-        time.sleep(self.chance.uniform(least, most))
-
-    def partition(self) -> str:
-        """A minority is cut off from the others (clients still reach it)."""
-        alone = self.minority()
-        others = [server.on for server in self.cluster.servers if server not in alone]
-        for server in alone:
-            server.on.cut(others)
-        self.wait()
-        self.cluster.network.heal()
-        return names(alone)
-
-    def moving_partition(self) -> str:
-        """One minority after the other is cut off, without peace between: a majority needs who was away just before."""
-        trail = []
-        for _ in range(3):
-            away = self.minority()
-            others = [server.on for server in self.cluster.servers if server not in away]
-            self.cluster.network.heal()
-            for server in away:
-                server.on.cut(others)
-            trail.append(names(away))
-            self.wait(0.7, 1.5)
-        self.cluster.network.heal()
-        return ", then ".join(trail)
-
-    def one_way(self) -> str:
-        """One server is heard but hears nobody, or the other way round."""
-        server = self.victim()
-        deaf = self.chance.random() < 0.5
-        server.on.cut(self.cluster.others(server), incoming=deaf, outgoing=not deaf)
-        self.wait()
-        self.cluster.network.heal()
-        return f"{server.on.name} {'deaf' if deaf else 'mute'}"
-
-    def loss(self) -> str:
-        """30 % of the packets between all servers are lost."""
-        for server in self.cluster.servers:
-            server.on.lose(self.cluster.others(server), 30)
-        self.wait()
-        self.cluster.network.heal()
-        return "all"
-
-    def delay(self) -> str:
-        """What one server sends takes 200 ms."""
-        server = self.victim()
-        means = server.on.delay(0.2)
-        self.wait()
-        self.cluster.network.heal()
-        return f"{server.on.name} by {means}"
-
-    def pause(self) -> str:
-        """One server stands still for a while and then goes on as if nothing had happened."""
-        server = self.victim()
-        server.signal(signal.SIGSTOP)
-        try:
-            self.wait()
-        finally:
-            server.signal(signal.SIGCONT)
-        return server.on.name
-
-    def lonely_pause(self) -> str:
-        """The leader is cut off and paused, and goes on before it can hear that there is another: may it answer?"""
-        server = self.cluster.leader() or self.victim()
-        others = self.cluster.others(server)
-        server.signal(signal.SIGSTOP)
-        try:
-            server.on.cut(others)
-            self.wait()
-        finally:
-            server.signal(signal.SIGCONT)
-        self.wait(0.3, 0.6)
-        self.cluster.network.heal()
-        return server.on.name
-
-    def kill(self) -> str:
-        """A minority is killed and started again."""
-        victims = self.minority()
-        for server in victims:
-            server.stop(signal.SIGKILL)
-        self.wait(0.0, 2.0)
-        for server in victims:
-            server.start()
-        return names(victims)
-
-    def kill_all(self) -> str:
-        """All servers are killed, one right after the other, and started again."""
-        for server in self.chance.sample(self.cluster.servers, len(self.cluster.servers)):
-            server.stop(signal.SIGKILL)
-        for server in self.cluster.servers:
-            server.start()
-        return "all"
-
-    def disk_full(self) -> str:
-        """The first server's disk has no space for a while."""
-        server = self.cluster.servers[0]
-        complaints, recoveries = (server.log.read_text().count(words) for words in (FULL, SPACE))
-        led = self.cluster.leader() is server
-        self.disk.fill()
-        try:
-            server.until(lambda: server.log.read_text().count(FULL) > complaints)
-            self.wait(0.5, 2.5)
-        except AssertionError:
-            raise AssertionError(f"the full disk was not noticed; {self.cluster.logs()}") from None
-        finally:
-            self.disk.free()
-        server.until(lambda: server.log.read_text().count(SPACE) > recoveries)
-        return f"{server.on.name}{' (leader)' if led else ''}"
-
-
-def names(servers: list[ServerInNamespace]) -> str:
-    return "+".join(server.on.name for server in servers)
+Step = tuple[str, Callable[[], str]]
 
 
 @contextmanager
-def cluster_with_small_disk(folder: Path) -> Iterator[tuple[Cluster, SmallDisk]]:
+def running_cluster(folder: Path, servers: int, chance: random.Random) -> Iterator[Faults]:
     with ExitStack() as stack:
         network = stack.enter_context(Network())
         disk = stack.enter_context(SmallDisk(folder / "s0" / "data", DISK_BYTES))
-        cluster = Cluster(network, folder, SERVERS)
+        cluster = Cluster(network, folder, servers, **SETTINGS)
         stack.callback(cluster.stop)
-        yield cluster, disk
+        agent = ServerInNamespace(folder / "c0", network.host("c0"), cluster.hosts, server=False, **SETTINGS)
+        if MINUTES:
+            for member in (*cluster.servers, agent):
+                member.program = program(checkout(list(RELEASES)[-1]))
+        agent.start()
+        stack.callback(agent.stop, signal.SIGKILL)
+        cluster.start()
+        agent.ready()
+        yield Faults(cluster, agent, disk, chance)
 
 
 def agreed(cluster: Cluster, record: Record) -> None:
@@ -241,58 +103,82 @@ def same_everywhere(cluster: Cluster) -> bool:
     return len(found) == 1
 
 
+class Run:
+    """Plays rounds in one cluster, and counts what happened; `say` reports progress."""
+
+    def __init__(self, faults: Faults, say: Callable[[str], None]) -> None:
+        self._faults = faults
+        self._say = say
+        self.made: Counter[str] = Counter()
+        self.written: Counter[str] = Counter()
+        """By kind of fault, the writes that were acknowledged during it."""
+        self.counts: Counter[str] = Counter()
+        self.longest_recovery = 0.0
+
+    def play_round(self, steps: list[Step], is_upgraded: bool = True) -> None:
+        """Make these faults while clients are at work, and judge what they saw."""
+        cluster, seed = self._faults.cluster, self._faults.chance.getrandbits(32)
+        agents, servers = [*cluster.servers, self._faults.agent], [server.host for server in cluster.servers]
+        keys = [f"reg/{seed}/{number}" for number in range(4)]
+        clients = Clients(cluster.clients, servers, keys, seed, 3 * len(servers))
+        with Witnesses(cluster.clients, servers, self._faults.agent.host, seed, is_upgraded) as witnesses:
+            clients.start()
+            try:
+                for kind, make in steps:
+                    self._make_fault(kind, make, clients.record)
+            finally:
+                cluster.network.heal()
+                record = clients.stop()
+            agreed(cluster, record)
+            witnesses.finish()
+            cluster.servers[0].until(lambda: same_everywhere(cluster))
+            cluster.servers[0].until(lambda: cluster.servers[0].json("DELETE", "/v1/kv/once/?recurse"))
+            witnesses.check_restore()
+        said = [line for agent in agents for line in complaints(agent)]
+        assert not said, "\n".join(said)
+        check_keys(record.histories)
+        assert record.counts["ok"] > 10 * len(steps)
+        self.counts += {"rounds": 1, "linearizable operations": record.counts["ok"], **witnesses.evidence.check()}
+
+    def _make_fault(self, kind: str, make: Callable[[], str], record: Record) -> None:
+        before = len(record.successes)
+        victim = make()
+        during = len(record.successes) - before
+        self.made[kind] += 1
+        self.written[kind] += during
+        recovery = self._faults.cluster.until_writable(RECOVERY)
+        self.longest_recovery = max(self.longest_recovery, recovery)
+        self._say(
+            f"  {kind} of {victim}: {during} writes meanwhile, through all servers {recovery:.2f} s after healing"
+        )
+
+
 @pytest.mark.slow
-@pytest.mark.timeout(300 + FAULTS * 90)
-def test_what_clients_see_under_faults_is_linearizable(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+@pytest.mark.timeout(1800 + MINUTES / CLUSTERS * 60)
+@pytest.mark.parametrize("number", range(CLUSTERS))
+def test_clients_get_no_wrong_answer_under_faults(
+    number: int, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     def say(text: str) -> None:
-        with capsys.disabled() if LONG else nullcontext():
+        with capsys.disabled() if MINUTES else nullcontext():
             print(text, flush=True)
 
-    chance = random.Random(SEED)
-    began = time.monotonic()
-    with cluster_with_small_disk(tmp_path) as (cluster, disk):
-        cluster.start()
-        keys = [f"reg/{number}" for number in range(4)]
-        clients = Clients(cluster.clients, [server.host for server in cluster.servers], keys, SEED, 4 * SERVERS)
-        faults = Faults(cluster, disk, chance)
-        made: Counter[str] = Counter()
-        written: Counter[str] = Counter()
-        recoveries: list[float] = []
-        say(f"\nfaults: seed {SEED}, {FAULTS} faults, {SERVERS} servers, started in {time.monotonic() - began:.1f} s")
-        clients.start()
-        try:
-            time.sleep(0.5)
-            for kind in faults.order(FAULTS):
-                at = time.monotonic() - began
-                before = len(clients.record.successes)
-                what = faults.kinds[kind]()
-                during = len(clients.record.successes) - before
-                made[kind] += 1
-                written[kind] += during
-                recoveries.append(cluster.until_writable(RECOVERY))
-                say(
-                    f"  {at:6.1f} s  {kind} of {what}: {during} writes meanwhile, "
-                    f"through all servers {recoveries[-1]:.2f} s after healing"
-                )
-            time.sleep(0.5)
-        finally:
-            cluster.network.heal()
-            record = clients.stop()
-        agreed(cluster, record)
-        cluster.servers[0].until(lambda: same_everywhere(cluster))
-        said = [line for server in cluster.servers for line in complaints(server)]
-    checked = time.monotonic()
-    tried = check_keys(record.histories)
-    kinds = ", ".join(f"{count} {kind}" for kind, count in sorted(made.items()))
-    summary = (
-        f"faults: {sum(made.values())} ({kinds}); {record.summary()}; {len(record.acknowledged)} single writes all "
-        f"there; longest recovery {max(recoveries):.2f} s; linearizable ({tried} configurations, "
-        f"{time.monotonic() - checked:.1f} s); {time.monotonic() - began:.0f} s in all"
-    )
+    began, servers = time.monotonic(), 5 if MINUTES and number % 2 == 0 else 3
+    say(f"\nfaults: seed {SEED}, {servers} servers")
+    with running_cluster(tmp_path, servers, random.Random(SEED + number)) as faults:
+        run = Run(faults, say)
+        if MINUTES:
+            agents = faults.chance.sample([*faults.cluster.servers, faults.agent], servers + 1)
+            upgrades: list[Step] = [("upgrade", partial(faults.upgrade, agent)) for agent in agents]
+            run.play_round([step for upgrade in upgrades for step in (upgrade, ("partition", faults.partition))], False)
+        while True:
+            run.play_round(faults.chance.sample(list(faults.kinds.items()), len(faults.kinds)))
+            if time.monotonic() - began >= MINUTES / CLUSTERS * 60:
+                break
+    kinds, counts = (", ".join(f"{count} {name}" for name, count in table.items()) for table in (run.made, run.counts))
     with capsys.disabled():
-        print(f"\n{summary}")
-    if LONG:  # A single short fault may pass while every client waits for the server that it hits.
-        idle = [kind for kind in made if kind in MAJORITY_GOES_ON and not written[kind]]
+        times = f"longest recovery {run.longest_recovery:.2f} s; {time.monotonic() - began:.0f} s in all"
+        print(f"\nfaults: {run.made.total()} ({kinds}); {counts}; {times}")
+    if MINUTES:  # A single short fault may pass while every client waits for the server that it hits.
+        idle = [kind for kind in run.made if kind in MAJORITY_GOES_ON and not run.written[kind]]
         assert not idle, f"no write at all was acknowledged during {idle}"
-    assert not said, "\n".join(said)
-    assert record.counts["ok"] > 20 * FAULTS

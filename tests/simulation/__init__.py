@@ -1,1 +1,1 @@
-"""Whole servers in virtual time, from a seed: see `datacenter`."""
+"""Whole agents in virtual time, from a seed: see `story`."""

@@ -1,311 +1,254 @@
-"""One run of a simulated datacenter: clients write, read and wait for changes while machines and network fail.
+"""One run of a simulated datacenter, which a seed decides: `SEQUENCES` sequences, one after the other, and a verdict.
 
-What clients saw is judged by the log (`Truth`): every response was right at some moment, a consistent one between its
-request and its arrival, and at the end everybody who waits has heard of the last change.
+In a sequence, clients write, read and wait while a fault or two are made and healed; then the datacenter must settle.
+Most stories have one workload and quick elections. Every `LONG_EVERY`th has all workloads and Raft's default timing.
 """
 
 import asyncio
-import contextlib
-import io
-import json
 import random
-from collections.abc import Callable, Collection
-from dataclasses import dataclass
-from functools import partial
-from typing import IO, Any
+from collections import Counter
+from collections.abc import Coroutine
+from dataclasses import replace
+from typing import Any
 
-from model.errors import RpcError
-from model.structs.operator import SnapshotRequest
-from rpc.snapshot_stream import RESTORE, SAVE
-from server.endpoints.snapshot import handle_snapshot
-from server.raft.errors import RaftError
-from tests.simulation.datacenter import NAMES, Datacenter, Machine, Response, Truth, Unreachable, method_of
-from tests.simulation.virtual_time import run
+from agent.config.settings import DnsConfig
+from model.commands import CommandType
+from server.raft.node_config import RaftConfig
+from server.server_config import raft_timing
+from tests.simulation import reads, writes
+from tests.simulation.clients import MAX_STALE, Clients, Holder
+from tests.simulation.datacenter import PATIENCE, Datacenter, Wrong
+from tests.simulation.faults import LONE_WEIGHTS, WEIGHTS, Faults
+from tests.simulation.history import Observation
+from tests.simulation.judge import Judge
+from tests.simulation.model import Key
+from tests.simulation.reads import Read
+from tests.simulation.virtual_time import EPOCH, VirtualLoop, virtual_clocks
+from tests.simulation.workloads import WORKLOADS, Workload, Writer
 
-BOUND = 3.0
-"""Seconds by which responses may be old, unless a client takes any or none."""
-TARGETS = (
-    *("/v1/kv/a", "/v1/kv/b", "/v1/kv/?recurse", "/v1/kv/dir/?keys&separator=/", "/v1/kv/missing"),
-    *("/v1/catalog/services", "/v1/catalog/nodes", "/v1/catalog/service/web", "/v1/catalog/node-services/n1"),
-    *("/v1/health/service/web", "/v1/health/service/web?passing", "/v1/health/node/n1", "/v1/health/state/critical"),
-    *("/v1/session/list", "/v1/session/node/n1", "/v1/config/service-defaults", "/v1/query"),
+SEQUENCES = 10
+LONG_EVERY = 250
+QUICK_RAFT = RaftConfig(heartbeat=0.2, election=0.4)
+"""An election takes few heartbeats, of which each costs CPU time."""
+DNS_SETTINGS = (
+    *(DnsConfig(), DnsConfig(), DnsConfig(use_cache=True, cache_max_age=1.0)),
+    *(DnsConfig(allow_stale=False), DnsConfig(max_stale=MAX_STALE)),
 )
-NAMED = ("web.service.consul", "n1.node.consul")
-"""What DNS is asked for."""
-MODES = ("", "stale", "consistent", f"max_stale={BOUND:.0f}s")
-QUIET = 30.0
-"""Seconds without faults or writes at the end: an election, and the retries of clients, take less."""
-PATIENCE = 40.0
-"""Seconds after which a client gives a request up, unless it waits for a change."""
-
-
-class Wrong(AssertionError):
-    """A client saw what it must not see."""
-
-
-@dataclass(frozen=True)
-class Observation:
-    """A response, to whom, and when it was asked for and received. `asked` is the index that the client had."""
-
-    reader: str
-    target: str
-    mode: str
-    asked: int
-    began: float
-    ended: float
-    response: Response
-
-
-@dataclass(frozen=True)
-class Written:
-    """The mark of a write that was acknowledged, and when."""
-
-    mark: bytes
-    at: float
+CALM = "none"
+_FIRST_FAULTS = {**WEIGHTS, **LONE_WEIGHTS, CALM: 2}
 
 
 class Story:
-    """What happens in one run. `dice` decides everything; with `faults` only those happen, such as `pause`."""
+    """The story of a seed; `workload` and `fault` take the place of those that it would choose."""
 
-    def __init__(self, seed: int, seconds: float = 25.0, faults: Collection[str] = ()) -> None:
-        self.dice = random.Random(seed)
-        self.seconds = seconds
-        self.faults = faults
-        self.datacenter: Datacenter
-        self.observations: list[Observation] = []
-        self.last_seen: dict[str, Observation] = {}
-        self.written: list[Written] = []
-        self.events: list[str] = []
-        self._marks = 0
-        self._sessions: list[str] = []
-        self._has_restored = False
-        self._is_over = False
+    def __init__(self, seed: int, workload: str = "", fault: str = "") -> None:
+        self.dice = dice = random.Random(seed)
+        self.is_long = seed % LONG_EVERY == 0
+        chosen = dice.choice(list(WORKLOADS))
+        self.workload_names = [workload] if workload else list(WORKLOADS) if self.is_long else [chosen]
+        self._workloads = [WORKLOADS[name] for name in self.workload_names]
+        self._fault = fault
+        self._pace = 3.0 if self.is_long else 1.0
+        """A factor for all pauses."""
+        self._sequences = 0
+        self._holders: list[asyncio.Task[None]] = []
+        self.loop = VirtualLoop(lambda: 0.0002 + 0.008 * dice.random())
+        raft = replace(
+            raft_timing(5, fast=False) if self.is_long else QUICK_RAFT,
+            snapshot_threshold=dice.choice((10, 30, 1000)),
+            snapshot_interval=0,
+            trailing_logs=dice.choice((0, 5)),
+            trailing_bytes=0,
+        )
+        self.datacenter = Datacenter(self.loop, dice, raft, dice.choice(DNS_SETTINGS))
+        self._clients = Clients(self.datacenter)
+        self.history = self._clients.history
+        self._writer = Writer(dice, self.history)
+        self._faults = Faults(self._clients, 1.4 * self._pace, self._send_burst)
+
+    @property
+    def faults(self) -> Counter[str]:
+        """The faults that were made."""
+        return self._faults.made
 
     def play(self) -> None:
         """Run, then judge. Raises Wrong."""
-        random.seed(self.dice.getrandbits(64))  # Of what the servers decide by chance.
-        run(asyncio.wait_for(self._play(), 400.0), lambda: self.dice.uniform(0.0005, 0.01))
+        random.seed(self.dice.getrandbits(64))  # Of what the agents decide by chance.
+        with virtual_clocks(self.loop):
+            self.loop.run(self._play())
+
+    def _spawn(self, coroutine: Coroutine[Any, Any, Any]) -> asyncio.Task[None]:
+        """Run a part of the story, whose failure ends it."""
+        task = self.loop.create_task(coroutine)
+        task.add_done_callback(lambda task: task.cancelled() or task.result())
+        return task
 
     async def _play(self) -> None:
-        self.datacenter = datacenter = Datacenter(self.dice)
+        floor = await self._set_up()
+        for workload in self._workloads:
+            self._holders += [
+                self._spawn(Holder(self._clients, workload.limit, number == 0).run())
+                for number in range(workload.holders)
+            ]
+        overdue = None
+        try:
+            for self._sequences in range(1, SEQUENCES + 1):
+                await self._play_sequence()
+        except Wrong as error:
+            overdue = error  # A wrong response before it would explain more.
+        Judge(self.history, floor, self.datacenter.raft.heartbeat + 0.3, self._faults.skew).check_all()
+        if overdue is not None:
+            raise overdue
+
+    async def _set_up(self) -> int:
+        """Start the agents and make the first writes; return the position after the first of them."""
+        datacenter, history = self.datacenter, self.history
+        for _ in range(5 if self.dice.random() < (0.3 if self.is_long else 0.05) else 3):
+            datacenter.add_server()
+        datacenter.add_client()
         await datacenter.start()
-        readers = [
-            asyncio.create_task(self._watch(f"watcher {number}", self.dice.choice(TARGETS), self.dice.choice(MODES)))
-            for number in range(12)
-        ]
-        readers += [asyncio.create_task(self._read(f"reader {number}")) for number in range(3)]
-        writers = [asyncio.create_task(self._write()) for _ in range(3)]
-        await self._fail()
-        self._is_over = True
-        await asyncio.gather(*writers)
-        await asyncio.sleep(QUIET)
-        for reader in readers:
-            if reader.done():
-                reader.result()
-            reader.cancel()
-        truth = Truth(datacenter.log, [*TARGETS, *NAMED])
-        await truth.find()
-        self._judge(truth)
+        first_writes = dict.fromkeys(write for workload in self._workloads for write in workload.first_writes)
+        # A server stores how far the log is committed only with its next entry.
+        for write in (*first_writes, writes.put_key("a", Key("v0"))):
+            assert await self._clients.write(write, datacenter.leader), write
+        await datacenter.until(datacenter.is_whole, "the first writes", 0.01)
+        history.catch_up()
+        return history.operations[0].positions[0]
 
-    # Faults
-
-    def _note(self, text: str) -> None:
-        self.events.append(f"{self.datacenter.loop.time():8.3f} {text}")
-
-    async def _fail(self) -> None:
-        """Make one fault after the other, and heal all of them."""
-        datacenter, dice = self.datacenter, self.dice
-        end = datacenter.loop.time() + self.seconds
-        faults: list[Callable[[Machine], Any]] = [
-            self._cut,
-            self._crash,
-            self._pause,
-            self._wake_alone,
-            self._lose,
-            self._hand_over,
-            self._return,
-        ]
-        if self.faults:
-            faults = [getattr(self, f"_{name}") for name in self.faults]
-        while datacenter.loop.time() < end:
-            await asyncio.sleep(dice.uniform(0.0, 6.0))
-            leader = datacenter.leader
-            victim = leader if leader is not None and dice.random() < 0.6 else datacenter.machines[dice.choice(NAMES)]
-            await dice.choice(faults)(victim)
-
-    async def _cut(self, victim: Machine) -> None:
-        self._note(f"{victim.name} is cut off")
-        self.datacenter.network.cut = frozenset((victim.name,))
-        await asyncio.sleep(self.dice.uniform(0.1, 5.0))
-        self.datacenter.network.cut = frozenset()
-        self._note("healed")
-
-    async def _crash(self, victim: Machine) -> None:
-        self._note(f"{victim.name} loses power")
-        victim.lose_power()
-        await asyncio.sleep(self.dice.uniform(0.0, 4.0))
-        await victim.start()
-        self._note(f"{victim.name} is up")
-
-    async def _pause(self, victim: Machine) -> None:
-        self._note(f"{victim.name} stands still")
-        assert victim.process is not None
-        victim.process.is_paused = True
-        await asyncio.sleep(self.dice.uniform(0.1, 4.0))
-        victim.process.resume()
-        self._note(f"{victim.name} goes on")
-
-    async def _wake_alone(self, victim: Machine) -> None:
-        """A machine goes on after a pause, and cannot hear that there is another leader: may it answer?"""
-        self.datacenter.network.cut = frozenset((victim.name,))
-        await self._pause(victim)
-        reads = [self._see(f"visitor {number}", "/v1/kv/?recurse", "consistent", on=victim) for number in range(3)]
-        await asyncio.gather(*reads)
-        self.datacenter.network.cut = frozenset()
-
-    async def _lose(self, victim: Machine) -> None:
-        network = self.datacenter.network
-        network.loss, network.slowness = 0.2, 0.05
-        await asyncio.sleep(self.dice.uniform(0.1, 4.0))
-        network.loss, network.slowness = 0.0, 0.003
-
-    async def _hand_over(self, victim: Machine) -> None:
-        """Leadership moves to another server, if `victim` has it."""
-        if victim.is_up and victim.node.is_leader:
-            self._note(f"{victim.name} hands over")
-            with contextlib.suppress(RaftError):
-                await self.datacenter.run_on(victim, victim.node.transfer_leadership)
-
-    async def _return(self, victim: Machine) -> None:
-        """The whole state is saved, and some time later it returns to that."""
-        archive = await self._snapshot(SAVE, io.BytesIO())
-        await asyncio.sleep(self.dice.uniform(0.0, 4.0))
-        if archive is not None:
-            self._has_restored = True
-            await self._snapshot(RESTORE, archive)
-
-    async def _snapshot(self, operation: int, archive: IO[bytes]) -> IO[bytes] | None:
-        """Have the leader save or restore; None if that failed."""
-        leader = self.datacenter.leader
-        if leader is None:
-            return None
-        self._note(f"{leader.name} {'restores' if operation == RESTORE else 'saves'}")
-        work = partial(handle_snapshot, leader.server, SnapshotRequest(op=operation), archive)
-        with contextlib.suppress(RpcError, Unreachable):
-            return (await self.datacenter.run_on(leader, work))[1]
-        return None
+    async def _play_sequence(self) -> None:
+        clients, dice = self._clients, self.dice
+        self.datacenter.note(f"sequence {self._sequences}")
+        workers, watchers = [], []
+        for workload in self._workloads:
+            if workload.write is not None:
+                workers.append(self._spawn(self._work(workload)))
+                blocking = [read for read in workload.reads if read.blocks]
+                watchers += [self._spawn(clients.watch(dice.choice(blocking))) for _ in range(dice.choice((1, 2)))]
+        await asyncio.sleep(dice.uniform(0.02, 0.3) * self._pace)
+        kind = self._fault or dice.choices(list(_FIRST_FAULTS), list(_FIRST_FAULTS.values()))[0]
+        await self._make_faults(kind)
+        await asyncio.sleep(dice.uniform(0.02, 0.2) * self._pace)
+        for task in workers:
+            task.cancel()
+        await self._settle(kind)
+        for task in watchers:
+            task.cancel()
+        clients.last_seen = []
+        if kind == CALM and self._sequences == 1:  # Later ones have the after-effects of faults.
+            self.history.calm_until = self.loop.now
 
     # Clients
 
-    def _mark(self) -> str:
-        self._marks += 1
-        return f"mark-{self._marks:06d}"
-
-    def _random_write(self, mark: str) -> tuple[str, str, Any]:
-        dice = self.dice
-        key, node = dice.choice(("a", "b", "dir/x", "dir/y/z")), dice.choice(("n1", "n2"))
-        session = dice.choice(self._sessions) if self._sessions else "none"
-        check = {"Name": "c", "CheckID": f"{node}-c", "Status": dice.choice(("passing", "critical")), "Output": mark}
-        service = {"ID": f"web-{dice.randrange(3)}", "Service": dice.choice(("web", "db")), "Tags": [mark]}
-        sets = [{"KV": {"Verb": "set", "Key": name, "Value": "eA==", "Flags": self._marks}} for name in ("a", "b")]
-        return dice.choice(
-            [
-                ("PUT", f"/v1/kv/{key}", mark),
-                ("PUT", f"/v1/kv/{key}?cas={dice.choice((0, max(self.datacenter.log, default=0)))}", mark),
-                ("PUT", f"/v1/kv/{key}?acquire={session}", mark),
-                ("PUT", f"/v1/kv/{key}?release={session}", mark),
-                ("DELETE", f"/v1/kv/{dice.choice((key, 'dir?recurse'))}", ""),
-                ("PUT", "/v1/txn", sets),
-                ("PUT", "/v1/catalog/register", {"Node": node, "Address": "10.0.0.1", "Check": check}),
-                ("PUT", "/v1/catalog/register", {"Node": node, "Address": "10.0.0.1", "Service": service}),
-                ("PUT", "/v1/catalog/deregister", {"Node": node, "ServiceID": service["ID"]}),
-                ("PUT", "/v1/catalog/deregister", {"Node": node}),
-                ("PUT", "/v1/session/create", {"Node": node, "Name": mark, "Checks": [], "LockDelay": "0s"}),
-                ("PUT", f"/v1/session/destroy/{session}", ""),
-                ("PUT", "/v1/config", {"Kind": "service-defaults", "Name": "web", "Meta": {"mark": mark}}),
-                ("POST", "/v1/query", {"Name": f"q{dice.randrange(3)}", "Service": {"Service": mark}}),
-            ]
-        )
-
-    async def _write(self) -> None:
-        while not self._is_over:
-            await asyncio.sleep(self.dice.expovariate(4.0))
-            mark = self._mark()
-            method, target, body = self._random_write(mark)
-            data = body.encode() if isinstance(body, str) else json.dumps(body).encode()
-            try:
-                async with asyncio.timeout(PATIENCE):
-                    response = await self.datacenter.request(self.dice.choice(NAMES), method, target, data)
-            except (Unreachable, TimeoutError):
-                continue
-            if response.status == 200 and response.body.strip() != b"false":
-                self.written.append(Written(mark.encode(), self.datacenter.loop.time()))
-                if target == "/v1/session/create":
-                    self._sessions = [*self._sessions[-3:], json.loads(response.body)["ID"]]
-
-    async def _see(
-        self, reader: str, target: str, mode: str, index: int = 0, wait: float = 0.0, on: Machine | None = None
-    ) -> Response | None:
-        """Read, and remember what was seen; None if there was no answer."""
-        name = on.name if on is not None else self.dice.choice(NAMES)
-        options = [mode if method_of(target) == "GET" else "", *([f"index={index}", f"wait={wait}s"] if index else [])]
-        query = "&".join(filter(None, options))
-        url = f"{target}{'&' if '?' in target else '?'}{query}" if query else target
-        began = self.datacenter.loop.time()
-        try:
-            async with asyncio.timeout(None if index else PATIENCE):
-                response = await self.datacenter.request(name, method_of(url), url)
-        except (Unreachable, TimeoutError):
-            return None
-        if response.status >= 500:
-            return None
-        seen = Observation(reader, target, mode, index, began, self.datacenter.loop.time(), response)
-        self.observations.append(seen)
-        self.last_seen[reader] = seen
-        return response
-
-    async def _watch(self, reader: str, target: str, mode: str) -> None:
-        """Wait for one change after the other, as clients of Consul do."""
-        index = 0
+    async def _work(self, workload: Workload) -> None:
         while True:
-            response = await self._see(reader, target, mode, index, self.dice.choice((600.0, 600.0, 3.0)))
-            if response is None:
-                await asyncio.sleep(self.dice.uniform(0.05, 1.0))
-                continue
-            index = response.index if response.index >= index else 0
+            await asyncio.sleep(self.dice.expovariate(7.0 / self._pace))
+            self._send_writes(workload) if self.dice.random() < 0.45 else self._send_read(workload)
 
-    async def _read(self, reader: str) -> None:
-        while not self._is_over:
-            await asyncio.sleep(self.dice.expovariate(5.0))
-            if self.dice.random() < 0.2:
-                await self._see(reader, self.dice.choice(NAMED), "stale")
-            else:
-                await self._see(reader, self.dice.choice(TARGETS), self.dice.choice(MODES))
+    def _send_burst(self) -> None:
+        """Send some requests at once, at a moment when something changes."""
+        workload = self.dice.choice(self._workloads)
+        if workload.write is not None:
+            self._send_writes(workload)
+            self._send_read(workload)
+            self._send_read(workload)
 
-    # The judgement
+    def _send_writes(self, workload: Workload) -> None:
+        assert workload.write is not None
+        for write in workload.write(self._writer):
+            self._spawn(self._clients.write(write))
 
-    def _judge(self, truth: Truth) -> None:
-        log, applied_at = self.datacenter.log, self.datacenter.applied_at
-        indexes = {written: self._index_of(log, written.mark) for written in self.written}
-        acknowledged = sorted((written.at, index) for written, index in indexes.items() if index)
-        for seen in self.observations:
-            spans = truth.spans(seen.target, seen.response)
-            if not spans:
-                raise Wrong(f"this was never so: {seen}")
-            if seen.response.index < seen.asked and seen.mode in ("", "consistent") and not self._has_restored:
-                raise Wrong(f"the index went back: {seen}")
-            if seen.mode != "stale":
-                earliest = seen.began - (0.0 if seen.mode == "consistent" else BOUND)
-                least = max((index for at, index in acknowledged if at < earliest), default=0)
-                most = max((index for index, at in applied_at.items() if at <= seen.ended), default=0)
-                if not any(start <= most and end > least for start, end in spans):
-                    raise Wrong(f"this was so only at {spans}, not between {least} and {most}: {seen}")
-        for reader, seen in self.last_seen.items():
-            last_index, last = truth.responses[seen.target][-1]
-            # What does not exist has the index of everything, and nobody is woken when only that changes.
-            if reader.startswith("watcher") and (last.status, last.body) != (seen.response.status, seen.response.body):
-                raise Wrong(f"nobody was told of the last change, {last} at {last_index}: {seen}")
+    def _send_read(self, workload: Workload) -> None:
+        dice, clients, history = self.dice, self._clients, self.history
+        read = dice.choice(workload.reads)
+        if read is reads.HISTORY and dice.random() < 0.5:
+            index = history.latest.index - dice.randrange(8)
+            self._spawn(clients.read(reads.keys_at(history.states[history.position_of(index)], index), "consistent"))
+        else:
+            self._spawn(self._repeat(read, clients.choose_mode(read), 3 if dice.random() < 0.15 else 1))
 
-    @staticmethod
-    def _index_of(log: dict[int, bytes], mark: bytes) -> int:
-        return next((index for index, command in log.items() if mark in command), 0)
+    async def _repeat(self, read: Read, mode: str, count: int) -> None:
+        """Ask one agent several times, as it takes for that one to cache the response."""
+        agent = self._clients.choose_agent()
+        for _ in range(count):
+            await self._clients.read(read, mode, agent)
+
+    # Faults, and what must follow them
+
+    async def _make_faults(self, kind: str) -> None:
+        dice = self.dice
+        if kind == CALM:
+            await asyncio.sleep(self._pace)
+        elif kind in WEIGHTS and dice.random() < 0.35:
+            second = dice.choices(list(WEIGHTS), list(WEIGHTS.values()))[0]
+            await asyncio.gather(self._faults.make(kind), self._faults.make(second, 0.8 * self._pace * dice.random()))
+        else:
+            await self._faults.make(kind)
+
+    async def _settle(self, fault: str) -> None:
+        """Wait until every server and every client knows the last state; sometimes also until nothing is overdue."""
+        datacenter, dice = self.datacenter, self.dice
+        await datacenter.until(datacenter.is_whole, f"a whole cluster after {fault}", 0.05)
+        deadline = self.loop.now + PATIENCE
+        while self._holders and self._sequences == SEQUENCES:
+            self._holders.pop().cancel()
+        checks_expiry = not self._holders and (self._sequences == SEQUENCES or dice.random() < 0.15)
+        while problem := (checks_expiry and self._find_overdue()) or self._find_unaware():
+            if self.loop.now > deadline:
+                raise problem
+            await asyncio.sleep(0.05)
+        for agent in {dice.choice(datacenter.agents): None, datacenter.client: None}:
+            if choices := dice.choice(self._workloads).reads:
+                read = dice.choice(choices)
+                mode = "dns" if read.request.method == "DNS" else "cached" if read.is_cacheable else "stale"
+                while not self._is_latest(seen := await self._clients.read(read, mode, agent)):
+                    if self.loop.now > deadline:
+                        raise Wrong("catches up", f"{agent.name} stays behind with {read.request.target}: {seen}")
+                    await asyncio.sleep(0.3)
+
+    def _is_latest(self, seen: Observation | None) -> bool:
+        return seen is not None and seen.read.agrees(seen.read.expect(self.history.latest), seen.view)
+
+    def _find_overdue(self) -> Wrong | None:
+        state = self.history.latest
+        for name, session in state.sessions.items():
+            if session.ttl:
+                return Wrong("session expires", f"{name} is not renewed, and stays")
+        for name, key in state.keys.items():
+            if 0 < key.expires < EPOCH + self.loop.now:
+                return Wrong("key expires", f"{name} stays after {key.expires - EPOCH}")
+        return None
+
+    def _find_unaware(self) -> Wrong | None:
+        for seen in self._clients.last_seen:
+            if not self._is_latest(seen):
+                return Wrong("no change is missed", f"this client was never told of the last change: {seen}")
+        return None
+
+    # Reports
+
+    def describe(self) -> list[str]:
+        """Return all that happened, in order."""
+        history = self.history
+        history.catch_up()
+        events = [*self.datacenter.events]
+        events += [(row.began, f"    {row}") for row in history.operations]
+        events += [(row.began, f"    {row}") for row in history.observations]
+        for entry, outcome in zip(history.entries, history.outcomes[1:], strict=True):
+            cause = entry.cause or CommandType(entry.command[0] & 127).name
+            events.append((entry.applied_at, f"  entry {entry.index} of term {entry.term}: {cause} = {outcome}"))
+        return [f"{time:8.3f} {text}" for time, text in sorted(events, key=lambda event: event[0])]
+
+    def count(self) -> dict[str, float]:
+        """Return how much happened."""
+        history = self.history
+        return {
+            "stories": 1,
+            "long ones": self.is_long,
+            "sequences": self._sequences,
+            "virtual seconds": self.loop.now,
+            "reads": len(history.observations),
+            "writes with a known outcome": sum(operation.outcome is not None for operation in history.operations),
+            "writes without": sum(operation.outcome is None for operation in history.operations),
+            "tenures of locks": len(history.tenures),
+            "changes of leader": len({entry.term for entry in history.entries}) - 1,
+        }

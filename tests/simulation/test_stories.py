@@ -1,46 +1,48 @@
-"""Clients of a datacenter in trouble never see what was not so, and hear of every change.
+"""Clients of a datacenter in trouble get no wrong answer, and each check of that notices agents that are broken.
 
-LICTOR_STORIES=1000 plays so many, from LICTOR_STORY on; `python -m tests.simulation` repeats one.
+`python -m tests.simulation` plays more stories, and repeats one.
 """
 
-import os
+import re
 import subprocess
 import sys
 
 import pytest
 
+from tests.simulation.mutants import MUTANTS
+from tests.simulation.story import LONG_EVERY, SEQUENCES
 from tests.support.tools import ROOT
 
-FIRST = int(os.environ.get("LICTOR_STORY", "1"))
-STORIES = int(os.environ.get("LICTOR_STORIES", "20"))
-AT_ONCE = 10
+STORIES, AT_ONCE = 200, 50
+HUNT = 60
+"""Stories in which a mutant must be noticed; most are in the first."""
 
 
-def play(first: int, count: int, *mutant: str) -> tuple[int, str]:
-    command = [sys.executable, "-m", "tests.simulation", str(first), str(count), *mutant]
+def play(*arguments: object) -> str:
+    command = [sys.executable, "-m", "tests.simulation", *map(str, arguments)]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
-    assert done.returncode in (0, 1) and not done.stderr, done.stderr
-    return done.returncode, done.stdout
+    assert not done.returncode and not done.stderr, done.stdout + done.stderr
+    return done.stdout
 
 
-@pytest.mark.parametrize("first", range(FIRST, FIRST + STORIES, AT_ONCE))
-def test_what_clients_see_is_so(first: int) -> None:
-    code, output = play(first, AT_ONCE)
-    assert code == 0, output
-    assert int(output.split()[0]) > 1000, output
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("first", range(LONG_EVERY - STORIES + 1, LONG_EVERY, AT_ONCE))
+def test_clients_get_no_wrong_answer(first: int) -> None:
+    assert f" {AT_ONCE * SEQUENCES} sequences, " in play(first, AT_ONCE)
 
 
-CAUGHT_BY = {
-    "stale-cache": 1,
-    "forgotten-waiters": 1,
-    "stale-index": 1,
-    "no-read-barrier": 1,
-    "last-contact-as-age": 15,
-}
-"""From which story on each fault is looked for: a few find it."""
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("half", [0, 1])
+def test_each_mutant_is_noticed_by_its_check(half: int) -> None:
+    names = list(MUTANTS)[half::2]
+    assert play(1, HUNT, "--mutants", *names).count(" is noticed in story ") == len(names)
 
 
-@pytest.mark.parametrize("mutant", CAUGHT_BY)
-def test_a_fault_in_the_servers_is_noticed(mutant: str) -> None:
-    code, output = play(CAUGHT_BY[mutant], 60, mutant)
-    assert code == 1 and "Observation" in output, output
+def test_each_check_has_a_mutant() -> None:
+    sources = "".join(file.read_text() for file in (ROOT / "tests/simulation").glob("*.py"))
+    assert set(re.findall(r'Wrong\(\s*"([^"]+)"', sources)) == {mutant.check for mutant in MUTANTS.values()}
+
+
+def test_a_story_is_the_same_whatever_was_played_before() -> None:
+    alone = play(3, 1, "--verbose").rpartition("\n1 stories, ")[0]
+    assert len(alone) > 10_000 and alone in play(2, 2, "--verbose")

@@ -41,11 +41,18 @@ class Record:
 
 def ask(address: str, method: str, path: str, body: bytes | None = None, timeout: float = TIMEOUT) -> tuple[int, bytes]:
     """One HTTP request on a connection of its own. Raises ConnectionRefusedError (it was not made), OSError."""
+    return exchange(address, method, path, body, timeout)[:2]
+
+
+def exchange(
+    address: str, method: str, path: str, body: bytes | None = None, timeout: float = TIMEOUT
+) -> tuple[int, bytes, http.client.HTTPMessage]:
+    """Like `ask`, with the headers of the response."""
     connection = http.client.HTTPConnection(address, HTTP_PORT, timeout=timeout)
     try:
         connection.request(method, path, body)
         answer = connection.getresponse()
-        return answer.status, answer.read()
+        return answer.status, answer.read(), answer.headers
     except http.client.HTTPException as error:
         raise ConnectionResetError(f"{type(error).__name__}: {error}") from None
     finally:
