@@ -5,11 +5,12 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
 from kubernetes_controller.gateways.gateways import Destinations, config_entry_name
+from kubernetes_controller.gateways.service_ports import resolve_port
 from kubernetes_controller.informer import Informer
 from kubernetes_controller.mesh_services import MeshServices, SelectorIndex
 from kubernetes_controller.objects import Service
 from mesh.documents.document import Problem
-from mesh.documents.names import NOT_PERMITTED, Names, Part, Place, Unresolved
+from mesh.documents.names import NOT_PERMITTED, Names, Part, Place, Port, Unresolved, consumer_namespace
 from mesh.documents.recorded_names import configured_protocol
 from mesh.documents.translation import Translation
 from mesh.entry_plan import Key
@@ -22,6 +23,8 @@ OwnerLookup = Callable[[str, str], str]
 
 class ClusterNames(Names):
     """Resolves the names in documents by what the cluster knows."""
+
+    in_kubernetes = True
 
     def __init__(
         self,
@@ -36,9 +39,18 @@ class ClusterNames(Names):
         self._services = services
         self._selectable = [*services, *(service for service in deleted if services.get(service.metadata.key) is None)]
         self._selections = SelectorIndex(services, mesh_services)
+        self._mesh_services = mesh_services
         self._entries = entries
         self._owner_of = owner_of
         self._destinations = destinations
+
+    def resource(self, namespace: str, name: str) -> str:
+        """Return the name of the entry for a gateway that is not run here; never that of one that is."""
+        return f"istio.{name}" if name.startswith("gateway.") else name
+
+    def istio_gateway(self, namespace: str, name: str) -> str:
+        """Return the name of an Istio Gateway's entry if it is run here; else ""."""
+        return self._destinations.istio_gateway((namespace, name)) if self._destinations is not None else ""
 
     def entry(self, kind: str, namespace: str, name: str) -> str:
         """Return the name of the entry that a document of the Gateway API becomes."""
@@ -66,6 +78,19 @@ class ClusterNames(Names):
         assert self._destinations is not None, "without them nothing is bound to gateways"
         place = self._destinations.resolve(namespace, name, port, self.part(namespace, name))
         return place if place.outside else place._replace(protocol=self.protocol(place.service, place.port) or "tcp")
+
+    def udp_backend(self, namespace: str, name: str, port: int | None) -> Place:
+        """Return the same for a UDP port. Raises Unresolved."""
+        assert self._destinations is not None, "without them nothing is bound to gateways"
+        return self._destinations.resolve(namespace, name, port, transport="UDP")
+
+    def port(self, namespace: str, name: str, port: int | str) -> Port | None:
+        """Return a port of a Kubernetes Service; None if there is no such Service. Raises Unresolved."""
+        service, part = self._services.get((namespace, name)), self.part(namespace, name)
+        whole = self._services.get(part.like) if part is not None else service
+        if service is None or whole is None:
+            return None
+        return resolve_port(service, port, whole, self._mesh_services.ports(whole.metadata.key))
 
     def selected(self, namespace: str, labels: Mapping[str, str]) -> list[str]:
         """Return the services whose selector matches instances with these labels."""
@@ -129,6 +154,8 @@ def with_documented_services(
                 claims[name] = min(claims.get(name, claimant), claimant)
 
     def found(service: str, namespace: str) -> str:
+        if consumer := consumer_namespace(service):
+            return "" if namespace in (consumer, home) else consumer
         first = claims[service][1] if service in claims and namespace != home else namespace
         return owner_of(service, namespace) or ("" if first == namespace else first)
 

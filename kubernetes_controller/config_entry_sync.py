@@ -28,6 +28,7 @@ from kubernetes_controller.definitions import PEERING_KINDS
 from kubernetes_controller.documents import Documents, may_take_over, synced_status
 from kubernetes_controller.events import EventRecorder
 from kubernetes_controller.gateways.gateways import Destinations, GatewayController
+from kubernetes_controller.gateways.service_ports import service_documents
 from kubernetes_controller.informer import Informer
 from kubernetes_controller.mesh_services import MeshServices
 from kubernetes_controller.objects import Resource, Service
@@ -43,6 +44,7 @@ from model.config_entry_input import parse_entry
 log = logging.getLogger("lictor.kubernetes")
 
 GATEWAY_API = "gateway.networking.k8s.io"
+CHANNEL = f"{GATEWAY_API}/channel"
 DEBOUNCE = 0.05
 """Seconds after a change to wait for others."""
 RESYNC_INTERVAL = 60.0
@@ -95,12 +97,13 @@ class ConfigEntrySync:
         """The generations of documents whose statuses were written: definitions of consul-k8s keep none in a status."""
 
     def _service_changed(self, before: Service | None, after: Service | None) -> None:
-        """Trigger a sync if selectors changed: documents may refer to all services of a namespace, or to those
-        with a label.
+        """Trigger a sync if selectors or ports changed: documents may refer to all services of a namespace, to those
+        with a label, or to a port.
         """
         if before is not None and after is None:
             self._deleted[before.metadata.key] = asyncio.get_running_loop().time(), before
-        if before is None or after is None or before.spec.selector != after.spec.selector:
+        old, new = (service and (service.spec.selector, service.spec.ports) for service in (before, after))
+        if old != new:
             self._changed.set()
 
     async def run(self) -> None:
@@ -149,7 +152,7 @@ class ConfigEntrySync:
         resources = {
             _reference_to(resource): (path, resource)
             for path, resource in self._documents
-            if _is_mesh_document(resource, self._gateways is not None)
+            if _is_mesh_document(resource)
         }
         ordered = sorted(
             resources.values(), key=lambda item: (item[1].metadata.creation_timestamp, item[1].metadata.key)
@@ -158,9 +161,11 @@ class ConfigEntrySync:
             msgspec.to_builtins(resource) for _, resource in ordered if resource.metadata.deletion_timestamp is None
         ]
         destinations = binding = None
+        live_documents = self._live_documents()
         if self._gateways is not None:
-            binding = await asyncio.to_thread(self._gateways.bind, self._live_documents())
-            destinations = Destinations(self._services, self._gateways.backends)
+            is_experimental = self._documents.annotations(f"httproutes.{GATEWAY_API}").get(CHANNEL) == "experimental"
+            binding = await asyncio.to_thread(self._gateways.bind, live_documents, is_experimental)
+            destinations = Destinations(self._services, self._gateways.backends, binding.istio)
             documents += binding.documents
         self._deleted = {
             key: resource for key, resource in self._deleted.items() if now < resource[0] + DELETED_GRACE_PERIOD
@@ -168,7 +173,7 @@ class ConfigEntrySync:
         deleted = [resource for _, resource in self._deleted.values()]
         names = ClusterNames(self._services, entries, self._owner_of, self._mesh_services, destinations, deleted)
         subset_services = await asyncio.to_thread(lambda: list(names.parts()))
-        documents += map(_as_document, subset_services)
+        documents += service_documents(subset_services, live_documents, self._services.get)
         written = _to_written(documents, names)
         translation = await asyncio.to_thread(translate_all, written)
         owner_of = (
@@ -191,7 +196,7 @@ class ConfigEntrySync:
         problems = await self._submit(written, migrated, versions)
         is_refused = any(resource.refused for resource in problems)
         await self._assign_addresses(translation)
-        problems = [*problems, *foreign.values()]
+        problems = [*problems, *foreign.values(), *(binding.problems if binding is not None else ())]
         self._observed = {key: number for key, number in self._observed.items() if key in resources}
         for reference, (path, resource) in resources.items():
             await self._report(path, resource, [problem for problem in problems if problem.document == reference])
@@ -320,19 +325,12 @@ def _to_written(documents: Sequence[Any], names: Names) -> list[SourceDocument]:
     return [SourceDocument(document, RecordingNames(names)) for document in documents]
 
 
-def _as_document(service: Service) -> dict[str, Any]:
-    about = {"name": service.metadata.name, "namespace": service.metadata.namespace}
-    return {"apiVersion": "v1", "kind": "Service", "metadata": about}
-
-
-def _is_mesh_document(resource: Resource, runs_gateways: bool) -> bool:
-    """Return whether a document is about the mesh: Gateways of the Gateway API and their routes are for other
-    controllers. Policies for backends have no effect on our Gateways, which their authors have to know.
+def _is_mesh_document(resource: Resource) -> bool:
+    """Return whether a document is about the mesh. Of the Gateway API's only routes between services are: the rest
+    may be for other controllers, and `GatewayController.bind` picks ours.
     """
     if not resource.api_version.startswith(GATEWAY_API):
         return resource.kind not in PEERING_KINDS
-    if resource.kind == "BackendTLSPolicy":
-        return runs_gateways
     parents = resource.spec.get("parentRefs")
     return isinstance(parents, list) and all(isinstance(to, dict) and to.get("kind") == "Service" for to in parents)
 

@@ -59,6 +59,11 @@ class Documents:
         finally:
             self._handlers.remove(handler)
 
+    def annotations(self, definition: str) -> dict[str, str]:
+        """Return the annotations of the definition with this name."""
+        found = self._definitions.get(("", definition))
+        return found.metadata.annotations if found is not None else {}
+
     async def run(self) -> None:
         """Watch until cancelled."""
         try:

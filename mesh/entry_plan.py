@@ -161,3 +161,36 @@ def plan_changes(
             raise PlanError(reasons)
         pending = [change for change in pending if change.key in reasons]
     return steps
+
+
+def plan_without_routes(
+    error: PlanError,
+    current: Mapping[Key, Any],
+    desired: Mapping[Key, Any | None],
+    replaceable: Mapping[Key, Any | None],
+    datacenter: str,
+) -> list[Change]:
+    """Plan changes that failed with an `error` by removing routers and splitters first, and writing them again last.
+
+    A protocol cannot change in any order while routes need the old one and their successors the new one. Only
+    `replaceable` entries are removed, which has their new forms. None stands for an obsolete entry. Raises `error`.
+    """
+    routes = {
+        key: {key[1], *referenced_services(current[key])}
+        for key in replaceable.keys() & current.keys()
+        if key[0] in ("service-router", "service-splitter")
+    }
+    services, removed = {name for _, name in error.reasons}, dict[Key, Any]()
+    while leading := [key for key, names in routes.items() if key not in removed and names & services]:
+        removed |= {key: replaceable[key] for key in leading}
+        services |= {name for _, name in leading}
+    if not removed:
+        raise error
+    remaining = {key: entry for key, entry in current.items() if key not in removed}
+    wanted = {**desired, **removed}
+    written = {key: entry for key, entry in wanted.items() if entry is not None}
+    try:
+        first = plan_changes(current, {}, removed, datacenter)
+        return first + plan_changes(remaining, written, (wanted.keys() - written.keys()) & remaining.keys(), datacenter)
+    except PlanError:
+        raise error from None

@@ -1,9 +1,15 @@
 """The Gateway API: Gateways run by lictor, and the routes that are attached to them.
 
-objects    the API's documents, as far as they are read
-attaching  which routes are attached to which listeners, and their problems (pure)
-statuses   the conditions in the documents' statuses (pure)
-backends   registrations of the Services behind routes, and of gateways' own Pods
-serving    the Deployment and the Service of a Gateway (pure)
-gateways   puts these together, for `kubernetes_controller.config_entry_sync`, which translates all documents
+objects        the API's documents, as far as they are read
+references     references to certificates and authorities, and the grants that they need (pure)
+certificates   the Secrets and ConfigMaps behind them
+attaching      which routes are attached to which listeners, and their problems (pure)
+policies       which BackendTLSPolicy applies to which Service, and their problems (pure)
+translating    the documents that are in force, as `mesh.documents` translates them (pure)
+istio          the Gateways of Istio that are run, too (pure)
+service_ports  the ports of Services, for routes between services (pure)
+statuses       the conditions in the documents' statuses (pure)
+backends       registrations of the Services behind routes, and of gateways' own Pods
+serving        the Deployment and the Services of a Gateway (pure)
+gateways       puts these together, for `kubernetes_controller.config_entry_sync`, which translates all documents
 """

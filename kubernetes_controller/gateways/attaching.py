@@ -4,21 +4,31 @@ The results are the conditions that the Gateway API defines, in its own words.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 
 from kubernetes_controller.gateways.objects import (
     GROUP,
+    ClientValidation,
     GatewaySpec,
+    Key,
     Listener,
     ListenerSetSpec,
     ParentReference,
     RouteKind,
     RouteSpec,
-    SecretReference,
+)
+from kubernetes_controller.gateways.references import (
+    NO_AUTHORITY,
+    Condition,
+    ProblemOf,
+    ReferenceGrants,
+    resolve_authorities,
+    resolve_certificate,
 )
 from kubernetes_controller.objects import Metadata, Resource
+from mesh.documents.names import INVALID_KIND, NOT_PERMITTED
 from mesh.gateway_hosts import ANY, common_hosts
 
 KINDS = {
@@ -26,32 +36,22 @@ KINDS = {
     "HTTPS": ("HTTPRoute", "GRPCRoute"),
     "TCP": ("TCPRoute",),
     "TLS": ("TLSRoute",),
+    "UDP": ("UDPRoute",),
 }
 """The routes that a listener of each protocol can have."""
 RESERVED_PORTS = (19000, 21000)
 """Ports that the gateway's Envoy uses itself."""
 
 GATEWAY, LISTENER_SET = "Gateway", "ListenerSet"
-Key = tuple[str, str]
 LabelsOf = Callable[[str], Mapping[str, str]]
 """Returns the labels of a namespace."""
-CertificateProblem = Callable[[Key], str]
-"""Returns the problem of a certificate; "" for a valid one."""
-
-
-class Condition(NamedTuple):
-    """A condition of a status: whether it holds, and why."""
-
-    type: str
-    holds: bool
-    reason: str
-    message: str = ""
 
 
 class AttachedListener(NamedTuple):
     """A listener with its conditions and the routes that are attached to it. `certificates` are the valid ones.
 
-    `source` is the document that has it: the Gateway, or a ListenerSet.
+    `source` is the document that has it: the Gateway, or a ListenerSet. `authorities` are the valid ConfigMaps by
+    which it validates clients.
     """
 
     spec: Listener
@@ -60,6 +60,7 @@ class AttachedListener(NamedTuple):
     conditions: tuple[Condition, ...]
     certificates: tuple[Key, ...]
     routes: list[tuple[str, Key]]
+    authorities: tuple[Key, ...] = ()
 
     @property
     def name(self) -> str:
@@ -78,6 +79,11 @@ class AttachedListener(NamedTuple):
         """Whether it takes connections."""
         return all(condition.holds for condition in self.conditions if condition.type in ("Accepted", "ResolvedRefs"))
 
+    @property
+    def transport(self) -> str:
+        """The protocol of its port in a Service."""
+        return "UDP" if self.spec.protocol == "UDP" else "TCP"
+
 
 class AttachedListenerSet(NamedTuple):
     """A ListenerSet of one of our Gateways."""
@@ -87,13 +93,18 @@ class AttachedListenerSet(NamedTuple):
 
 
 class AttachedGateway(NamedTuple):
-    """A Gateway with its listeners, also those of its ListenerSets."""
+    """A Gateway with its listeners, also those of its ListenerSets.
+
+    It presents the `client_certificate` to Services, unless that has a `certificate_problem`.
+    """
 
     document: Resource
     spec: GatewaySpec
     listeners: tuple[AttachedListener, ...]
     accepted: Condition
     listener_sets: tuple[AttachedListenerSet, ...] = ()
+    client_certificate: Key | None = None
+    certificate_problem: Condition | None = None
 
     @property
     def key(self) -> Key:
@@ -116,44 +127,21 @@ class ParentAttachment(NamedTuple):
     gateway: Key = ("", "")
 
 
-class ReferenceGrants:
-    """An index of ReferenceGrants."""
-
-    def __init__(self, documents: Iterable[Resource]) -> None:
-        self._allowed: set[tuple[str | None, ...]] = set()
-        for grant in documents:
-            for source in grant.spec.get("from") or ():
-                for target in grant.spec.get("to") or ():
-                    target_key = (
-                        target.get("group"),
-                        target.get("kind"),
-                        grant.metadata.namespace,
-                        target.get("name") or "",
-                    )
-                    self._allowed.add((source.get("group"), source.get("kind"), source.get("namespace"), *target_key))
-
-    def permits(self, kind: str, namespace: str, target: str, key: Key) -> bool:
-        """Return whether an object of a namespace, such as a Gateway, may refer to a `target`, such as a Secret."""
-        if namespace == key[0]:
-            return True
-        source = GROUP, kind, namespace, "", target, key[0]
-        return bool(self._allowed & {(*source, key[1]), (*source, "")})
-
-
 def parse_gateway(
     document: Resource,
     grants: ReferenceGrants,
-    certificate_problem: CertificateProblem,
+    certificate_problem: ProblemOf,
     listener_sets: Iterable[tuple[Resource, ListenerSetSpec]] = (),
     labels_of: LabelsOf = lambda namespace: {},
+    authority_problem: ProblemOf = lambda key: "",
 ) -> AttachedGateway:
     """Parse a Gateway, without any routes yet. Raises msgspec.ValidationError for an invalid one.
 
     `listener_sets` are those that name it as their parent, the oldest first.
     """
     spec = msgspec.convert(document.spec, GatewaySpec)
-    by_port: dict[int, tuple[str, ...]] = {}
-    hosts = set[tuple[int, str]]()
+    by_port: dict[tuple[int, bool], tuple[str, ...]] = {}
+    hosts = set[tuple[tuple[int, bool], str]]()
     listeners = []
     allowed, own_namespace = spec.allowed_listeners.namespaces, document.metadata.namespace
     sets = [
@@ -164,13 +152,13 @@ def parse_gateway(
     candidates += [(source, listener) for source, item, is_allowed in sets if is_allowed for listener in item.listeners]
     for source, listener in candidates:
         protocols = ("HTTPS", "TLS") if listener.protocol in ("HTTPS", "TLS") else (listener.protocol,)
-        conflict = ""
+        conflict, port = "", (listener.port, listener.protocol == "UDP")
         if listener.protocol in KINDS:  # Others are not served, so they conflict with none.
-            if by_port.setdefault(listener.port, protocols) != protocols:
+            if by_port.setdefault(port, protocols) != protocols:
                 conflict = "ProtocolConflict"
-            elif (listener.port, listener.hostname) in hosts:
+            elif (port, listener.hostname) in hosts:
                 conflict = "HostnameConflict"
-            hosts.add((listener.port, listener.hostname))
+            hosts.add((port, listener.hostname))
         kinds, kind_problem = _allowed_kinds(listener)
         certificates, certificate_condition = _certificates(listener, source, grants, certificate_problem)
         resolved = kind_problem or certificate_condition or Condition("ResolvedRefs", True, "ResolvedRefs")
@@ -179,7 +167,10 @@ def parse_gateway(
             resolved,
             Condition("Conflicted", bool(conflict), conflict or "NoConflicts"),
         )
-        listeners.append(AttachedListener(listener, source, kinds, conditions, certificates, []))
+        attached = AttachedListener(listener, source, kinds, conditions, certificates, [])
+        if listener.protocol == "HTTPS" and (validation := spec.tls.frontend.validation_at(listener.port)) is not None:
+            attached = _with_clients(attached, validation, document, grants, authority_problem)
+        listeners.append(attached)
     accepted = _gateway_accepted_condition(spec, [item for item in listeners if item.source is document])
     attached_sets = []
     for source, _, is_allowed in sets:
@@ -187,7 +178,8 @@ def parse_gateway(
         if is_allowed:
             set_accepted = _listeners_condition([item for item in listeners if item.source is source], is_set=True)
         attached_sets.append(AttachedListenerSet(source, set_accepted))
-    return AttachedGateway(document, spec, tuple(listeners), accepted, tuple(attached_sets))
+    own_certificate = _client_certificate(spec, document, grants, certificate_problem)
+    return AttachedGateway(document, spec, tuple(listeners), accepted, tuple(attached_sets), *own_certificate)
 
 
 def _listener_accepted_condition(listener: Listener, conflict: str) -> Condition:
@@ -200,6 +192,8 @@ def _listener_accepted_condition(listener: Listener, conflict: str) -> Condition
         return Condition("Accepted", False, "PortUnavailable", "the gateway itself uses this port")
     if listener.protocol == "HTTPS" and not listener.ends_tls:
         return Condition("Accepted", False, "UnsupportedValue", "HTTP routes need a listener that terminates TLS")
+    if listener.tls is not None and listener.tls.options:
+        return Condition("Accepted", True, "Accepted", "tls.options have no effect")
     return Condition("Accepted", True, "Accepted")
 
 
@@ -221,32 +215,50 @@ def _kind_names(kinds: Iterable[RouteKind]) -> str:
 
 
 def _certificates(
-    listener: Listener, source: Resource, grants: ReferenceGrants, problem_of: CertificateProblem
+    listener: Listener, source: Resource, grants: ReferenceGrants, problem_of: ProblemOf
 ) -> tuple[tuple[Key, ...], Condition | None]:
     """Return the valid certificates of a listener, and a condition if some are not valid."""
     valid: list[Key] = []
     problem: Condition | None = None
     for reference in listener.tls.certificate_refs if listener.tls is not None and listener.ends_tls else ():
-        key = reference.namespace or source.metadata.namespace, reference.name
-        reason, text = _certificate_problem(reference, source, key, grants, problem_of)
-        if reason:
-            problem = Condition("ResolvedRefs", False, reason, f"certificate {key[0]}/{key[1]}: {text}")
-        else:
+        key, invalid = resolve_certificate(reference, source, grants, problem_of)
+        problem = invalid or problem
+        if invalid is None:
             valid.append(key)
     if listener.ends_tls and not valid and problem is None:
         problem = Condition("ResolvedRefs", False, "InvalidCertificateRef", "the certificate does not exist")
     return tuple(valid), problem
 
 
-def _certificate_problem(
-    reference: SecretReference, source: Resource, key: Key, grants: ReferenceGrants, problem_of: CertificateProblem
-) -> tuple[str, str]:
-    if (reference.group, reference.kind) != ("", "Secret"):
-        return "InvalidCertificateRef", f"is a {reference.kind}, not a Secret"
-    if not grants.permits(source.kind, source.metadata.namespace, "Secret", key):
-        return "RefNotPermitted", "no ReferenceGrant allows it"
-    text = problem_of(key)
-    return ("InvalidCertificateRef", text) if text else ("", "")
+def _with_clients(
+    attached: AttachedListener,
+    validation: ClientValidation,
+    gateway: Resource,
+    grants: ReferenceGrants,
+    problem_of: ProblemOf,
+) -> AttachedListener:
+    """Return a listener that validates its clients; without any valid authority it is not accepted."""
+    authorities, problem = resolve_authorities(validation.ca_certificate_refs, gateway, grants, problem_of)
+    accepted, resolved, conflicted = attached.conditions
+    if problem is not None:
+        reason = "InvalidCACertificateKind" if problem.reason == INVALID_KIND else problem.reason
+        resolved = problem._replace(reason=reason) if resolved.holds else resolved
+    if accepted.holds and not authorities:
+        accepted = NO_AUTHORITY
+    return attached._replace(conditions=(accepted, resolved, conflicted), authorities=authorities)
+
+
+def _client_certificate(
+    spec: GatewaySpec, document: Resource, grants: ReferenceGrants, problem_of: ProblemOf
+) -> tuple[Key | None, Condition | None]:
+    """Return the certificate that a Gateway presents to Services, or else the problem of its reference."""
+    reference = spec.tls.backend.client_certificate_ref
+    if reference is None:
+        return None, None
+    key, problem = resolve_certificate(reference, document, grants, problem_of)
+    if problem is not None and problem.reason != NOT_PERMITTED:
+        problem = problem._replace(reason="InvalidClientCertificateRef")
+    return None if problem else key, problem
 
 
 def _gateway_accepted_condition(spec: GatewaySpec, listeners: Iterable[AttachedListener]) -> Condition:
@@ -324,67 +336,6 @@ def _accepts(listener: AttachedListener, kind: str, route: Metadata, labels_of: 
 
 
 def _has_common_host(listener: AttachedListener, route: RouteSpec) -> bool:
-    return listener.spec.protocol == "TCP" or bool(common_hosts(listener.spec.hostname or ANY, route.hostnames))
-
-
-def gateway_document(gateway: AttachedGateway) -> dict[str, Any]:
-    """Return the Gateway as `mesh.documents` translates it, with the listeners that accept routes."""
-    resource = gateway.document
-    listeners = []
-    for attached in gateway.listeners:
-        if not attached.is_accepted:
-            continue
-        listener: dict[str, Any] = {
-            "name": attached.name,
-            "port": attached.spec.port,
-            "protocol": attached.spec.protocol,
-            "hostname": attached.spec.hostname,
-            "allowedRoutes": {"namespaces": {"from": "All"}},  # Which routes it accepts was decided here.
-        }
-        if attached.spec.ends_tls:
-            # A listener whose certificates are missing is closed; and no Secret can be called `-`.
-            certificates = attached.certificates or ((resource.metadata.namespace, "-"),)
-            listener["tls"] = {
-                "certificateRefs": [{"namespace": namespace, "name": name} for namespace, name in certificates]
-            }
-        listeners.append(listener)
-    return {
-        "apiVersion": resource.api_version,
-        "kind": resource.kind,
-        "metadata": _identifying_metadata(resource),
-        "spec": {"listeners": listeners},
-    }
-
-
-def certificate_grants(gateway: AttachedGateway) -> Iterator[dict[str, Any]]:
-    """Yield what lets the Gateway have the certificates of its ListenerSets, which was decided here."""
-    source = {"group": GROUP, "kind": GATEWAY, "namespace": gateway.key[0]}
-    foreign = [item for item in gateway.listeners if item.source.kind == LISTENER_SET]
-    for namespace, name in dict.fromkeys(key for item in foreign for key in item.certificates):
-        yield {
-            "apiVersion": gateway.document.api_version,
-            "kind": "ReferenceGrant",
-            "metadata": {"namespace": namespace, "name": f"{'/'.join(gateway.key)}/{name}"},
-            "spec": {"from": [source], "to": [{"group": "", "kind": "Secret", "name": name}]},
-        }
-
-
-def _identifying_metadata(resource: Resource) -> dict[str, str]:
-    """Return the metadata that identifies a document and decides which of two is the older one."""
-    metadata = resource.metadata
-    return {"name": metadata.name, "namespace": metadata.namespace, "creationTimestamp": metadata.creation_timestamp}
-
-
-def route_document(route: Resource, attachments: Iterable[ParentAttachment]) -> dict[str, Any]:
-    """Return the route as `mesh.documents` translates it: attached to the listeners that accept it, and to
-    Services.
-    """
-    targets = dict.fromkeys((*item.gateway, name) for item in attachments for name in item.listeners)
-    parents = [{"namespace": namespace, "name": name, "sectionName": section} for namespace, name, section in targets]
-    parents += [item for item in route.spec.get("parentRefs") or () if item.get("kind") == "Service"]
-    return {
-        "apiVersion": route.api_version,
-        "kind": route.kind,
-        "metadata": _identifying_metadata(route),
-        "spec": {**route.spec, "parentRefs": parents},
-    }
+    return listener.spec.protocol in ("TCP", "UDP") or bool(
+        common_hosts(listener.spec.hostname or ANY, route.hostnames)
+    )

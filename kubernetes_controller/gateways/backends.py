@@ -9,28 +9,32 @@ import contextlib
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
-from kubernetes_controller.gateways.objects import gateway_service_name
+from kubernetes_controller.gateways.objects import Key, gateway_service_name
 from kubernetes_controller.mesh_services import MeshServices
 from kubernetes_controller.objects import Endpoint, EndpointSlice, Pod, Service, ServicePort
 from kubernetes_controller.registrations import Registrations, external_registration, node_registrations, pod_address
+from mesh.documents.kubernetes import APP_PROTOCOLS
 from mesh.documents.names import NOT_FOUND, Part, Place, Unresolved
 
 GATEWAY_ANNOTATION = "lictor.io/gateway"
 """An annotation of our Services: the Gateway that they belong to, as NAMESPACE/NAME."""
 REGISTRATION_TIMEOUT = 10.0
 """Seconds for which routes wait until the Services behind them are registered."""
-_PROTOCOLS = {"kubernetes.io/h2c": "http2", "grpc": "grpc", "kubernetes.io/grpc": "grpc"}
 
-Key = tuple[str, str]
-Ports = Mapping[Key, frozenset[int]]
-"""Ports by the Service that has them."""
+Ports = Mapping[Key, frozenset[str]]
+"""The labels of ports, by the Service that has them."""
 
 
-def port_service_name(key: Key, port: int) -> str:
+def port_label(port: int, transport: str) -> str:
+    """Return what tells a port of a Service from its others: one for UDP may have the same number."""
+    return f"{port}-udp" if transport == "UDP" else str(port)
+
+
+def port_service_name(key: Key, label: str) -> str:
     """Return the catalog's name for a port of a Service that is not in the mesh. No service account can have
     this name.
     """
-    return f"{key[1]}.{key[0]}.{port}"
+    return f"{key[1]}.{key[0]}.{label}"
 
 
 class Backends:
@@ -48,7 +52,7 @@ class Backends:
         self._required_ports: Ports = {}
         self.is_known = asyncio.Event()
         """Set once the destinations of routes are known; before, no registration counts as stale."""
-        self._in_progress: dict[Key, frozenset[int] | None] = {}
+        self._in_progress: dict[Key, frozenset[str] | None] = {}
         """By Service, for which ports it is being registered."""
         self._unregistered: set[Key] = set()
         self._all_registered = asyncio.Event()
@@ -56,22 +60,24 @@ class Backends:
         self.ready_gateways: set[Key] = set()
         """Services of gateways one of whose Pods takes connections."""
 
-    def resolve(self, service: Service | None, port: int | None, subset: Part | None = None) -> Place:
-        """Resolve a port of a Service, which may be a `subset` of one in the mesh, for gateways. Raises
-        Unresolved.
+    def resolve(
+        self, service: Service | None, port: int | None, subset: Part | None = None, transport: str = "TCP"
+    ) -> Place:
+        """Resolve a port of a Service, which may be a `subset` of one in the mesh, for gateways; without a number, its
+        only one. Raises Unresolved.
         """
         if service is None:
             raise Unresolved(NOT_FOUND, "leads to a Service that does not exist")
-        target = next((service_port for service_port in service.spec.ports if service_port.port == port), None)
-        if target is None or port is None or service.spec.type == "ExternalName":
+        targets = [item for item in service.spec.ports if item.protocol == transport and port in (None, item.port)]
+        if len(targets) != 1 or service.spec.type == "ExternalName":
             raise Unresolved(NOT_FOUND, "leads to a port that the Service does not have")
-        key = service.metadata.key
-        if name := key[1] if subset is not None else self._mesh_services.name(key):
-            return Place(
-                name,
-                port=target.name if target.name in self._mesh_services.ports(subset.like if subset else key) else "",
-            )
-        return Place(port_service_name(key, port), True, _PROTOCOLS.get(target.app_protocol, "http"))
+        key, target = service.metadata.key, targets[0]
+        name = key[1] if subset is not None else self._mesh_services.name(key)
+        if name and transport == "TCP":
+            is_named = target.name in self._mesh_services.ports(subset.like if subset else key)
+            return Place(name, port=target.name if is_named else "", section=target.name)
+        outside = port_service_name(key, port_label(target.port, transport))
+        return Place(outside, True, APP_PROTOCOLS.get(target.app_protocol) or "http", section=target.name)
 
     def set_required_ports(self, ports: Ports) -> None:
         """Set the ports that routes lead to."""
@@ -116,11 +122,10 @@ class Backends:
         owner = service.metadata.annotations.get(GATEWAY_ANNOTATION, "")
         if key[0] == self._home and owner:
             return self._gateway_pods(service, owner, slices, pod_of)
-        ports = {port.port: port for port in service.spec.ports}
+        ports = {port_label(port.port, port.protocol): port for port in service.spec.ports}
         result: Registrations = {}
-        for number in self._required_ports.get(key, ()):
-            if number in ports:
-                result |= _port_registrations(service, ports[number], slices)
+        for label in self._required_ports.get(key, frozenset()) & ports.keys():
+            result |= _port_registrations(service, ports[label], slices)
         return result
 
     def _gateway_pods(
@@ -154,7 +159,7 @@ class Backends:
 def _port_registrations(service: Service, port: ServicePort, slices: Iterable[EndpointSlice]) -> Registrations:
     """Return the registrations of a Service's port."""
     result: Registrations = {}
-    name = port_service_name(service.metadata.key, port.port)
+    name = port_service_name(service.metadata.key, port_label(port.port, port.protocol))
     for endpoint_slice in slices:
         number = next(
             (slice_port.port for slice_port in endpoint_slice.ports or () if (slice_port.name or "") == port.name), None

@@ -12,43 +12,44 @@ from typing import Any, NamedTuple, TypeVar
 import msgspec
 
 from kubernetes_controller.api import KubernetesApi, KubernetesError
-from kubernetes_controller.gateways import serving, statuses
+from kubernetes_controller.gateways import serving, statuses, translating
 from kubernetes_controller.gateways.attaching import (
     GATEWAY,
     LISTENER_SET,
     AttachedGateway,
-    Key,
     ParentAttachment,
-    ReferenceGrants,
     attach,
-    certificate_grants,
-    gateway_document,
     parse_gateway,
-    route_document,
 )
 from kubernetes_controller.gateways.backends import GATEWAY_ANNOTATION, Backends, Ports
+from kubernetes_controller.gateways.certificates import Certificates
+from kubernetes_controller.gateways.istio import IstioGateway, is_istio_gateway, parse_istio_gateway, running_key
 from kubernetes_controller.gateways.objects import (
+    BACKEND_POLICY,
     CONTROLLER,
     GROUP,
     ROUTES,
+    BackendPolicySpec,
     GatewayClassSpec,
+    Key,
     ListenerSetSpec,
-    Secret,
     gateway_object_name,
     gateway_service_name,
+    plural,
 )
+from kubernetes_controller.gateways.policies import BackendPolicy, attach_policies, gateways_by_backend
+from kubernetes_controller.gateways.references import ReferenceGrants
 from kubernetes_controller.informer import Informer
 from kubernetes_controller.injection import Injection
 from kubernetes_controller.mesh_services import MeshServices
 from kubernetes_controller.objects import Resource, Service
-from mesh.api_gateway_rules import normalize_certificate
+from mesh.documents import istio
 from mesh.documents.document import Problem, Reference
-from mesh.documents.gateway_api import read_certificate
 from mesh.documents.names import Part, Place
-from model.errors import RpcError
 
 log = logging.getLogger("lictor.kubernetes")
 T = TypeVar("T")
+_ISTIO_GATEWAY = istio.GROUP, GATEWAY
 
 
 class Binding(NamedTuple):
@@ -57,9 +58,21 @@ class Binding(NamedTuple):
     classes: tuple[tuple[Resource, GatewayClassSpec], ...]
     gateways: Mapping[Key, AttachedGateway]
     routes: tuple[tuple[Resource, tuple[ParentAttachment, ...]], ...]
+    policies: tuple[BackendPolicy, ...]
+    istio: Mapping[Key, IstioGateway]
     documents: tuple[dict[str, Any], ...]
     live_objects: frozenset[str]
     """The objects of all Gateways, also of those that are invalid just now: these keep running."""
+    is_experimental: bool
+
+    @property
+    def problems(self) -> list[Problem]:
+        """Those of Istio's Gateways that the translation cannot know of."""
+        return [
+            Problem(Reference(*_ISTIO_GATEWAY, *key), "", text)
+            for key, item in self.istio.items()
+            for text in item.problems
+        ]
 
 
 class GatewayController:
@@ -84,31 +97,26 @@ class GatewayController:
         self._on_change = on_change
         self._home = api.access.namespace
         self.backends = Backends(self._home, mesh_services, on_change)
-        # Of all Secrets only certificates are read, and only where Gateways were asked for.
-        self._secrets = Informer(api, "/api/v1/secrets", Secret, fieldSelector="type=kubernetes.io/tls")
-        self._checked_certificates: dict[Key, tuple[Secret, str]] = {}
-        """Verified certificates and their problems."""
+        self.certificates = Certificates(api)
 
     async def run(self) -> None:
         """Watch what Gateways depend on beside their documents, until cancelled."""
-
-        def trigger(before: Any, after: Any) -> None:
-            self._on_change()
-
-        with self._secrets.subscribe(trigger), self._services.subscribe(trigger):
-            await self._secrets.run()
+        with self._services.subscribe(lambda *_: self._on_change()):
+            await self.certificates.run(self._on_change)
 
     async def wait_until_synced(self) -> None:
         """Wait until the certificates are known."""
-        await self._secrets.synced.wait()
+        await self.certificates.wait_until_synced()
 
     # Binding
 
-    def bind(self, resources: Iterable[Resource]) -> Binding:
+    def bind(self, resources: Sequence[Resource], is_experimental: bool = False) -> Binding:
         """Attach routes to Gateways. Invalid documents are left out, and so are those of other controllers.
 
-        It verifies certificates, which takes a while: call it in a thread.
+        It verifies certificates, which takes a while: call it in a thread. `is_experimental` is the channel of the
+        installed definitions.
         """
+        check_certificate, check_authority = self.certificates.certificate_problem, self.certificates.authority_problem
         by_kind: dict[str, list[Resource]] = {}
         for resource in resources:
             if resource.api_version.startswith(f"{GROUP}/"):
@@ -133,7 +141,7 @@ class GatewayController:
 
         def parse(resource: Resource) -> AttachedGateway:
             sets = listener_sets.get(resource.metadata.key, ())
-            return parse_gateway(resource, grants, self._certificate_problem, sets, self._labels_of)
+            return parse_gateway(resource, grants, check_certificate, sets, self._labels_of, check_authority)
 
         gateways = {
             resource.metadata.key: gateway for resource in own_gateways for gateway in _parse_or_skip(resource, parse)
@@ -146,16 +154,19 @@ class GatewayController:
                 resource, lambda resource: tuple(attach(resource, gateways, self._labels_of, self._is_service))
             )
         ]
-        documents = [gateway_document(resource) for resource in gateways.values()]
-        documents += [msgspec.to_builtins(resource) for resource in by_kind.get("ReferenceGrant", ())]
-        documents += [grant for gateway in gateways.values() for grant in certificate_grants(gateway)]
-        documents += [self._secret_document(key) for key in self._used_certificates(gateways.values())]
-        documents += [
-            route_document(resource, attachments)
-            for resource, attachments in routes
-            if any(attachment.listeners for attachment in attachments)
-        ]
-        return Binding(
+        specs = (
+            (resource, spec)
+            for resource in by_kind.get(BACKEND_POLICY, ())
+            for spec in _parse_or_skip(resource, lambda resource: msgspec.convert(resource.spec, BackendPolicySpec))
+        )
+        policies = tuple(attach_policies(specs, gateways_by_backend(routes), self._services.get, check_authority))
+        of_istio = {
+            resource.metadata.key: parsed
+            for resource in filter(is_istio_gateway, resources)
+            for parsed in _parse_or_skip(resource, lambda resource: parse_istio_gateway(resource, check_certificate))
+            if parsed is not None
+        }
+        binding = Binding(
             tuple(classes.values()),
             gateways,
             # Those that have lost all their parents must no longer say that one of them takes them.
@@ -164,39 +175,38 @@ class GatewayController:
                 for resource, attachments in routes
                 if attachments or statuses.has_own_parent(resource)
             ),
-            tuple(documents),
-            frozenset(gateway_object_name(*resource.metadata.key) for resource in own_gateways),
+            policies,
+            of_istio,
+            tuple(msgspec.to_builtins(resource) for resource in by_kind.get("ReferenceGrant", ())),
+            frozenset(
+                gateway_object_name(*key)
+                for key in (*(resource.metadata.key for resource in own_gateways), *map(running_key, of_istio))
+            ),
+            is_experimental,
         )
+        return binding._replace(documents=(*binding.documents, *self._list_documents(binding)))
 
     def _is_service(self, key: Key) -> bool:
         return self._services.get(key) is not None
 
-    def _used_certificates(self, gateways: Iterable[AttachedGateway]) -> Iterable[Key]:
-        return dict.fromkeys(
-            key for gateway in gateways for listener in gateway.listeners for key in listener.certificates
-        )
-
-    def _secret_document(self, key: Key) -> dict[str, Any]:
-        secret, _ = self._checked_certificates[key]
-        metadata = {"namespace": key[0], "name": key[1]}
-        head = {"apiVersion": "v1", "kind": "Secret", "type": "kubernetes.io/tls", "metadata": metadata}
-        return {**head, "data": secret.data}
-
-    def _certificate_problem(self, key: Key) -> str:
-        """Return the problem of a certificate, or ""; each version is verified once."""
-        secret = self._secrets.get(key)
-        if secret is None:
-            self._checked_certificates.pop(key, None)
-            return "there is no Secret of type kubernetes.io/tls with this name"
-        checked, problem = self._checked_certificates.get(key, (None, ""))
-        if checked is None or checked.metadata.resource_version != secret.metadata.resource_version:
-            problem = ""
-            try:
-                normalize_certificate(read_certificate(key[1], secret.data))
-            except (RpcError, ValueError) as error:
-                problem = str(error)
-            self._checked_certificates[key] = secret, problem
-        return problem
+    def _list_documents(self, binding: Binding) -> Iterator[dict[str, Any]]:
+        """Yield what is in force of Gateways, routes and policies, with the certificates that these need."""
+        secrets = {key: source for item in binding.istio.values() for key, source in item.certificates.items()}
+        authorities = set[Key]()
+        for gateway in binding.gateways.values():
+            yield translating.gateway_document(gateway)
+            yield from translating.certificate_grants(gateway)
+            own = [gateway.client_certificate] if gateway.client_certificate is not None else []
+            secrets |= {key: key for key in (*own, *(key for item in gateway.listeners for key in item.certificates))}
+            authorities.update(key for item in gateway.listeners for key in item.authorities)
+        for policy in (item for item in binding.policies if item.gateways):
+            yield translating.policy_document(policy)
+            authorities.update(policy.authorities)
+        yield from (self.certificates.secret_document(key, source) for key, source in secrets.items())
+        yield from map(self.certificates.config_map_document, sorted(authorities))
+        for resource, attachments in binding.routes:
+            if any(attachment.listeners for attachment in attachments):
+                yield translating.route_document(resource, attachments)
 
     # Applying
 
@@ -206,18 +216,22 @@ class GatewayController:
         now = datetime.datetime.now(datetime.UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
         accepted = {gateway_object_name(*key): item for key, item in binding.gateways.items() if item.accepted.holds}
         errors = {name: await self._deploy(name, gateway) for name, gateway in accepted.items()}
-        for service in self._services:
-            namespace, name = service.metadata.key
-            if (
-                namespace == self._home
-                and GATEWAY_ANNOTATION in service.metadata.annotations
-                and name not in binding.live_objects
-            ):
-                log.info("removing a gateway: %s", service.metadata.annotations[GATEWAY_ANNOTATION])
-                for path in serving.object_paths(service):
-                    await self._api.delete(path)
+        refused = {
+            (item.document.namespace, item.document.name)
+            for item in problems
+            if item.refused and item.document[:2] == _ISTIO_GATEWAY
+        }
+        for key, item in binding.istio.items():
+            name = gateway_object_name(*item.gateway.key)
+            if key not in refused and (error := await self._deploy(name, item.gateway)):
+                log.warning("cannot run a Gateway of Istio: name=%s/%s error=%s", *key, error)
+        for gateway in (gateway for name, gateway in accepted.items() if not errors[name]):
+            await self._apply_alias(gateway)
+        await self._remove_unused(binding.live_objects)
         for document, spec in binding.classes:
-            await self._update_status(document, statuses.gateway_class_status(document, spec, now))
+            await self._update_status(
+                document, statuses.gateway_class_status(document, spec, now, binding.is_experimental)
+            )
         by_document: dict[Reference, list[Problem]] = {}
         for problem in problems:
             by_document.setdefault(problem.document, []).append(problem)
@@ -233,14 +247,48 @@ class GatewayController:
             status = statuses.gateway_status(gateway, addresses, ready, now, "; ".join(filter(None, reasons)))
             await self._update_status(gateway.document, status)
             served = any((item["type"], item["status"]) == ("Programmed", "True") for item in status["conditions"])
-            for item in gateway.listener_sets:
-                set_status = statuses.listener_set_status(gateway, item, served, now)
-                await self._update_status(item.document, set_status)
+            for listener_set in gateway.listener_sets:
+                set_status = statuses.listener_set_status(gateway, listener_set, served, now)
+                await self._update_status(listener_set.document, set_status)
         for route, attachments in binding.routes:
             reference = Reference(GROUP, route.kind, *route.metadata.key)
             await self._update_status(
                 route, statuses.route_status(route, attachments, by_document.get(reference, ()), now)
             )
+
+        for policy in binding.policies:
+            reference = Reference(GROUP, BACKEND_POLICY, *policy.document.metadata.key)
+            await self._update_status(
+                policy.document, statuses.policy_status(policy, by_document.get(reference, ()), now)
+            )
+
+    async def _remove_unused(self, live_objects: frozenset[str]) -> None:
+        """Remove the objects of Gateways that are gone, or are another controller's now."""
+        for service in self._services:
+            key, annotations = service.metadata.key, service.metadata.annotations
+            if key[0] == self._home and GATEWAY_ANNOTATION in annotations and key[1] not in live_objects:
+                log.info("removing a gateway: %s", annotations[GATEWAY_ANNOTATION])
+                for path in serving.object_paths(service):
+                    await self._api.delete(path)
+            elif serving.ALIAS in annotations and annotations[serving.ALIAS] not in live_objects:
+                await self._api.delete(f"/api/v1/namespaces/{key[0]}/services/{key[1]}")
+
+    async def _apply_alias(self, gateway: AttachedGateway) -> None:
+        """Apply the Service in a Gateway's own namespace, unless one of somebody else has its name."""
+        alias = serving.compose_alias(gateway, self._home)
+        metadata = alias["metadata"]
+        present = self._services.get((metadata["namespace"], metadata["name"]))
+        wanted, found = metadata["annotations"], present.metadata.annotations if present is not None else {}
+        if present is not None and (
+            found.get(serving.ALIAS) != wanted[serving.ALIAS] or found.get(serving.APPLIED) == wanted[serving.APPLIED]
+        ):
+            return
+        try:
+            await self._api.apply(f"/api/v1/namespaces/{metadata['namespace']}/services/{metadata['name']}", alias)
+        except KubernetesError as error:
+            if not 400 <= error.status < 500:
+                raise
+            log.warning("cannot apply the alias of a gateway: name=%s/%s error=%s", *gateway.key, error)
 
     async def _deploy(self, name: str, gateway: AttachedGateway) -> str:
         """Apply the Deployment and the Service of a Gateway; returns the error if the API server rejects them."""
@@ -275,9 +323,8 @@ class GatewayController:
             for key, value in status.items()
         ):
             return
-        plural = f"{resource.kind.lower()}{'es' if resource.kind.endswith('s') else 's'}"
         namespace, name = resource.metadata.key
-        collection = f"namespaces/{namespace}/{plural}" if namespace else plural
+        collection = f"namespaces/{namespace}/{plural(resource.kind)}" if namespace else plural(resource.kind)
         # Of a document that has changed since, others may know more: it will be looked at again.
         body = {"metadata": {"resourceVersion": resource.metadata.resource_version}, "status": status}
         try:
@@ -304,18 +351,25 @@ def _parse_or_skip(resource: Resource, parse: Callable[[Resource], T]) -> Iterat
 class Destinations:
     """Resolves the destinations of routes for one translation, and records their ports."""
 
-    def __init__(self, services: Informer[Service], backends: Backends) -> None:
+    def __init__(self, services: Informer[Service], backends: Backends, istio_gateways: Iterable[Key] = ()) -> None:
         self._services = services
         self._backends = backends
-        self._ports: dict[Key, set[int]] = {}
+        self._istio_gateways = frozenset(istio_gateways)
+        self._ports: dict[Key, set[str]] = {}
 
-    def resolve(self, namespace: str, name: str, port: int | None, subset: Part | None = None) -> Place:
+    def istio_gateway(self, key: Key) -> str:
+        """Return the service of an Istio Gateway; "" if it is not run."""
+        return gateway_service_name(*running_key(key)) if key in self._istio_gateways else ""
+
+    def resolve(
+        self, namespace: str, name: str, port: int | None, subset: Part | None = None, transport: str = "TCP"
+    ) -> Place:
         """Resolve a port of a Service, which may be a `subset` of one in the mesh, for gateways. Raises
         Unresolved.
         """
-        resolved = self._backends.resolve(self._services.get((namespace, name)), port, subset)
-        if resolved.outside and port is not None:
-            self._ports.setdefault((namespace, name), set()).add(port)
+        resolved = self._backends.resolve(self._services.get((namespace, name)), port, subset, transport)
+        if resolved.outside:
+            self._ports.setdefault((namespace, name), set()).add(resolved.service.rpartition(".")[2])
         return resolved
 
     @property
@@ -328,8 +382,8 @@ def config_entry_name(kind: str, namespace: str, name: str) -> str:
     """Return the name of the entry that a document of the Gateway API becomes."""
     if kind == "Gateway":
         return gateway_service_name(namespace, name)
-    # These two make the same kind of entry as an HTTPRoute or a TCPRoute, which may have the same name.
+    # These make the same kind of entry as an HTTPRoute or a TCPRoute, which may have the same name.
     return f"{namespace}.{name}{_KIND_SUFFIXES.get(kind, '')}"
 
 
-_KIND_SUFFIXES = {"GRPCRoute": "_grpc", "TLSRoute": "_tls"}
+_KIND_SUFFIXES = {"GRPCRoute": "_grpc", "TLSRoute": "_tls", "UDPRoute": "_udp", "VirtualService": "_istio"}

@@ -9,13 +9,17 @@ from collections.abc import Callable, Mapping
 import msgspec
 
 from kubernetes_controller.objects import Metadata
+from mesh.documents.gateway_listeners import CA_KEY
 
 GROUP = "gateway.networking.k8s.io"
 CONTROLLER = "lictor.io/gateways"
 """What a GatewayClass calls us by."""
 SERVICE_PREFIX = "gateway."
 """What the names of gateways begin with in the catalog."""
-ROUTES = ("HTTPRoute", "GRPCRoute", "TCPRoute", "TLSRoute")
+ROUTES = ("HTTPRoute", "GRPCRoute", "TCPRoute", "TLSRoute", "UDPRoute")
+BACKEND_POLICY = "BackendTLSPolicy"
+Key = tuple[str, str]
+"""Namespace and name."""
 
 
 class _Read(msgspec.Struct, rename="camel", frozen=True, omit_defaults=True):
@@ -45,11 +49,65 @@ class SecretReference(_Read, frozen=True):
     namespace: str = ""
 
 
+class AuthorityReference(_Read, frozen=True):
+    """The certificates of some authorities."""
+
+    name: str
+    group: str = ""
+    kind: str = "ConfigMap"
+    namespace: str = ""
+
+
+class ClientValidation(_Read, frozen=True):
+    """The authorities of the certificates that clients must present."""
+
+    ca_certificate_refs: list[AuthorityReference] = []
+    mode: str = "AllowValidOnly"
+
+
+class ClientTls(_Read, frozen=True):
+    """What is asked of the clients of HTTPS listeners."""
+
+    validation: ClientValidation | None = None
+
+
+class PortTls(_Read, frozen=True):
+    """The same for one port."""
+
+    port: int
+    tls: ClientTls = ClientTls()
+
+
+class FrontendTls(_Read, frozen=True):
+    """TLS between clients and a Gateway."""
+
+    default: ClientTls = ClientTls()
+    per_port: list[PortTls] = []
+
+    def validation_at(self, port: int) -> ClientValidation | None:
+        """Return the validation of clients at a port."""
+        return next((item.tls for item in self.per_port if item.port == port), self.default).validation
+
+
+class BackendTls(_Read, frozen=True):
+    """TLS between a Gateway and Services."""
+
+    client_certificate_ref: SecretReference | None = None
+
+
+class GatewayTls(_Read, frozen=True):
+    """The TLS of a whole Gateway."""
+
+    frontend: FrontendTls = FrontendTls()
+    backend: BackendTls = BackendTls()
+
+
 class ListenerTls(_Read, frozen=True):
     """The TLS mode and certificates of a listener."""
 
     mode: str = "Terminate"
     certificate_refs: list[SecretReference] = []
+    options: dict[str, str] = {}
 
 
 class Requirement(_Read, frozen=True):
@@ -156,6 +214,7 @@ class GatewaySpec(_Read, frozen=True):
     addresses: list[Address] = []
     infrastructure: Infrastructure = Infrastructure()
     allowed_listeners: AllowedListeners = AllowedListeners()
+    tls: GatewayTls = GatewayTls()
 
     @property
     def requested_addresses(self) -> list[str]:
@@ -188,6 +247,42 @@ class RouteSpec(_Read, frozen=True):
     hostnames: list[str] = []
 
 
+class PolicyTarget(_Read, frozen=True):
+    """The Service of a policy, or one of its ports."""
+
+    name: str
+    group: str = ""
+    kind: str = "Service"
+    section_name: str = ""
+
+
+class BackendValidation(_Read, frozen=True):
+    """The authorities of a Service's certificates."""
+
+    ca_certificate_refs: list[AuthorityReference] = []
+    well_known: str = msgspec.field(default="", name="wellKnownCACertificates")
+
+
+class BackendPolicySpec(_Read, frozen=True):
+    """The fields of a BackendTLSPolicy that decide whether it is in force."""
+
+    target_refs: list[PolicyTarget] = []
+    validation: BackendValidation = BackendValidation()
+
+
+class AuthorityData(_Read, frozen=True):
+    """The only value of a ConfigMap that is read, and so kept in memory."""
+
+    certificates: str | None = msgspec.field(default=None, name=CA_KEY)
+
+
+class ConfigMap(_Read, frozen=True):
+    """A ConfigMap that may have the certificates of authorities."""
+
+    metadata: Metadata
+    data: AuthorityData = AuthorityData()
+
+
 class Secret(_Read, frozen=True):
     """A certificate with its key, in base64."""
 
@@ -207,3 +302,13 @@ def gateway_object_name(namespace: str, name: str) -> str:
     """Return the name of a Gateway's Deployment and Service: unique, and never too long."""
     digest = hashlib.sha256(f"{namespace}/{name}".encode()).hexdigest()[:12]
     return f"gateway-{name.replace('.', '-')[:36].rstrip('-')}-{digest}"
+
+
+def plural(kind: str) -> str:
+    """Return the name of a kind in paths."""
+    name = kind.lower()
+    return (
+        f"{name[:-1]}ies"
+        if name.endswith("y") and kind != "Gateway"
+        else f"{name}{'es' if name.endswith('s') else 's'}"
+    )

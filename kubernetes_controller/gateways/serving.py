@@ -1,10 +1,11 @@
 """The objects of a Gateway: a Deployment of Envoys, and the Service at which callers reach it. Pure.
 
 Both are in our own namespace. So we need no right to run anything elsewhere, and users with write access to the
-Gateway's namespace get neither its token nor its keys.
+Gateway's namespace get neither its token nor its keys. There it has only an alias, for callers in the cluster.
 """
 
 import hashlib
+import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
@@ -12,7 +13,7 @@ import msgspec
 
 from kubernetes_controller.annotations import PREFIX
 from kubernetes_controller.gateways.attaching import AttachedGateway
-from kubernetes_controller.gateways.backends import GATEWAY_ANNOTATION
+from kubernetes_controller.gateways.backends import GATEWAY_ANNOTATION, port_label
 from kubernetes_controller.gateways.objects import GROUP, gateway_object_name
 from kubernetes_controller.injection import READY_PORT, Injection, proxy_container, volumes
 from kubernetes_controller.objects import Service
@@ -21,8 +22,11 @@ ACCOUNT = "lictor-gateway"
 """The service account of all gateways."""
 APPLIED = "lictor.io/applied"
 """An annotation of our Services: the digest of the applied objects."""
+ALIAS = "lictor.io/alias-of"
+"""An annotation of aliases: the name of the Service that they stand for."""
 GATEWAY_NAME = f"{GROUP}/gateway-name"
 """The label by which the Gateway API finds the objects of a Gateway."""
+_SERVICE_NAME = re.compile(r"[a-z][a-z0-9-]{0,61}[a-z0-9]")
 DRAIN = 5
 """Seconds for which a terminating gateway keeps serving, until callers have noticed."""
 
@@ -37,12 +41,7 @@ def compose_objects(gateway: AttachedGateway, injection: Injection, home: str) -
         "lictor.io/gateway": object_name,
     }
     infrastructure = gateway.spec.infrastructure
-    # A label cannot have the longest names.
-    labels = {
-        **_user_metadata(infrastructure.labels),
-        GATEWAY_NAME: name if len(name) < 64 else object_name,
-        **selector,
-    }
+    labels = {**_gateway_labels(gateway), **selector}
     user_annotations = _user_metadata(infrastructure.annotations)
     annotations = {**user_annotations, GATEWAY_ANNOTATION: f"{namespace}/{name}"}
     metadata = {"name": object_name, "namespace": home, "labels": labels, "annotations": annotations}
@@ -56,7 +55,7 @@ def compose_objects(gateway: AttachedGateway, injection: Injection, home: str) -
         },
     }
     requested = gateway.spec.requested_addresses
-    ports = sorted({listener.spec.port for listener in gateway.listeners if listener.is_accepted})
+    ports = sorted({(listener.spec.port, listener.transport) for listener in gateway.listeners if listener.is_accepted})
     service = {
         "apiVersion": "v1",
         "kind": "Service",
@@ -64,13 +63,52 @@ def compose_objects(gateway: AttachedGateway, injection: Injection, home: str) -
         "spec": {
             "type": "LoadBalancer",
             "selector": selector,
-            "ports": [{"name": f"port-{port}", "port": port, "targetPort": port} for port in ports],
+            "ports": [_service_port(*port) for port in ports],
             # It takes one address; the status names others as missing.
             **({"loadBalancerIP": requested[0]} if requested else {}),
         },
     }
-    digest = hashlib.sha256(msgspec.json.encode([deployment, service], order="sorted")).hexdigest()[:16]
-    return [deployment, {**service, "metadata": {**metadata, "annotations": {**annotations, APPLIED: digest}}}]
+    return [deployment, _with_digest(service, [deployment, service])]
+
+
+def compose_alias(gateway: AttachedGateway, home: str) -> dict[str, Any]:
+    """Return the Service in a Gateway's own namespace, named as the Gateway API recommends where that is possible."""
+    document, object_name = gateway.document, gateway_object_name(*gateway.key)
+    name = f"{document.metadata.name}-{gateway.spec.gateway_class_name}"
+    annotations = _user_metadata(gateway.spec.infrastructure.annotations)
+    # It would publish the Gateway's hosts a second time, with a name that only the cluster knows.
+    annotations = {key: value for key, value in annotations.items() if not key.startswith("external-dns.")}
+    owner = {"apiVersion": document.api_version, "kind": document.kind, "name": document.metadata.name}
+    alias = {
+        "apiVersion": "v1",
+        "kind": "Service",
+        "metadata": {
+            "name": name if _SERVICE_NAME.fullmatch(name) else f"alias-{object_name}",
+            "namespace": document.metadata.namespace,
+            "labels": _gateway_labels(gateway),
+            "annotations": {**annotations, ALIAS: object_name},
+            "ownerReferences": [{**owner, "uid": document.metadata.uid}],
+        },
+        "spec": {"type": "ExternalName", "externalName": f"{object_name}.{home}.svc.cluster.local"},
+    }
+    return _with_digest(alias, alias)
+
+
+def _with_digest(service: dict[str, Any], applied: Any) -> dict[str, Any]:
+    digest = hashlib.sha256(msgspec.json.encode(applied, order="sorted")).hexdigest()[:16]
+    metadata = service["metadata"]
+    return {**service, "metadata": {**metadata, "annotations": {**metadata["annotations"], APPLIED: digest}}}
+
+
+def _service_port(port: int, transport: str) -> dict[str, Any]:
+    protocol = {"protocol": transport} if transport != "TCP" else {}
+    return {"name": f"port-{port_label(port, transport)}", "port": port, "targetPort": port, **protocol}
+
+
+def _gateway_labels(gateway: AttachedGateway) -> dict[str, str]:
+    name = gateway.key[1]
+    label = name if len(name) < 64 else gateway_object_name(*gateway.key)  # A label cannot have the longest names.
+    return {**_user_metadata(gateway.spec.infrastructure.labels), GATEWAY_NAME: label}
 
 
 def _user_metadata(metadata: Mapping[str, str]) -> dict[str, str]:

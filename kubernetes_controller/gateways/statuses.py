@@ -11,20 +11,32 @@ from kubernetes_controller.gateways.attaching import (
     AttachedGateway,
     AttachedListener,
     AttachedListenerSet,
-    Condition,
     ParentAttachment,
 )
 from kubernetes_controller.gateways.objects import CONTROLLER, GROUP, GatewayClassSpec
+from kubernetes_controller.gateways.policies import BackendPolicy
+from kubernetes_controller.gateways.references import Condition
 from kubernetes_controller.objects import Resource
 from mesh.documents.document import Problem
 
 MAX_MESSAGE = 1000
 """Characters of a message."""
+MAX_ANCESTORS = 16
+"""Gateways that the status of a policy may name."""
+_INSECURE = "InsecureFrontendValidationMode"
 SUPPORTED_FEATURES = (
+    "BackendTLSPolicy",
+    "BackendTLSPolicySANValidation",
     "GRPCRoute",
+    "GRPCRouteNamedRouteRule",
     "Gateway",
     "GatewayAddressEmpty",
+    "GatewayBackendClientCertificate",
+    "GatewayFrontendClientCertificateValidation",
+    "GatewayFrontendClientCertificateValidationInsecureFallback",
     "GatewayHTTPListenerIsolation",
+    "GatewayHTTPSListenerDetectMisdirectedRequests",
+    "GatewayInfrastructure",
     "GatewayPort8080",
     "GatewayStaticAddresses",
     "HTTPRoute",
@@ -57,8 +69,11 @@ SUPPORTED_FEATURES = (
     "TLSRoute",
     "TLSRouteModeMixed",
     "TLSRouteModeTerminate",
+    "UDPRoute",
 )
 """The features that the API's conformance tests try, by their names there."""
+EXPERIMENTAL_FEATURES = ("HTTPRouteRetry", "HTTPRouteRetryBackendTimeout", "HTTPRouteRetryConnectionError")
+"""Those whose fields only the definitions of the experimental channel have."""
 
 
 def merge_conditions(
@@ -80,13 +95,14 @@ def merge_conditions(
     return list(merged.values())
 
 
-def gateway_class_status(document: Resource, spec: GatewayClassSpec, now: str) -> dict[str, Any]:
-    """Return the status of a GatewayClass."""
+def gateway_class_status(document: Resource, spec: GatewayClassSpec, now: str, is_experimental: bool) -> dict[str, Any]:
+    """Return the status of a GatewayClass; `is_experimental` is about the installed definitions."""
+    features = sorted((*SUPPORTED_FEATURES, *(EXPERIMENTAL_FEATURES if is_experimental else ())))
     accepted = Condition("Accepted", True, "Accepted")
     if spec.parameters_ref is not None:
         accepted = Condition("Accepted", False, "InvalidParameters", "there are no parameters in objects of their own")
     merged = merge_conditions(document.status.get("conditions") or (), [accepted], document.metadata.generation, now)
-    return {"conditions": merged, "supportedFeatures": [{"name": name} for name in SUPPORTED_FEATURES]}
+    return {"conditions": merged, "supportedFeatures": [{"name": name} for name in features]}
 
 
 def gateway_status(
@@ -103,14 +119,50 @@ def gateway_status(
         if problem
         else _programmed_condition(gateway, addresses, ready)
     )
+    conditions = [gateway.accepted, programmed, *_tls_conditions(gateway)]
+    kept = [
+        item
+        for item in before.get("conditions") or ()
+        if item.get("type") != _INSECURE or conditions[-1].type == _INSECURE
+    ]
     attached_sets = sum(item.accepted.holds for item in gateway.listener_sets)
     return {
         "addresses": [{"type": "IPAddress" if _is_ip(item) else "Hostname", "value": item} for item in addresses],
-        "conditions": merge_conditions(before.get("conditions") or (), [gateway.accepted, programmed], generation, now),
+        "conditions": merge_conditions(kept, conditions, generation, now),
         "listeners": _listener_statuses(gateway, document, programmed.holds, now),
         # Without any, the field stays out: older definitions do not have it.
         **({"attachedListenerSets": attached_sets} if attached_sets or "attachedListenerSets" in before else {}),
     }
+
+
+def _tls_conditions(gateway: AttachedGateway) -> Iterable[Condition]:
+    """Yield whether the references of a Gateway are valid, and a warning if it lets clients in unverified."""
+    listeners = gateway.listeners_of(gateway.document)
+    unresolved = ", ".join(item.spec.name for item in listeners if not item.conditions[1].holds)
+    reason = "ListenersNotResolved" if unresolved else "ResolvedRefs"
+    yield gateway.certificate_problem or Condition("ResolvedRefs", not unresolved, reason, unresolved)
+    frontend = gateway.spec.tls.frontend
+    validations = (item.validation for item in (frontend.default, *(port.tls for port in frontend.per_port)))
+    if any(item is not None and item.mode == "AllowInsecureFallback" for item in validations):
+        yield Condition(_INSECURE, True, "ConfigurationChanged", "clients without a valid certificate are let in")
+
+
+def policy_status(policy: BackendPolicy, problems: Sequence[Problem], now: str) -> dict[str, Any]:
+    """Return the status of a BackendTLSPolicy: a part for each Gateway, and the parts of other controllers."""
+    ancestors = policy.document.status.get("ancestors") or []
+    parts = [item for item in ancestors if not _is_own(item)]
+    accepted = policy.accepted
+    if accepted.holds and problems:
+        is_void = any(problem.refused or problem.code for problem in problems)
+        accepted = Condition("Accepted", not is_void, "Invalid" if is_void else "Accepted", _join_problems(problems))
+    for namespace, name in policy.gateways[: max(0, MAX_ANCESTORS - len(parts))]:
+        reference = {"group": GROUP, "kind": "Gateway", "namespace": namespace, "name": name}
+        own = (
+            item.get("conditions") or () for item in ancestors if _is_own(item) and item.get("ancestorRef") == reference
+        )
+        merged = merge_conditions(next(own, ()), [accepted, policy.resolved], policy.document.metadata.generation, now)
+        parts.append({"ancestorRef": reference, "controllerName": CONTROLLER, "conditions": merged})
+    return {"ancestors": parts}
 
 
 def listener_set_status(

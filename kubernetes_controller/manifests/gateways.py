@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from kubernetes_controller.controller import NAME
-from kubernetes_controller.gateways.objects import GROUP, ROUTES
+from kubernetes_controller.gateways.objects import BACKEND_POLICY, GROUP, ROUTES, plural
 from kubernetes_controller.gateways.serving import ACCOUNT
 from kubernetes_controller.manifests import parts
 from kubernetes_controller.manifests.values import TemplateValues
@@ -24,16 +24,16 @@ def documents(values: TemplateValues) -> Iterator[str]:
 def _namespace_documents(namespace: str) -> Iterator[str]:
     yield parts.account("Gateways run as this account. It has no rights in Kubernetes.", ACCOUNT, namespace)
     needs = "Each Gateway is a Deployment and a Service in this namespace."
-    rules = [
-        parts.rule(needs, "apps", "deployments", "create patch delete"),
-        parts.rule("", "core", "services", "create patch delete"),
-    ]
+    rules = [parts.rule(needs, "apps", "deployments", "create patch delete")]
     yield parts.rights("", RIGHTS, namespace, rules, namespace, account=NAME)
 
 
 def _cluster_rules() -> Iterator[Any]:
     needs = "The certificates of listeners; of all Secrets, those of the type kubernetes.io/tls are asked for."
     yield parts.rule(needs, "core", "secrets", "list watch")
-    kinds = ("GatewayClass", "Gateway", "ListenerSet", *ROUTES)
-    statuses = [f"{kind.lower()}{'es' if kind.endswith('s') else 's'}/status" for kind in kinds]
+    yield parts.rule("The authorities that Gateways trust; only ca.crt is kept.", "core", "configmaps", "list watch")
+    yield parts.rule("Each Gateway has an alias in its own namespace.", "core", "services", "create patch delete")
+    statuses = [
+        f"{plural(kind)}/status" for kind in ("GatewayClass", "Gateway", "ListenerSet", BACKEND_POLICY, *ROUTES)
+    ]
     yield parts.rule("What became of Gateways and routes.", GROUP, " ".join(statuses), "patch")

@@ -11,12 +11,14 @@ from mesh.documents.consul import GROUP
 
 _KINDS = {
     "ExportedServices": ("exportedservices", "exported-services"),
+    "GatewayPolicy": ("gatewaypolicies", ""),
     "IngressGateway": ("ingressgateways", "ingress-gateway"),
     "JWTProvider": ("jwtproviders", "jwt-provider"),
     "Mesh": ("meshes", ""),
     "PeeringAcceptor": ("peeringacceptors", "peering-acceptor"),
     "PeeringDialer": ("peeringdialers", "peering-dialer"),
     "ProxyDefaults": ("proxydefaults", "proxy-defaults"),
+    "RouteAuthFilter": ("routeauthfilters", ""),
     "ServiceDefaults": ("servicedefaults", "service-defaults"),
     "ServiceIntentions": ("serviceintentions", "service-intentions"),
     "ServiceResolver": ("serviceresolvers", "service-resolver"),

@@ -13,6 +13,7 @@ from kubernetes_controller.definitions import ACCEPTOR, PEERING_KINDS
 from mesh.documents.consul import RESOURCES
 from model.codec import DURATION, READABLE_DURATION, Field, Wire, fields_of
 from model.gotime import GoTime
+from model.structs.api_gateway import APIGatewayPolicy
 from model.structs.config_rpc import CONFIG_ENTRY_KINDS
 
 Schema = dict[str, Any]
@@ -41,7 +42,9 @@ def spec_schema(kind: str) -> Schema:
     """Return the schema of the `spec` of a kind of document, such as `ServiceIntentions`."""
     if kind in PEERING_KINDS:
         return _peering_schema(kind)
-    entry = RESOURCES[kind]
+    entry = RESOURCES.get(kind)
+    if entry is None:
+        return _token_schema(kind)
     schema = _struct_schema(CONFIG_ENTRY_KINDS[entry], _ENTRY_FIELDS)
     if entry == "service-intentions":
         schema["properties"] = {"destination": _DESTINATION, **schema["properties"]}
@@ -67,6 +70,20 @@ def _peering_schema(kind: str) -> Schema:
 def field_name(name: str) -> str:
     """Return a field's name in documents: `tlsMinVersion` for `TLSMinVersion`."""
     return re.sub(r"^([A-Z]+(?=[A-Z][a-z]|\d|$)|[A-Z])", lambda match: match[0].lower(), name)
+
+
+def _token_schema(kind: str) -> Schema:
+    """Return the schema of a GatewayPolicy or of a RouteAuthFilter."""
+    tokens = _struct_schema(APIGatewayPolicy)
+    if kind == "RouteAuthFilter":
+        return {**tokens, "description": "The tokens of which requests to rules with this filter must have one."}
+    names = dict.fromkeys(("group", "kind", "name", "namespace", "sectionName"), _SCALARS[str])
+    properties = {
+        "targetRef": {"type": "object", "description": "A Gateway, or one of its listeners.", "properties": names},
+        "default": {**tokens, "description": "The tokens that are required unless a rule has a RouteAuthFilter."},
+        "override": {**tokens, "description": "The tokens that are always required."},
+    }
+    return {"type": "object", "description": "Requires tokens at a Gateway.", "properties": properties, **_OPEN}
 
 
 def _struct_schema(cls: type[Wire], excluded: frozenset[str] = frozenset()) -> Schema:

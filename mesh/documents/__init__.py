@@ -10,6 +10,7 @@
     names           the service that a host, a label or an account refers to
     recorded_names  these names, stored with a document of Kubernetes
     draft           the entries of one translation while it runs
+    definitions     what documents about gateways define for one another
     routing         routes and shares of any kind of document → service-router, service-splitter
     access          access rules of any kind of document → service-intentions
     istio, security, smi, gateway_api, consul    the kinds, a module for each family

@@ -44,17 +44,22 @@ class AccessRule(NamedTuple):
         excepted = source in self.excepted or WILDCARD in self.excepted
         return (source in self.sources or WILDCARD in self.sources) and not excepted
 
+    def without(self, source: str) -> "AccessRule":
+        """Return the rule as if there were no such caller."""
+        return self._replace(
+            sources=tuple(item for item in self.sources if item != source),
+            excepted=tuple(item for item in self.excepted if item != source),
+        )
+
 
 class Baseline(NamedTuple):
     """The state without any document.
 
-    It has the manual entries by kind and name, the default for calls without an intention, and whether a service has
-    transparent proxies (`*`: whether any has).
+    It has the manual entries by kind and name, and the default for calls without an intention.
     """
 
     entries: Mapping[tuple[str, str], Any] = {}
     default_allow: bool = True
-    transparent: Callable[[str], bool] = lambda service: True
 
     def sources_of(self, service: str, peer: str = "") -> dict[str, SourceIntention]:
         """Return the manual intentions for callers of a service from this cluster, or from a peer."""

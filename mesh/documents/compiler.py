@@ -33,7 +33,15 @@ from mesh.documents.state import (
     find_removed_documents,
 )
 from mesh.documents.translation import Entry
-from mesh.entry_plan import Change, Key, PlanError, plan_changes, strip_server_fields, write_sort_key
+from mesh.entry_plan import (
+    Change,
+    Key,
+    PlanError,
+    plan_changes,
+    plan_without_routes,
+    strip_server_fields,
+    write_sort_key,
+)
 
 MAX_ROUNDS = 100
 """Maximum number of translations, each without the documents that the last one refused."""
@@ -102,7 +110,7 @@ class _Compilation:
 
     @property
     def _baseline(self) -> Baseline:
-        return Baseline(self._manual, self._state.default_allow, self._state.transparent)
+        return Baseline(self._manual, self._state.default_allow)
 
     def _comparable(self, entry: Any) -> Any:
         """Return `entry_plan.strip_server_fields`, cached for each entry: there may be thousands."""
@@ -377,6 +385,7 @@ class _Compilation:
     def _plan_changes(self, desired: Mapping[Key, Any | None], affected: AbstractSet[Key]) -> list[Change]:
         """Plan the changes in their order, including unfinished earlier ones where that is possible."""
         present, datacenter = self._state.entries, self._state.datacenter
+        documented = {key: entry for key, entry in desired.items() if key in self._state.records and key in affected}
         desired = {
             key: entry
             for key, entry in desired.items()
@@ -402,7 +411,11 @@ class _Compilation:
                 return plan_keys([*affected_keys, *others])
             except PlanError:
                 pass
-        return plan_keys(affected_keys)
+        try:
+            return plan_keys(affected_keys)
+        except PlanError as error:
+            wanted = {key: desired[key] for key in affected_keys}
+            return plan_without_routes(error, present, wanted, documented, datacenter)
 
     # Refused documents
 
@@ -440,6 +453,8 @@ class _Compilation:
             if not self._submission.partly:
                 self._add_problem([None], f"{'/'.join(key)}: {reason}")
                 continue
+            if not generated.documents(key) <= self._documents.keys():
+                continue  # One was excluded for another entry just now, and the next round shows whether that helps.
             documents = sorted(
                 generated.documents(key),
                 key=lambda document: age_key((document, self._documents[document])),
@@ -460,6 +475,7 @@ class _Compilation:
     ) -> Outcome:
         state = self._state
         written = {change.key for change in changes}
+        removed = {change.key for change in changes if change.after is None}
         records: dict[Key, Record | None] = {}
         for key, entry in desired.items():
             existing, present = state.records.get(key), state.entries.get(key)
@@ -471,9 +487,10 @@ class _Compilation:
                 continue
             by_hand, final = self._manual.get(key), self._comparable(entry)
             current = self._comparable(present) if present is not None else None
+            before = (None, current) if key in removed else () if current == final else (current,)
             record = Record(
                 self._comparable(by_hand) if by_hand is not None else None,
-                (final,) if current == final else (current, final),
+                (*before, final),
                 generated.documents(key),
             )
             if key in written or existing != record:

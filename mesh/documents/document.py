@@ -61,6 +61,7 @@ class Document:
         """Resolves its references to services."""
         self.position = position
         """Its position among the translated documents."""
+        self.annotations: Mapping[str, Any] = {}
         self.problems: list[Problem] = []
         self.fields = Fields(value, "", self)
 

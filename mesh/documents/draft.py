@@ -1,12 +1,14 @@
 """The entries of one translation while it runs, merged from all documents."""
 
-from collections.abc import Iterable, Sequence
+import contextlib
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 import msgspec
 
 from mesh.chains import L7_PROTOCOLS
+from mesh.default_rules import PERMISSIVE
 from mesh.documents import names
 from mesh.documents.access import (
     WILDCARD,
@@ -16,13 +18,16 @@ from mesh.documents.access import (
     compose_intentions,
     merge_native_intentions,
 )
+from mesh.documents.definitions import Definitions
 from mesh.documents.document import Document, DocumentRefused, Fields
-from mesh.documents.routing import Route, compose_entries, fixed_response, sort_key
+from mesh.documents.routing import Backend, Route, Scope, compose_entries, compose_router, fixed_response, sort_key
 from mesh.documents.tokens import Token
 from mesh.entry_plan import Key, key_of
+from mesh.extensions import rules as extensions
+from mesh.intentions import PLAIN_CALLERS
 from model.codec import Wire
 from model.structs.catalog import EnvoyExtension
-from model.structs.config_entries import PortConfig, ServiceConfigEntry
+from model.structs.config_entries import PortConfig, ProxyConfigEntry, ServiceConfigEntry
 from model.structs.routing import (
     ServiceResolverConfigEntry,
     ServiceResolverRedirect,
@@ -53,16 +58,39 @@ class Part(NamedTuple):
     overruled: tuple[str, ...] = ()
 
 
+class PortRoutes(NamedTuple):
+    """The routes for one condition of a document, at a port; without one, at the default port by any number."""
+
+    routes: tuple[Route, ...]
+    document: Document
+    port: names.Port | None
+
+    def applies_to(self, scope: Scope) -> bool:
+        """Return whether they are for the calls of a scope."""
+        return not scope.port if self.port is None else scope == (self.port.name, self.port.dialed)
+
+
+class TlsMode(NamedTuple):
+    """The `MutualTLSMode` that a document wants: for a service that it `selects`, or for a whole namespace."""
+
+    selects: bool
+    mode: str
+    document: Document
+
+
 @dataclass(frozen=True)
 class SharedState:
     """The state that documents of all sources share, beside the baseline without them."""
 
     standing: Baseline
     parts: dict[Key, Part] = field(default_factory=dict)
-    routes: dict[str, list[tuple[tuple[Route, ...], Document]]] = field(default_factory=dict)
+    routes: dict[str, list[PortRoutes]] = field(default_factory=dict)
     rules: dict[str, list[tuple[AccessRule, Document]]] = field(default_factory=dict)
     tokens: dict[str, list[tuple[Token, Document]]] = field(default_factory=dict)
+    tls_modes: dict[str, list[TlsMode]] = field(default_factory=dict)
     wholes: dict[str, str] = field(default_factory=dict)
+    sole_routers: dict[str, Document] = field(default_factory=dict)
+    default_ports: list[tuple[Document, str, str, Sequence[str]]] = field(default_factory=list)
 
 
 class Draft:
@@ -74,8 +102,13 @@ class Draft:
         self.parts = state.parts
         self._baseline = state.standing
         self._routes = state.routes
+        self._sole_routers = state.sole_routers
+        """The document that has all routes of a service."""
+        self._default_ports = state.default_ports
+        """The arguments of `require_default_protocol`."""
         self._rules = state.rules
         self._tokens = state.tokens
+        self._tls_modes = state.tls_modes
         self._main_services = state.wholes
         """The main services of those that are parts."""
         self._ports: dict[str, int] = {}
@@ -90,6 +123,7 @@ class Draft:
         """Allowed references to other namespaces: (group, kind, namespace) to (group, kind, namespace, name or "")."""
         self.open_listeners: dict[tuple[str, str, str], str] = {}
         """The namespaces whose routes listeners accept, by namespace, gateway and listener: All, Same or Selector."""
+        self.definitions = Definitions()
 
     def add(self, document: Document, *entries: Any) -> None:
         """Add entries, or parts of shared ones. Raises DocumentRefused when another document conflicts."""
@@ -115,9 +149,47 @@ class Draft:
         """Return the service of which another one is a part, or the service itself."""
         return self._main_services.get(service, service)
 
-    def add_routes(self, document: Document, service: str, routes: Sequence[tuple[Route, ...]]) -> None:
-        """Add routes for the requests to a service; of all routes, the most specific one applies."""
-        self._routes.setdefault(service, []).extend((route, document) for route in routes)
+    def add_routes(
+        self, document: Document, service: str, routes: Sequence[tuple[Route, ...]], port: names.Port | None = None
+    ) -> None:
+        """Add routes for the requests to a service, or to one port; of all routes, the most specific one applies."""
+        port = None if port is not None and port.is_sole else port
+        if port is None or not port.name:
+            self._require_unrouted(document, [service])
+        self._routes.setdefault(service, []).extend(PortRoutes(route, document, port) for route in routes)
+
+    def add_sole_routes(self, document: Document, services: Sequence[str], routes: Sequence[Route]) -> None:
+        """Add all routes of some services, in their order. Raises DocumentRefused if another document has done so."""
+        self._require_unrouted(document, services)
+        self.add(document, *(item for name in services for item in compose_entries(name, routes, self.protocol(name))))
+        self._sole_routers.update(dict.fromkeys(services, document))
+
+    def _require_unrouted(self, document: Document, services: Sequence[str]) -> None:
+        # Else the splitter of one document would divide the requests that the router of the other one passes on.
+        for service in services:
+            if (other := self._sole_routers.get(service)) is not None:
+                raise document.refuse("", f"routes the requests for {service}, which {other.reference} does already")
+
+    def add_tls_mode(self, service: str, mode: TlsMode) -> None:
+        """Add a mode for a service, or for all. One that selects it wins over that of its namespace."""
+        self._tls_modes.setdefault(service, []).append(mode)
+
+    def _finish_tls_modes(self) -> None:
+        for service, modes in self._tls_modes.items():
+            for _, mode, document in (item for item in modes if item.selects == any(other.selects for other in modes)):
+                plain = [EnvoyExtension(name=extensions.PLAIN_CALLERS)] if mode == PERMISSIVE else None
+                with contextlib.suppress(DocumentRefused):
+                    self.add(document, _defaults(service, mutual_tls_mode=mode, envoy_extensions=plain))
+
+    def _has_plain_callers(self, service: str) -> bool:
+        """Return whether callers without TLS may reach a service, or for `*` any."""
+        keys = [("service-defaults", service), ("proxy-defaults", "global")]
+        if service == WILDCARD:
+            keys = [*self.parts, *self._baseline.entries]
+        entries = [self._baseline.entries.get(key) for key in keys]
+        entries += [self.parts[key].entry for key in keys if key in self.parts]
+        listed = (item for entry in entries for item in getattr(entry, "envoy_extensions", None) or ())
+        return any(item.name == extensions.PLAIN_CALLERS for item in listed)
 
     def finish(self) -> None:
         """Compose the entries that several documents may define for one service."""
@@ -126,16 +198,13 @@ class Draft:
                 merged = merge_native_intentions(part.entry, self._baseline)
                 self.parts[key] = part._replace(entry=merged.entry, overruled=merged.overruled)
                 _report_manual_intentions(part.documents[0], key[1], merged)
+        self._finish_tls_modes()
         self._finish_rules()
+        self._finish_default_ports()
         for service, service_routes in self._routes.items():
-            first, *others = dict.fromkeys(document for _, document in service_routes)
+            first, *others = dict.fromkeys(item.document for item in service_routes)
             self.names = first.names
-            routes = [
-                route for group, _ in sorted(service_routes, key=lambda item: sort_key(item[0])) for route in group
-            ]
-            if routes[-1].matches:
-                routes.append(fixed_response(404))
-            entries = list(compose_entries(service, routes, self.protocol(service)))
+            entries = list(self._compose_routes(service, service_routes))
             try:
                 self.add(first, *entries)
             except DocumentRefused:
@@ -144,20 +213,32 @@ class Draft:
                 part = self.parts[key_of(entry)]
                 self.parts[key_of(entry)] = part._replace(documents=(*part.documents, *others))
 
-    def protocol(self, service: str) -> str:
-        """Return the protocol for the requests to a service."""
+    def _compose_routes(self, service: str, service_routes: Sequence[PortRoutes]) -> Iterator[Any]:
+        if all(item.port is None for item in service_routes):
+            return compose_entries(service, _sort_routes(service_routes), self.protocol(service))
+        ports = [item.port for item in service_routes if item.port is not None]
+        scopes = {Scope(), *(Scope(port.name, port.dialed) for port in ports)}
+        scopes |= {Scope("", alias) for port in ports for alias in port.aliases}
+        routes = {scope: _sort_routes([item for item in service_routes if item.applies_to(scope)]) for scope in scopes}
+        unrouted = [Route((), (Backend(service),))]  # Else an alias would get the routes of the default port.
+        by_scope = {scope: routes[scope] or (unrouted if scope.dialed else []) for scope in sorted(scopes)}
+        return compose_router(service, by_scope, {scope.port: self.protocol(service, scope.port) for scope in scopes})
+
+    def protocol(self, service: str, port: str = "") -> str:
+        """Return the protocol for the requests to a service, at a named port or its default one."""
         service = self.main_service(service)
         part = self.parts.get(("service-defaults", service))
-        return (part.entry.protocol if part is not None else "") or self.names.protocol(service) or "http"
-
-    def is_transparent(self, service: str) -> bool:
-        """Return whether some proxy of a service, or any proxy for `*`, accepts redirected connections."""
-        keys = ("service-defaults", service), ("proxy-defaults", "global")
-        entries = [self._baseline.entries.get(key) for key in keys]
-        entries += [self.parts[key].entry for key in keys if key in self.parts]
-        return any(getattr(entry, "mode", "") == "transparent" for entry in entries) or self._baseline.transparent(
-            service
+        defaults = part.entry if part is not None else ServiceConfigEntry()
+        own = (
+            next((item.protocol for item in defaults.ports or () if item.name == port), "")
+            if port
+            else defaults.protocol
         )
+        return own or self.names.protocol(service, port) or "http"
+
+    def amend(self, document: Document, entry: Any) -> None:
+        """Replace an entry by one that another document has added to."""
+        self.parts[key_of(entry)] = Part(entry, (*self.parts[key_of(entry)].documents, document))
 
     def add_part(self, document: Document, service: str, part: names.Part) -> None:
         """Make a service a part of another one: calls to it go to the other's instances with some labels."""
@@ -170,7 +251,7 @@ class Draft:
             )
         to_part = ServiceResolverRedirect(service=part.service, service_subset=subset)
         self.add(document, ServiceResolverConfigEntry(kind="service-resolver", name=service, redirect=to_part))
-        self._main_services[service] = part.service
+        self._main_services[service] = self.main_service(part.service)
 
     def require_protocol(self, document: Document, services: Iterable[str], protocol: str = "", port: str = "") -> None:
         """Require a protocol with requests for services, at a named port or their default one.
@@ -185,9 +266,29 @@ class Draft:
             )
             self.add(document, msgspec.structs.replace(entry, **fields))
 
+    def require_default_protocol(self, document: Document, service: str, protocol: str, named: Sequence[str]) -> None:
+        """Require a protocol for the default port only: the `named` ports that speak TCP go on doing so."""
+        self._default_ports.append((document, self.main_service(service), protocol, named))
+
+    def _finish_default_ports(self) -> None:
+        """Add these protocols last, when it is known whether other documents give all ports of a service one."""
+        documented = {key[1]: part.entry for key, part in self.parts.items() if key[0] == "service-defaults"}
+        common = getattr(self.parts.get(("proxy-defaults", "global")), "entry", ProxyConfigEntry()).config or {}
+        for document, service, protocol, named in self._default_ports:
+            self.names = document.names
+            defaults = documented.get(service, ServiceConfigEntry())
+            declared = {item.name for item in defaults.ports or ()}
+            is_inherited = (defaults.protocol or common.get("protocol")) in L7_PROTOCOLS
+            undeclared = [] if is_inherited else [name for name in named if name not in declared]
+            kept = [name for name in undeclared if self.names.protocol(service, name) not in L7_PROTOCOLS]
+            with contextlib.suppress(DocumentRefused):
+                self.require_protocol(document, [service], protocol)
+                for name in kept:
+                    self.require_protocol(document, [service], "tcp", name)
+
     def add_extension(self, document: Document, service: str, extension: EnvoyExtension) -> None:
-        """Add an extension to a service."""
-        self.add(document, ServiceConfigEntry(kind="service-defaults", name=service, envoy_extensions=[extension]))
+        """Add an extension to a service, or to all."""
+        self.add(document, _defaults(service, envoy_extensions=[extension]))
 
     def add_token(self, document: Document, services: Iterable[str], token: Token, alone: bool) -> None:
         """Refuse requests to services with an invalid token.
@@ -216,6 +317,12 @@ class Draft:
             used.update(document for _, document in applicable_tokens)
             documents = dict.fromkeys(document for _, document in (*applicable, *applicable_tokens))
             rules, tokens = [rule for rule, _ in applicable], [token for token, _ in applicable_tokens]
+            if not self._has_plain_callers(service):
+                rules = [item for rule in rules if (item := rule.without(PLAIN_CALLERS)).sources or rule.allows]
+            if not rules and not tokens:
+                for document in documents:
+                    document.note("", f"has no effect: {service} takes no calls without TLS")
+                continue
             try:
                 if _count_permissions(rules) * (len(tokens) + 1) > MAX_PERMISSIONS:
                     raise next(iter(documents)).refuse("", f"makes too many permissions for {service}")
@@ -238,21 +345,26 @@ class Draft:
             document for applicable_tokens in self._tokens.values() for _, document in applicable_tokens
         ):
             if document not in used:
-                reason = "has no effect by itself: without a selector it is about services for which there is a policy"
-                document.note("", reason)
+                document.note("", "has no effect on services whose protocol is tcp, as it has no selector")
 
-    def check_port(self, fields: Fields, service: str) -> None:
-        """Read the port of a service in a document, and report a second one.
+    def read_port(self, fields: Fields, key: tuple[str, str] | None, service: str) -> names.Port | None:
+        """Read the port of a service, which is the Kubernetes Service `key`; None without one, or for an unknown one.
 
-        Entries lead to the default port of a service, so ports matter only where documents name different ones.
+        Calls then go to the default port, which is reported where documents name different ones.
         """
-        port_fields = fields.object("port") if isinstance(fields.peek("port"), dict) else fields
-        port = (
-            port_fields.integer("number" if port_fields is not fields else "port") if port_fields is not None else None
-        )
-        if port is not None and self._ports.setdefault(service, port) != port:
+        port_fields = fields.object("port") if isinstance(fields.peek("port"), dict) else None
+        number = port_fields.integer("number") if port_fields is not None else fields.integer("port")
+        if number is None:
+            return None
+        try:
+            port = self.names.port(*key, number) if key is not None else None
+        except names.Unresolved as error:
+            fields.document.note(fields.path_of("port"), f"{error}, so it stands for the default port", error.code)
+            return None
+        if port is None and self._ports.setdefault(service, number) != number:
             reason = f"calls go to the default port of {service}, and {self._ports[service]} is named, too"
             fields.document.note(fields.path_of("port"), f"has no counterpart: {reason}")
+        return port
 
     def resolve_host(self, document: Document, field: str, host: str) -> str:
         """Return the service of a host name. Raises DocumentRefused for an undefined one."""
@@ -262,6 +374,19 @@ class Draft:
         if host.lower() not in self.outside:
             raise document.refuse(field, f"is {host!r}: neither a service of the cluster nor defined by a ServiceEntry")
         return names.external_service_name(host)
+
+
+def _defaults(service: str, **fields: Any) -> ServiceConfigEntry | ProxyConfigEntry:
+    """Return a part of the defaults of a service, or of all."""
+    if service == WILDCARD:
+        return ProxyConfigEntry(kind="proxy-defaults", name="global", **fields)
+    return ServiceConfigEntry(kind="service-defaults", name=service, **fields)
+
+
+def _sort_routes(items: Sequence[PortRoutes]) -> list[Route]:
+    """Return routes by their specificity; requests that match none get a 404."""
+    routes = [route for item in sorted(items, key=lambda item: sort_key(item.routes)) for route in item.routes]
+    return [*routes, fixed_response(404)] if routes and routes[-1].matches else routes
 
 
 def _report_manual_intentions(document: Document, service: str, merged: MergedIntentions) -> None:

@@ -1,156 +1,33 @@
-"""The Kubernetes Gateway API: gateways, and routes that are bound to them or to services."""
+"""The Kubernetes Gateway API: its kinds, and routes that are bound to gateways."""
 
-import base64
-from collections.abc import Mapping
 from typing import NamedTuple
 
-from mesh.documents.document import Document, Fields, Reference
+import msgspec
+
+from mesh.documents import consul, gateway_listeners, gateway_policies
+from mesh.documents.document import Document, Fields
 from mesh.documents.draft import Draft
-from mesh.documents.gateway_rules import read_gateway_rule
-from mesh.documents.names import INVALID_KIND, NOT_PERMITTED, WRONG_PROTOCOL, Place, Unresolved
-from mesh.documents.route_rules import read_rule
+from mesh.documents.gateway_listeners import CORE, entry_name, is_granted
+from mesh.documents.gateway_rules import RuleReferences, read_gateway_rule
+from mesh.documents.gateways import host_fields
+from mesh.documents.names import INVALID_KIND, INVALID_TLS, NOT_PERMITTED, WRONG_PROTOCOL, Place, Unresolved
+from mesh.documents.service_routes import ServiceParent, add_service_routes, read_service_parent
 from model.structs.api_gateway import (
-    APIGatewayConfigEntry,
-    APIGatewayListener,
-    APIGatewayTLSConfiguration,
     HTTPRouteConfigEntry,
-    InlineCertificateConfigEntry,
+    HTTPService,
     ResourceReference,
     TCPRouteConfigEntry,
     TCPService,
 )
 
-GROUP, CORE = "gateway.networking.k8s.io", ""
-_PROTOCOLS = {"HTTP": "http", "HTTPS": "http", "TCP": "tcp", "TLS": "tls"}
-
-
-# References across namespaces
-
-
-def _translate_reference_grant(document: Document, draft: Draft) -> None:
-    spec = document.spec()
-    sources = [
-        (item.string("group"), item.required("kind"), item.required("namespace")) for item in spec.objects("from")
-    ]
-    for target in spec.objects("to"):
-        to = target.string("group"), target.required("kind"), document.reference.namespace, target.string("name")
-        draft.grants.update((source, to) for source in sources)
-
-
-def _read_namespace(draft: Draft, fields: Fields, kind: str, name: str) -> str:
-    """Read the namespace of a reference. Another one than the document's own must have granted it."""
-    origin = fields.document.reference
-    namespace = fields.string("namespace", origin.namespace)
-    if not _is_granted(draft, origin, kind, namespace, name):
-        raise fields.refuse("namespace", f"is {namespace!r}, where no ReferenceGrant allows it")
-    return namespace
-
-
-def _is_granted(draft: Draft, origin: Reference, kind: str, namespace: str, name: str) -> bool:
-    source = origin.group, origin.kind, origin.namespace
-    return namespace == origin.namespace or any(
-        (source, (CORE, kind, namespace, target_name)) in draft.grants for target_name in ("", name)
-    )
-
-
-# Gateways and their certificates
-
-
-def _translate_gateway(document: Document, draft: Draft) -> None:
-    spec = document.spec()
-    spec.ignore("gatewayClassName")
-    namespace, gateway = document.reference.namespace, document.reference.name
-    listeners = []
-    for item in spec.objects("listeners"):
-        name, protocol = item.required("name"), item.required("protocol")
-        if protocol not in _PROTOCOLS:
-            item.report_unsupported(f"has a protocol without counterpart, {protocol}")
-            continue
-        draft.open_listeners[namespace, gateway, name] = _read_allowed_namespaces(item)
-        listener = APIGatewayListener(
-            name=name,
-            hostname=item.string("hostname"),
-            port=item.integer("port") or 0,
-            protocol=_PROTOCOLS[protocol],
-            tls=_read_tls(draft, item),
-        )
-        listeners.append(listener)
-    entry = APIGatewayConfigEntry(
-        kind="api-gateway", name=draft.names.entry("Gateway", namespace, gateway), listeners=listeners
-    )
-    if listeners:
-        draft.add(document, entry)
-
-
-def _read_allowed_namespaces(listener: Fields) -> str:
-    allowed = listener.object("allowedRoutes")
-    if allowed is None:
-        return "Same"
-    allowed.ignore("kinds")  # They follow from its protocol.
-    namespaces = allowed.object("namespaces")
-    return namespaces.string("from", "Same") if namespaces is not None else "Same"
-
-
-def _read_tls(draft: Draft, listener: Fields) -> APIGatewayTLSConfiguration:
-    tls = listener.object("tls")
-    if tls is None:
-        return APIGatewayTLSConfiguration()
-    if tls.string("mode", "Terminate") == "Passthrough":
-        tls.ignore("certificateRefs")  # The service itself has them.
-        return APIGatewayTLSConfiguration()
-    certificates = []
-    for item in tls.objects("certificateRefs"):
-        item.ignore("group", "kind")
-        name = item.required("name")
-        certificate = draft.names.entry("Secret", _read_namespace(draft, item, "Secret", name), name)
-        certificates.append(ResourceReference(kind="inline-certificate", name=certificate))
-    return APIGatewayTLSConfiguration(certificates=certificates or None)
-
-
-def _translate_secret(document: Document, draft: Draft) -> None:
-    """Translate the certificate of a listener."""
-    fields = document.fields
-    if fields.string("type") != "kubernetes.io/tls":
-        document.note("type", "has no counterpart other than kubernetes.io/tls")
-        fields.ignore()
-        return
-    fields.ignore("immutable")
-    plain, encoded = fields.mapping("stringData"), fields.mapping("data")
-    try:
-        draft.add(document, read_certificate(_entry_name(document, draft), encoded, plain))
-    except ValueError as error:
-        raise document.refuse("data", str(error)) from None
-
-
-def read_certificate(
-    name: str, data: Mapping[str, str], plain: Mapping[str, str] | None = None
-) -> InlineCertificateConfigEntry:
-    """Return the entry of a certificate with its key, in base64 or `plain`. Raises ValueError."""
-    values = {}
-    for part in ("tls.crt", "tls.key"):
-        try:
-            values[part] = (plain or {}).get(part) or base64.b64decode(data.get(part, ""), validate=True).decode()
-        except ValueError:
-            raise ValueError(f"{part} must be base64 of a string") from None
-    return InlineCertificateConfigEntry(
-        kind="inline-certificate", name=name, certificate=values["tls.crt"], private_key=values["tls.key"]
-    )
-
-
-def _entry_name(document: Document, draft: Draft) -> str:
-    """Return the name of a document's entry."""
-    reference = document.reference
-    return draft.names.entry(reference.kind, reference.namespace, reference.name)
-
-
-# Routes
+GROUP = "gateway.networking.k8s.io"
 
 
 class _Parents(NamedTuple):
     """The parents of a route."""
 
     gateways: list[ResourceReference]
-    services: list[str]
+    services: list[ServiceParent]
 
 
 def _read_parents(draft: Draft, spec: Fields) -> _Parents:
@@ -164,10 +41,7 @@ def _read_parents(draft: Draft, spec: Fields) -> _Parents:
         )
         reference.ignore("group")
         if kind == "Service":
-            if namespace != own_namespace:
-                raise reference.refuse("namespace", "has no counterpart other than the route's own")
-            result.services.append(draft.names.service(namespace, name))
-            draft.check_port(reference, result.services[-1])
+            result.services.append(read_service_parent(draft, reference, namespace, name))
         elif kind == "Gateway":
             section = reference.string("sectionName")
             if namespace != own_namespace and not _accepts_all_namespaces(draft, namespace, name, section):
@@ -193,22 +67,6 @@ def _accepts_all_namespaces(draft: Draft, namespace: str, gateway: str, section:
     return bool(matches) and all(allowed == "All" for allowed in matches)
 
 
-def _read_service(draft: Draft, reference: Fields) -> str:
-    """Return the service of a backend reference."""
-    reference.ignore("group")
-    kind, name = reference.string("kind", "Service"), reference.required("name")
-    if kind != "Service":
-        raise reference.refuse("kind", f"{kind} has no counterpart")
-    namespace = _read_namespace(draft, reference, "Service", name)
-    try:
-        draft.names.part(namespace, name)
-    except Unresolved as error:  # It has no backend.
-        raise reference.refuse("", str(error)) from None
-    service = draft.names.service(namespace, name)
-    draft.check_port(reference, service)
-    return service
-
-
 def _read_backend(draft: Draft, reference: Fields) -> Place | None:
     """Return the service of a gateway's backend reference; None, with a problem, when it is invalid."""
     origin = reference.document.reference
@@ -218,9 +76,9 @@ def _read_backend(draft: Draft, reference: Fields) -> Place | None:
     try:
         if (group, kind) != (CORE, "Service"):
             raise Unresolved(INVALID_KIND, f"leads to a {kind}, not to a Service")
-        if not _is_granted(draft, origin, kind, namespace, name):
+        if not is_granted(draft, origin, kind, namespace, name):
             raise Unresolved(NOT_PERMITTED, f"leads to namespace {namespace!r}, where no ReferenceGrant allows it")
-        return draft.names.backend(namespace, name, port)
+        return (draft.names.udp_backend if origin.kind == "UDPRoute" else draft.names.backend)(namespace, name, port)
     except Unresolved as error:
         reference.document.note(reference.path, f"{error}, so nothing answers there", error.code)
         return None
@@ -228,13 +86,13 @@ def _read_backend(draft: Draft, reference: Fields) -> Place | None:
 
 def _add_gateway_route(document: Document, draft: Draft, spec: Fields, gateways: list[ResourceReference]) -> None:
     """Add the http-route that applies a route's rules to requests at gateways."""
-    is_grpc = document.reference.kind == "GRPCRoute"
+    is_grpc, own_namespace = document.reference.kind == "GRPCRoute", document.reference.namespace
     protocols: dict[tuple[str, str], str] = {}
     """The protocols that services need at named ports."""
 
-    def resolve_backend(reference: Fields) -> Place | None:
-        own_namespace = document.reference.namespace
-        is_foreign = (reference.peek("namespace") or own_namespace) != own_namespace
+    def resolve_backend(reference: Fields) -> HTTPService | None:
+        key = reference.peek("namespace") or own_namespace, reference.peek("name")
+        is_foreign = key[0] != own_namespace
         backend = _read_backend(draft, reference)
         if backend is None:
             return None
@@ -250,26 +108,45 @@ def _add_gateway_route(document: Document, draft: Draft, spec: Fields, gateways:
         if backend.outside or not is_foreign:
             protocol = backend.protocol if backend.outside else ""
             protocols[backend.service, backend.port] = "grpc" if is_grpc else protocol
-        return backend
+        return _with_tls(draft, reference, key, backend)
 
     hosts = spec.strings("hostnames")
-    rules = [read_gateway_rule(item, is_grpc, resolve_backend) for item in spec.objects("rules")]
+    references = RuleReferences(resolve_backend, lambda name: draft.definitions.auth_filters.get((own_namespace, name)))
+    rules = [read_gateway_rule(item, is_grpc, references) for item in spec.objects("rules")]
     entry = HTTPRouteConfigEntry(
         kind="http-route",
-        name=_entry_name(document, draft),
+        name=entry_name(document, draft),
         parents=gateways,
-        hostnames=[host for host in hosts if not host.startswith("*.")] or None,
-        subdomains=[host[2:] for host in hosts if host.startswith("*.")] or None,
         rules=rules,
+        **host_fields(hosts),
     )
     for (service, port), protocol in protocols.items():
         draft.require_protocol(document, [service], protocol, port)
     draft.add(document, entry)
 
 
+def _with_tls(draft: Draft, reference: Fields, key: tuple[str, str], backend: Place) -> HTTPService | None:
+    """Return the service of a backend with the TLS of its policy; None, with a problem, if that is invalid."""
+    service = HTTPService(backend.service, outside=backend.outside, port=backend.port)
+    policies = draft.definitions.backend_policies
+    policy = policies.get((*key, backend.section)) or policies.get((*key, ""))
+    if policy is None:
+        return service
+    if not backend.outside:
+        if not policy.document.problems:
+            text = f"has no effect on {key[1]}: it is in the mesh, so gateways call its proxies with mutual TLS"
+            policy.document.note("spec.targetRefs", text, WRONG_PROTOCOL)
+        return service
+    if policy.tls is None:
+        text = f"leads to a Service whose {policy.document.reference} is not valid, so nothing answers there"
+        reference.document.note(reference.path, text, INVALID_TLS)
+        return None
+    return msgspec.structs.replace(service, tls=policy.tls)
+
+
 def _translate_http_route(document: Document, draft: Draft) -> None:
     """Translate an HTTPRoute or a GRPCRoute."""
-    spec, is_grpc = document.spec(), document.reference.kind == "GRPCRoute"
+    spec = document.spec()
     parents = _read_parents(draft, spec)
     if parents.gateways:
         unread = spec.copy()
@@ -277,31 +154,12 @@ def _translate_http_route(document: Document, draft: Draft) -> None:
         if not parents.services:
             return
         spec = unread
-    spec.ignore("hostnames")  # Calls to the service itself already match its name.
-    rules = spec.objects("rules")
-    foreign = set[str]()
-
-    def resolve_service(reference: Fields) -> str:
-        is_foreign = reference.peek("namespace") not in (None, document.reference.namespace)
-        service = _read_service(draft, reference)
-        if is_foreign:  # The protocol of foreign services is not ours to set.
-            foreign.add(service)
-        return service
-
-    groups = [group for item in rules for group in read_rule(item, is_grpc, resolve_service)]
-    routes = [route for group in groups for route in group]
-    if not routes:
-        raise spec.refuse("rules", "is required")
-    backends = dict.fromkeys(backend.service for route in routes for backend in route.backends)
-    services = [*parents.services, *(item for item in backends if item not in foreign)]
-    draft.require_protocol(document, services, "grpc" if is_grpc else "")
-    for service in parents.services:
-        draft.add_routes(document, service, groups)
+    add_service_routes(document, draft, spec, parents.services)
 
 
 def _translate_tcp_route(document: Document, draft: Draft) -> None:
-    """Translate a TCPRoute or a TLSRoute."""
-    spec = document.spec()
+    """Translate a TCPRoute, a TLSRoute or a UDPRoute."""
+    spec, is_udp = document.spec(), document.reference.kind == "UDPRoute"
     parents = _read_parents(draft, spec)
     if parents.services:
         raise spec.refuse("parentRefs", "has no counterpart other than gateways")
@@ -322,16 +180,17 @@ def _translate_tcp_route(document: Document, draft: Draft) -> None:
             TCPService(name=backend.service, weight=weight or 1, outside=backend.outside, port=backend.port)
         )
         is_own = reference.string("namespace", document.reference.namespace) == document.reference.namespace
-        if backend.outside or (backend.port and is_own):
+        if not is_udp and (backend.outside or (backend.port and is_own)):
             draft.require_protocol(document, [backend.service], "tcp", backend.port)
     for rule in rules:
         rule.ignore("name")
     entry = TCPRouteConfigEntry(
         kind="tcp-route",
-        name=_entry_name(document, draft),
+        name=entry_name(document, draft),
         parents=parents.gateways,
         services=services or [TCPService(weight=1, refuse=True)],
         server_names=hosts or None,
+        protocol="udp" if is_udp else "",
     )
     draft.add(document, entry)
 
@@ -346,20 +205,20 @@ def _translate_listener_set(document: Document, draft: Draft) -> None:
     raise document.refuse("", "has an effect in Kubernetes only: put its listeners into the Gateway")
 
 
-def _report_backend_tls_policy(document: Document, draft: Draft) -> None:
-    document.note("", "has no effect: API gateways call services outside the mesh without TLS")
-    document.fields.ignore()
-
-
 KINDS = {
-    (CORE, "Secret"): _translate_secret,
-    (GROUP, "ReferenceGrant"): _translate_reference_grant,
+    # In this order, since later kinds need definitions of earlier ones.
+    (CORE, "Secret"): gateway_listeners.translate_secret,
+    (CORE, "ConfigMap"): gateway_listeners.translate_config_map,
+    (GROUP, "ReferenceGrant"): gateway_listeners.translate_reference_grant,
     (GROUP, "GatewayClass"): _ignore_gateway_class,
-    (GROUP, "Gateway"): _translate_gateway,
+    (GROUP, "Gateway"): gateway_listeners.translate_gateway,
     (GROUP, "ListenerSet"): _translate_listener_set,
-    (GROUP, "BackendTLSPolicy"): _report_backend_tls_policy,
+    (GROUP, "BackendTLSPolicy"): gateway_policies.translate_backend_tls_policy,
+    (consul.GROUP, "GatewayPolicy"): gateway_policies.translate_gateway_policy,
+    (consul.GROUP, "RouteAuthFilter"): gateway_policies.translate_route_auth_filter,
     (GROUP, "HTTPRoute"): _translate_http_route,
     (GROUP, "GRPCRoute"): _translate_http_route,
     (GROUP, "TCPRoute"): _translate_tcp_route,
     (GROUP, "TLSRoute"): _translate_tcp_route,
+    (GROUP, "UDPRoute"): _translate_tcp_route,
 }

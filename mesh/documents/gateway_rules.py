@@ -1,19 +1,24 @@
 """Translates the rules of an HTTPRoute or a GRPCRoute into those of an http-route, which is bound to gateways."""
 
 from collections.abc import Callable, Iterator
+from typing import NamedTuple
 
+import msgspec
+
+from mesh.documents import consul
 from mesh.documents.document import Fields
-from mesh.documents.names import Place
+from mesh.documents.names import INVALID_KIND, NOT_FOUND
 from mesh.documents.route_rules import (
     FILTERS,
     ROOT,
     filter_field,
+    read_attempts,
     read_grpc_path,
     read_header_values,
     read_path_rewrite,
     read_percent,
+    read_persistence,
     read_redirect,
-    read_retries,
 )
 from model.durations import SECOND
 from model.structs.api_gateway import (
@@ -31,6 +36,7 @@ from model.structs.api_gateway import (
     TimeoutFilter,
     URLRewrite,
 )
+from model.structs.intentions import IntentionJWTRequirement
 from model.structs.routing import HTTPMirror, HTTPRedirect
 
 _DEFAULT_MAX_AGE = 5
@@ -38,29 +44,34 @@ _DEFAULT_MAX_AGE = 5
 _NO_SERVICE = HTTPService(weight=1, refuse=True)
 
 
-BackendReader = Callable[[Fields], Place | None]
-"""Returns the service of a reference; None, with a problem, when it is invalid."""
+class RuleReferences(NamedTuple):
+    """Resolves what rules refer to."""
+
+    backend: Callable[[Fields], HTTPService | None]
+    """Returns the service of a reference; None, with a problem, when it is invalid."""
+    auth_filter: Callable[[str], IntentionJWTRequirement | None]
+    """Returns what the RouteAuthFilter of a name requires."""
 
 
 class _UnsupportedFilter(Exception):
     """A filter has no counterpart. Without it requests would have another meaning, so they are refused."""
 
 
-def read_gateway_rule(fields: Fields, is_grpc: bool, backend_of: BackendReader) -> HTTPRouteRule:
+def read_gateway_rule(fields: Fields, is_grpc: bool, references: RuleReferences) -> HTTPRouteRule:
     """Translate a rule. Requests without a valid backend get a 500, as the Gateway API requires."""
     fields.ignore("name")
     matches = [
         _read_grpc_match(item) if is_grpc else _read_http_match(item) for item in fields.objects("matches")
     ] or None
     try:
-        filters, responses = _read_filters(fields, backend_of)
+        filters, responses = _read_filters(fields, references)
     except _UnsupportedFilter:
         fields.ignore()
         return HTTPRouteRule(matches=matches, services=[_NO_SERVICE])
     services_found = (
         []
         if filters.redirect is not None
-        else [_read_service(item, backend_of) for item in fields.objects("backendRefs")]
+        else [_read_service(item, references) for item in fields.objects("backendRefs")]
     )
     services_found = [item for item in services_found if item.weight]
     if len(services_found) > 1 and any(item.filters.url_rewrite is not None for item in services_found):
@@ -74,35 +85,37 @@ def read_gateway_rule(fields: Fields, is_grpc: bool, backend_of: BackendReader) 
     return HTTPRouteRule(filters=filters, response_filters=responses, matches=matches, services=services)
 
 
-def _read_service(fields: Fields, backend_of: BackendReader) -> HTTPService:
+def _read_service(fields: Fields, references: RuleReferences) -> HTTPService:
     weight = fields.integer("weight")
     share = 1 if weight is None else weight
-    backend = backend_of(fields)
+    backend = references.backend(fields)
     try:
-        filters, responses = _read_filters(fields, backend_of)
+        filters, responses = _read_filters(fields, references)
     except _UnsupportedFilter:
         backend, filters, responses = None, HTTPFilters(), None
-    if filters.redirect is not None or filters.mirrors or filters.cors is not None:
+    if filters.redirect is not None or filters.mirrors or filters.cors is not None or filters.jwt is not None:
         fields.document.note(
-            fields.path_of("filters"), "redirects, copies or has CORS, which has a counterpart for whole rules only"
+            fields.path_of("filters"),
+            "redirects, copies, has CORS or requires tokens, which has a counterpart for whole rules only",
         )
         backend = None
     if backend is None:
         return HTTPService(weight=share, refuse=True)
-    return HTTPService(backend.service, share, filters, responses, backend.outside, port=backend.port)
+    return msgspec.structs.replace(backend, weight=share, filters=filters, response_filters=responses)
 
 
-def _read_filters(fields: Fields, backend_of: BackendReader) -> tuple[HTTPFilters, HTTPResponseFilters | None]:
+def _read_filters(fields: Fields, references: RuleReferences) -> tuple[HTTPFilters, HTTPResponseFilters | None]:
     """Read the filters of a rule or a backend. Raises _UnsupportedFilter."""
     requests, responses = list[HTTPHeaderFilter](), list[HTTPHeaderFilter]()
     mirrors = list[HTTPMirror]()
     rewrite: URLRewrite | None = None
     redirect: HTTPRedirect | None = None
     cors: HTTPCors | None = None
+    jwt: IntentionJWTRequirement | None = None
     for item in fields.objects("filters"):
         kind = item.required("type")
         settings = item.object(filter_field(kind))
-        if settings is None or kind not in (*FILTERS, "CORS"):
+        if settings is None or kind not in (*FILTERS, "CORS", "ExtensionRef"):
             fields.document.note(item.path, f"{kind} has no counterpart, so these requests are answered with 500")
             raise _UnsupportedFilter
         if kind == "RequestHeaderModifier":
@@ -116,21 +129,26 @@ def _read_filters(fields: Fields, backend_of: BackendReader) -> tuple[HTTPFilter
             redirect = read_redirect(settings)
         elif kind == "CORS":
             cors = _read_cors(settings)
+        elif kind == "ExtensionRef":
+            jwt = _read_auth_filter(settings, references, is_second=jwt is not None)
         else:
             reference = settings.object("backendRef")
             if reference is None:
                 raise settings.refuse("backendRef", "is required")
-            mirrored = backend_of(reference)
+            mirrored, percent = references.backend(reference), read_percent(settings)
             if mirrored is not None:
-                mirrors.append(HTTPMirror(mirrored.service, read_percent(settings), mirrored.outside, mirrored.port))
+                mirrors.append(HTTPMirror(mirrored.name, percent, mirrored.outside, mirrored.port, mirrored.tls))
+    retry, timeout = _read_attempts(fields)
     result = HTTPFilters(
         headers=requests or None,
         url_rewrite=rewrite,
-        retry_filter=_read_retry(fields),
-        timeout_filter=_read_timeouts(fields),
+        retry_filter=retry,
+        timeout_filter=timeout,
         redirect=redirect,
         mirrors=mirrors or None,
         cors=cors,
+        jwt=jwt,
+        session_persistence=read_persistence(fields),
     )
     return result, HTTPResponseFilters(responses) if responses else None
 
@@ -155,22 +173,27 @@ def _read_headers(fields: Fields) -> HTTPHeaderFilter:
     )
 
 
-def _read_timeouts(fields: Fields) -> TimeoutFilter | None:
-    """Read the timeout. Retries are limited, so a request to a backend may take no longer than all of them."""
-    timeouts = fields.object("timeouts")
-    if timeouts is None:
-        return None
-    timeouts_set = [
-        timeout for timeout in (timeouts.duration("request"), timeouts.duration("backendRequest")) if timeout
-    ]
-    return TimeoutFilter(request_timeout=min(timeouts_set, default=0))
+def _read_auth_filter(fields: Fields, references: RuleReferences, is_second: bool) -> IntentionJWTRequirement:
+    """Read an ExtensionRef. Raises _UnsupportedFilter."""
+    group, kind, name = fields.string("group"), fields.required("kind"), fields.required("name")
+    problem, code = f"is a {kind}, which has no counterpart", INVALID_KIND
+    if (group, kind) == (consul.GROUP, "RouteAuthFilter"):
+        requirement = references.auth_filter(name)
+        if requirement is not None and not is_second:
+            return requirement
+        problem = "is a second RouteAuthFilter" if is_second else f"is the RouteAuthFilter {name}, which does not exist"
+        code = INVALID_KIND if is_second else NOT_FOUND
+    fields.document.note(fields.path, f"{problem}, so these requests are answered with 500", code)
+    raise _UnsupportedFilter
 
 
-def _read_retry(fields: Fields) -> RetryFilter | None:
-    settings = read_retries(fields)
-    if not settings:
-        return None
-    return RetryFilter(settings["num_retries"], settings["retry_on"], settings["retry_on_status_codes"])
+def _read_attempts(fields: Fields) -> tuple[RetryFilter | None, TimeoutFilter | None]:
+    has_timeouts = "timeouts" in fields
+    how = read_attempts(fields)
+    retry = RetryFilter(
+        how.num_retries, how.retry_on, how.retry_on_status_codes, False, how.per_try_timeout, how.retry_backoff
+    )
+    return retry if how.has_retries else None, TimeoutFilter(max(how.request_timeout, 0)) if has_timeouts else None
 
 
 def _read_http_match(fields: Fields) -> HTTPMatch:

@@ -3,8 +3,11 @@
 from collections.abc import Iterator, Sequence
 from typing import Any
 
+import msgspec
+
 from mesh.documents.document import Document
 from mesh.documents.routing import Backend, Route, compose_splitter
+from mesh.snapshot.gateway_routes import ranked_matches
 from model.structs.api_gateway import (
     HTTPFilters,
     HTTPHeaderFilter,
@@ -38,7 +41,7 @@ def compose_http_route(
     hosts: Sequence[str],
     routes: Sequence[Route],
 ) -> Iterator[Any]:
-    """Yield the entries that apply routes to requests at gateways; `field` has them in the document.
+    """Yield the entries that apply the first matching route to requests at gateways; `field` has them in the document.
 
     A gateway's route leads to services only. For subsets, it leads to a virtual service whose splitter has them.
     """
@@ -48,7 +51,7 @@ def compose_http_route(
         if route.matches and not matches:
             continue
         backends = [item for item in route.backends if item.weight]
-        if any(item.subset or item.response_headers is not None for item in backends):
+        if any(item.subset for item in backends):
             splitter_name = f"{name}-gateway-route-{len(rules) + 1}"
             yield ServiceConfigEntry(kind="service-defaults", name=splitter_name, protocol="http")
             yield compose_splitter(splitter_name, backends)
@@ -58,6 +61,9 @@ def compose_http_route(
                 name=item.service,
                 weight=max(1, round(item.weight)),
                 filters=HTTPFilters(headers=_compose_header_filters(item.request_headers)),
+                response_filters=_compose_response_filters(item.response_headers),
+                outside=item.outside,
+                port=item.port,
             )
             for item in backends
         ]
@@ -69,9 +75,17 @@ def compose_http_route(
                 services=services or None,
             )
         )
-    yield HTTPRouteConfigEntry(
-        kind="http-route", name=name, parents=list(parents), hostnames=list(hosts) or None, rules=rules
-    )
+    entry = HTTPRouteConfigEntry(kind="http-route", name=name, parents=list(parents), rules=rules, **host_fields(hosts))
+    ranks = [rank for rank, _, _ in ranked_matches(entry)]
+    yield msgspec.structs.replace(entry, ordered=ranks != sorted(ranks))
+
+
+def host_fields(hosts: Sequence[str]) -> dict[str, Any]:
+    """Return the fields of an http-route for some hosts, which may begin with `*.`."""
+    return {
+        "hostnames": [host for host in hosts if not host.startswith("*.")] or None,
+        "subdomains": [host[2:] for host in hosts if host.startswith("*.")] or None,
+    }
 
 
 def _compose_filters(route: Route) -> HTTPFilters:
@@ -93,6 +107,7 @@ def _compose_filters(route: Route) -> HTTPFilters:
         redirect=settings.redirect,
         direct_response=settings.direct_response,
         mirrors=settings.mirrors,
+        fault=settings.fault,
     )
 
 

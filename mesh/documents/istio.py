@@ -1,27 +1,20 @@
-"""Translates Istio's VirtualService, Gateway and ServiceEntry; DestinationRule has a module of its own."""
+"""Translates Istio's VirtualService and ServiceEntry; DestinationRule and Gateway have modules of their own."""
 
 from collections.abc import Sequence
 
 from mesh.documents import names
 from mesh.documents.document import Document, Fields
 from mesh.documents.draft import Draft
-from mesh.documents.gateways import compose_http_route
 from mesh.documents.istio_destinations import translate_destination_rule
-from mesh.documents.istio_routes import ReadRoute, add_faults_and_cors, read_backends, read_route
-from mesh.documents.routing import Route, compose_entries, fixed_response
-from model.structs.api_gateway import (
-    APIGatewayConfigEntry,
-    APIGatewayListener,
-    APIGatewayTLSConfiguration,
-    ResourceReference,
-)
+from mesh.documents.istio_gateways import add_gateway_routes, translate_gateway
+from mesh.documents.istio_routes import add_cors, read_backends, read_route
+from mesh.documents.routing import fixed_response
 from model.structs.config_entries import DestinationConfig, ServiceConfigEntry
 from model.structs.routing import ServiceResolverConfigEntry, ServiceResolverRedirect
 
 GROUP = "networking.istio.io"
 MESH_GATEWAY_NAME = "mesh"
 """The gateway name that stands for all sidecars."""
-_PROTOCOLS = {"HTTP": "http", "HTTP2": "http", "GRPC": "http", "HTTPS": "http", "TCP": "tcp", "TLS": "tcp"}
 
 
 # VirtualService
@@ -46,16 +39,17 @@ def _translate_virtual_service(document: Document, draft: Draft) -> None:
         if not read:
             raise spec.refuse("http", "has no route that can be kept")
         backends = [backend for item in read for backend in item.route.backends]
-        draft.require_protocol(document, [*services, *(backend.service for backend in backends)])
+        draft.require_protocol(document, services)
+        for service, port in dict.fromkeys((backend.service, backend.port) for backend in backends):
+            draft.require_protocol(document, [service], port=port)
         routes = [route for item in read if (route := item.at_gateway(MESH_GATEWAY_NAME)) is not None]
         if routes and routes[-1].matches:
             routes.append(fixed_response(404))
-        for service in services:
-            draft.add(document, *compose_entries(service, routes, draft.protocol(service)))
-        _add_gateway_routes(document, draft, [item for item in gateways if item != MESH_GATEWAY_NAME], hosts, read)
+        draft.add_sole_routes(document, services, routes)
+        add_gateway_routes(document, draft, [item for item in gateways if item != MESH_GATEWAY_NAME], hosts, read)
         earlier_services: set[str] = set()
         for item in read:
-            add_faults_and_cors(document, draft, item.fields, item.route, earlier_services)
+            add_cors(document, draft, item.fields, item.route, earlier_services)
             earlier_services.update(backend.service for backend in item.route.backends)
     elif "tcp" in spec and gateways == [MESH_GATEWAY_NAME]:
         _add_tcp_redirects(document, draft, services, spec.objects("tcp"))
@@ -63,41 +57,15 @@ def _translate_virtual_service(document: Document, draft: Draft) -> None:
         raise spec.refuse("http", "is required, or tcp for calls within the mesh")
 
 
-def _add_gateway_routes(
-    document: Document, draft: Draft, gateways: Sequence[str], hosts: Sequence[str], read: Sequence[ReadRoute]
-) -> None:
-    """Add the routes for callers from outside: one entry for all gateways with the same routes."""
-    groups: list[tuple[list[Route], list[ResourceReference]]] = []
-    for gateway in gateways:
-        namespace, _, short = gateway.rpartition("/")
-        own_namespace = document.reference.namespace
-        aliases = (
-            (gateway, f"{own_namespace}/{gateway}")
-            if not namespace
-            else (gateway, *([short] if namespace == own_namespace else ()))
-        )
-        name = draft.names.resource(namespace or own_namespace, short)
-        routes = [route for item in read if (route := item.at_gateway(*aliases)) is not None]
-        parents = next((parents for existing, parents in groups if existing == routes), None)
-        if parents is None:
-            parents = []
-            groups.append((routes, parents))
-        parent = ResourceReference(kind="api-gateway", name=name)
-        if parent not in parents:  # One gateway may have several names, too.
-            parents.append(parent)
-    name = draft.names.resource(document.reference.namespace, document.reference.name)
-    hostnames = [] if "*" in hosts else hosts
-    for number, (routes, parents) in enumerate(groups, 1):
-        if routes:
-            entry_name = name if number == 1 else f"{name}-{number}"
-            draft.add(document, *compose_http_route(document, "spec.http", entry_name, parents, hostnames, routes))
-
-
 def _add_tcp_redirects(document: Document, draft: Draft, services: Sequence[str], tcp: Sequence[Fields]) -> None:
     """Add redirects for TCP: connections cannot be told apart, but all can go to one subset or another service."""
     if len(tcp) != 1 or "match" in tcp[0] or len(backends := read_backends(document, draft, tcp[0])) != 1:
         raise document.refuse("spec.tcp", "has no counterpart unless it leads all connections to one destination")
-    target, subset = backends[0][:2]
+    target, subset = backends[0][0][:2]
+    if backends[0][0].port:
+        document.note(
+            "spec.tcp[0].route[0].destination.port", "has no counterpart: calls go to the port that they name"
+        )
     for service in services:
         _add_redirect(document, draft, service, target, subset)
 
@@ -110,51 +78,6 @@ def _add_redirect(document: Document, draft: Draft, service: str, target: str, s
             kind="service-resolver", name=service, default_subset=default_subset, redirect=redirect
         )
         draft.add(document, entry)
-
-
-# Gateway
-
-
-def _translate_gateway(document: Document, draft: Draft) -> None:
-    spec = document.spec()
-    spec.ignore("selector")  # lictor connect envoy -gateway=api defines where it runs.
-    if not draft.names.runs_gateways:
-        reason = (
-            "is not supported in Kubernetes: use a Gateway and routes of the Gateway API (gateway.networking.k8s.io)"
-        )
-        document.note("", reason)
-    listeners: list[APIGatewayListener] = []
-    for server in spec.objects("servers"):
-        port = server.object("port")
-        if port is None:
-            raise server.refuse("port", "is required")
-        protocol = port.required("protocol").upper()
-        if protocol not in _PROTOCOLS:
-            raise port.refuse("protocol", f"{protocol} has no counterpart")
-        number, tls = port.integer("number") or 0, _read_tls(document, draft, server)
-        port.ignore("name", "targetPort")
-        for host in dict.fromkeys(text.rpartition("/")[2] for text in server.strings("hosts")):
-            listener = APIGatewayListener(
-                name=f"{number}-{len(listeners) + 1}",
-                hostname="" if host == "*" or _PROTOCOLS[protocol] == "tcp" else host,
-                port=number,
-                protocol=_PROTOCOLS[protocol],
-                tls=tls,
-            )
-            listeners.append(listener)
-    name = draft.names.resource(document.reference.namespace, document.reference.name)
-    if listeners:
-        draft.add(document, APIGatewayConfigEntry(kind="api-gateway", name=name, listeners=listeners))
-
-
-def _read_tls(document: Document, draft: Draft, server: Fields) -> APIGatewayTLSConfiguration:
-    tls = server.object("tls")
-    if tls is None:
-        return APIGatewayTLSConfiguration()
-    if tls.string("mode", "SIMPLE") != "SIMPLE":
-        raise tls.refuse("mode", "has no counterpart other than SIMPLE")
-    name = draft.names.resource(document.reference.namespace, tls.required("credentialName"))
-    return APIGatewayTLSConfiguration(certificates=[ResourceReference(kind="inline-certificate", name=name)])
 
 
 # ServiceEntry
@@ -188,6 +111,6 @@ def _translate_service_entry(document: Document, draft: Draft) -> None:
 KINDS = {
     (GROUP, "ServiceEntry"): _translate_service_entry,
     (GROUP, "DestinationRule"): translate_destination_rule,
-    (GROUP, "Gateway"): _translate_gateway,
+    (GROUP, "Gateway"): translate_gateway,
     (GROUP, "VirtualService"): _translate_virtual_service,
 }

@@ -2,7 +2,7 @@
 
 import base64
 import re
-from collections.abc import Iterable, Iterator, Sequence, Set
+from collections.abc import Iterable, Iterator, Set
 from typing import Any, NamedTuple
 
 from mesh.documents import names
@@ -16,25 +16,30 @@ from model.goregexp import RegexpError
 from model.structs.catalog import EnvoyExtension
 from model.structs.routing import (
     HTTPDirectResponse,
+    HTTPFault,
     HTTPHeaderModifiers,
     HTTPMirror,
     HTTPRedirect,
     ServiceResolverConfigEntry,
     ServiceResolverRedirect,
     ServiceRouteDestination,
-    ServiceRouteHTTPMatch,
 )
 
 _DEFAULT_RETRIES = ("connect-failure", "refused-stream", "unavailable", "cancelled")
 """Istio's default conditions for retries, beside status 503."""
 
 
+Origin = tuple[str, str, int | None]
+"""The namespace, the name and the port of a Kubernetes Service."""
+
+
 class ReadRoute(NamedTuple):
-    """A route with its fields, and the gateways of each of its conditions."""
+    """A route with its fields, the gateways of each of its conditions, and the Service of each of its backends."""
 
     fields: Fields
     route: Route
     gateways: tuple[tuple[str, ...], ...]
+    origins: tuple[Origin | None, ...]
 
     def at_gateway(self, *names: str) -> Route | None:
         """Return the route at a gateway, which may be "mesh" or have several names; None when it does not apply."""
@@ -63,15 +68,18 @@ def read_route(document: Document, draft: Draft, fields: Fields) -> ReadRoute | 
         **_read_headers(fields),
         **_read_retries(fields),
         direct_response=_read_direct_response(response) if response is not None else None,
+        fault=_read_fault(fields.object("fault")),
         host_rewrite=rewrite.string("authority") if rewrite is not None else "",
         mirrors=list(_read_mirrors(document, draft, fields)) or None,
         prefix_rewrite=rewrite.string("uri") if rewrite is not None else "",
         redirect=_read_redirect(redirect) if redirect is not None else None,
         request_timeout=fields.duration("timeout"),
     )
-    backends = () if settings.responds_directly else read_backends(document, draft, fields)
+    backends = [] if settings.responds_directly else read_backends(document, draft, fields)
     matches = tuple(item.match for item in conditions_found)
-    return ReadRoute(fields, Route(matches, backends, settings), tuple(item.gateways for item in conditions_found))
+    route = Route(matches, tuple(backend for backend, _ in backends), settings)
+    gateways = tuple(item.gateways for item in conditions_found)
+    return ReadRoute(fields, route, gateways, tuple(origin for _, origin in backends))
 
 
 def _read_redirect(fields: Fields) -> HTTPRedirect:
@@ -109,13 +117,11 @@ def _read_mirrors(document: Document, draft: Draft, fields: Fields) -> Iterator[
     for mirrored, share in [(fields.object("mirror"), fields.object("mirrorPercentage")), *destinations]:
         if mirrored is None:
             continue
-        host = mirrored.required("host")
-        target = draft.resolve_host(document, mirrored.path_of("host"), host)
-        draft.check_port(mirrored, target)
+        target, port, _ = _read_destination(document, draft, mirrored)
         if "subset" in mirrored:
             target = _add_subset_service(document, draft, target, mirrored.required("subset"))
         percent = share.number("value") if share is not None else None
-        yield HTTPMirror(target, 100.0 if percent is None else percent)
+        yield HTTPMirror(target, 100.0 if percent is None else percent, port=port)
 
 
 def _add_subset_service(document: Document, draft: Draft, service: str, subset: str) -> str:
@@ -126,31 +132,33 @@ def _add_subset_service(document: Document, draft: Draft, service: str, subset: 
     return name
 
 
-def read_backends(document: Document, draft: Draft, fields: Fields) -> tuple[Backend, ...]:
+def read_backends(document: Document, draft: Draft, fields: Fields) -> list[tuple[Backend, Origin | None]]:
+    """Read the destinations of a route, each with the Kubernetes Service that it names."""
     backends = []
     routes = fields.objects("route")
     for item in routes:
-        service, subset = _read_destination(document, draft, item)
-        weight = item.integer("weight")
-        changes = _read_headers(item)
-        backends.append(Backend(service, subset, len(routes) == 1 if weight is None else weight, **changes))
+        destination = item.object("destination")
+        if destination is None:
+            raise item.refuse("destination", "is required")
+        service, port, origin = _read_destination(document, draft, destination)
+        subset, weight = names.subset_name(destination.string("subset")), item.integer("weight")
+        share = 1 if len(routes) == 1 else weight or 0
+        backends.append((Backend(service, subset, share, port=port, **_read_headers(item)), origin))
     if not backends:
         raise fields.refuse("route", "is required")
-    if len(backends) == 1:
-        return (backends[0]._replace(weight=1),)
-    if not sum(item.weight for item in backends):
+    if not sum(item.weight for item, _ in backends):
         raise fields.refuse("route", "has no weight above 0")
-    return tuple(backends)
+    return backends
 
 
-def _read_destination(document: Document, draft: Draft, fields: Fields) -> tuple[str, str]:
-    destination = fields.object("destination")
-    if destination is None:
-        raise fields.refuse("destination", "is required")
-    host = destination.required("host")
-    service = draft.resolve_host(document, destination.path_of("host"), host)
-    draft.check_port(destination, service)
-    return service, names.subset_name(destination.string("subset"))
+def _read_destination(document: Document, draft: Draft, fields: Fields) -> tuple[str, str, Origin | None]:
+    """Read the service of a destination, its named port, and its Kubernetes Service."""
+    host, written_port = fields.required("host"), fields.peek("port")
+    service = draft.resolve_host(document, fields.path_of("host"), host)
+    key = names.service_key(document.reference.namespace, host)
+    port = draft.read_port(fields, key, service)
+    number = written_port.get("number") if isinstance(written_port, dict) else written_port
+    return service, port.name if port is not None else "", None if key is None else (*key, number)
 
 
 def _read_headers(fields: Fields) -> dict[str, Any]:
@@ -185,61 +193,29 @@ def _read_retries(fields: Fields) -> dict[str, Any]:
     }
 
 
-# Faults and CORS are settings of the called service.
+def _read_fault(fields: Fields | None) -> HTTPFault | None:
+    if fields is None:
+        return None
+    delay, abort = fields.object("delay"), fields.object("abort")
+    fault = HTTPFault()
+    if delay is not None and "fixedDelay" in delay:
+        fault = HTTPFault(delay.duration("fixedDelay"), _read_percent(delay))
+    if abort is not None and "httpStatus" in abort:
+        fault = HTTPFault(fault.delay, fault.delay_percent, abort.integer("httpStatus") or 0, _read_percent(abort))
+    return fault if fault.delay or fault.status else None
 
 
-def add_faults_and_cors(
-    document: Document, draft: Draft, fields: Fields, route: Route, earlier_services: Set[str]
-) -> None:
-    """Add faults and CORS as extensions of a route's services, where these get no other requests.
+def add_cors(document: Document, draft: Draft, fields: Fields, route: Route, earlier_services: Set[str]) -> None:
+    """Add CORS as an extension of a route's services, where these get no other requests.
 
-    `earlier_services` are the services of the routes before it.
+    `earlier_services` are the services of the routes before it; nothing gets past a route without conditions.
     """
     services = list(dict.fromkeys(backend.service for backend in route.backends))
-    is_exclusive = not route.matches and earlier_services.isdisjoint(
-        services
-    )  # Nothing gets past a route without conditions.
-    fault = fields.object("fault")
-    if fault is not None:
-        header = _single_header(route.matches)
-        if is_exclusive or header is not None:
-            _add_fault(draft, fault, services, header)
-        else:
-            fault.report_unsupported(
-                "has no counterpart for some of a service's requests, unless one header tells them apart"
-            )
     cors = fields.object("corsPolicy")
-    if cors is not None and is_exclusive:
+    if cors is not None and not route.matches and earlier_services.isdisjoint(services):
         _add_cors(draft, cors, services)
     elif cors is not None:
         cors.report_unsupported("has no counterpart for some of a service's requests")
-
-
-def _single_header(matches: Sequence[ServiceRouteHTTPMatch]) -> dict[str, str] | None:
-    """Return the name and value of the header if that is the only condition."""
-    if len(matches) != 1 or len(matches[0].header or ()) != 1:
-        return None
-    header = (matches[0].header or [])[0]
-    if matches[0] != ServiceRouteHTTPMatch(header=[header]) or header.invert or not (header.exact or header.present):
-        return None
-    return {"Name": header.name, "Value": header.exact}
-
-
-def _add_fault(draft: Draft, fault: Fields, services: Iterable[str], header: dict[str, str] | None) -> None:
-    delay, abort = fault.object("delay"), fault.object("abort")
-    common = {"Header": header} if header is not None else {}
-    faults = []
-    if delay is not None:
-        faults.append(
-            {"Delay": format_duration(delay.duration("fixedDelay")), "Percent": _read_percent(delay), **common}
-        )
-    if abort is not None and "httpStatus" in abort:
-        faults.append({"Status": abort.integer("httpStatus"), "Percent": _read_percent(abort), **common})
-    if len(faults) == 2 and faults[0]["Percent"] == faults[1]["Percent"]:
-        faults = [{**faults[0], **faults[1]}]
-    for service in services:
-        for arguments in faults:
-            draft.add_extension(fault.document, service, EnvoyExtension(name="lictor/fault", arguments=arguments))
 
 
 def _add_cors(draft: Draft, cors: Fields, services: Iterable[str]) -> None:
@@ -273,4 +249,6 @@ def _allows_all_sites(cors: Fields, origins: list[str]) -> bool:
 def _read_percent(fields: Fields) -> float:
     share = fields.object("percentage")
     value = share.number("value") if share is not None else fields.number("percent")
-    return 100.0 if value is None else value
+    if value is None:
+        fields.document.note(fields.path, "has no effect without a percentage, as in Istio")
+    return value or 0.0

@@ -1,17 +1,36 @@
-"""Translates Kubernetes Services that stand for instances of another service: a canary's, say."""
+"""Translates Kubernetes Services: those that stand for instances of another service, and declared protocols."""
 
 from mesh.documents.document import Document
 from mesh.documents.draft import Draft
 
+APP_PROTOCOLS = {
+    "http": "",
+    "kubernetes.io/ws": "",
+    "kubernetes.io/h2c": "http2",
+    "grpc": "grpc",
+    "kubernetes.io/grpc": "grpc",
+}
+"""The values of `appProtocol` that mean requests, with their protocols; "" for any that a service has, or else http."""
+
 
 def _translate_service(document: Document, draft: Draft) -> None:
-    document.fields.ignore()
-    reference = document.reference
-    part = draft.names.part(reference.namespace, reference.name)
-    if part is None:
+    key = document.reference.namespace, document.reference.name
+    spec, service, part = document.fields.object("spec"), draft.names.service(*key), draft.names.part(*key)
+    ports = spec.objects("ports") if spec is not None else []
+    if part is not None:
+        draft.add_part(document, service, part)
+    elif not ports:
         document.note("", "is registered with agents, not written")
-    else:
-        draft.add_part(document, draft.names.service(reference.namespace, reference.name), part)
+    for item in ports:
+        port, protocol = draft.read_port(item, key, service), APP_PROTOCOLS.get(item.string("appProtocol"))
+        if port is None or protocol is None:
+            continue
+        protocol = draft.names.protocol(draft.main_service(service), port.name) or protocol
+        if port.name:
+            draft.require_protocol(document, [service], protocol, port.name)
+        else:
+            draft.require_default_protocol(document, service, protocol, port.named)
+    document.fields.ignore()
 
 
 KINDS = {("", "Service"): _translate_service}

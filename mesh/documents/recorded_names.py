@@ -8,8 +8,10 @@ import json
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
+import msgspec
+
 from mesh.chains import L7_PROTOCOLS, Lookup, find_protocol_source, protocol_of
-from mesh.documents.names import NOT_FOUND, Names, Part, Place, Unresolved
+from mesh.documents.names import NOT_FOUND, Names, Part, Place, Port, Unresolved
 
 RecordedResults = dict[str, Any]
 """By query: the name of the method and its arguments, as JSON."""
@@ -23,7 +25,7 @@ def _query_key(name: str, arguments: Sequence[object]) -> str:
 class _QueriedNames(Names):
     """Names of which each look-up is one call of `query`."""
 
-    runs_gateways = False
+    in_kubernetes = True
 
     def __init__(self, query: Callable[..., Any]) -> None:
         self._query = query
@@ -38,6 +40,17 @@ class _QueriedNames(Names):
     def backend(self, namespace: str, name: str, port: int | None) -> Place:
         place: Place = self._query("backend", namespace, name, port)
         return place
+
+    def udp_backend(self, namespace: str, name: str, port: int | None) -> Place:
+        place: Place = self._query("udp_backend", namespace, name, port)
+        return place
+
+    def port(self, namespace: str, name: str, port: int | str) -> Port | None:
+        resolved: Port | None = self._query("port", namespace, name, port)
+        return resolved
+
+    def istio_gateway(self, namespace: str, name: str) -> str:
+        return str(self._query("istio_gateway", namespace, name))
 
     def resource(self, namespace: str, name: str) -> str:
         return str(self._query("resource", namespace, name))
@@ -72,7 +85,7 @@ class RecordingNames(_QueriedNames):
         except Unresolved as error:
             self.results[key] = {"Code": error.code, "Text": str(error)}
             raise
-        self.results[key] = result._asdict() if isinstance(result, Part | Place) else result
+        self.results[key] = result._asdict() if isinstance(result, Part | Place | Port) else result
         return result
 
     def protocol(self, service: str, port: str = "") -> str:
@@ -98,7 +111,11 @@ class RecordedNames(_QueriedNames):
             return [str(service) for service in result] if isinstance(result, list) else None
         if name == "part":
             return _decode_part(result) if isinstance(result, dict) else None
-        if name == "backend":
+        if name == "port":
+            return _decode_port(result)
+        if name == "istio_gateway":
+            return result if isinstance(result, str) else ""
+        if name in ("backend", "udp_backend"):
             if not isinstance(result, dict):
                 raise Unresolved(NOT_FOUND, "is not known")
             return self._decode_place(result)
@@ -112,6 +129,13 @@ class RecordedNames(_QueriedNames):
 
     def protocol(self, service: str, port: str = "") -> str:
         return configured_protocol(self._lookup, service, port)
+
+
+def _decode_port(fields: Any) -> Port | None:
+    try:
+        return msgspec.convert([fields[name] for name in Port._fields], Port)
+    except (msgspec.ValidationError, LookupError, TypeError):
+        return None
 
 
 def _decode_part(fields: Mapping[str, Any]) -> Part:

@@ -1,5 +1,6 @@
 """Translates the rules of an HTTPRoute or a GRPCRoute for calls within the mesh."""
 
+import hashlib
 import re
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
@@ -8,6 +9,7 @@ import msgspec
 
 from mesh.chains import merge_header_modifiers
 from mesh.documents.document import Fields
+from mesh.documents.names import Place
 from mesh.documents.routing import Backend, Route, fixed_response
 from model.structs.routing import (
     HTTPHeaderModifiers,
@@ -17,10 +19,12 @@ from model.structs.routing import (
     ServiceRouteHTTPMatch,
     ServiceRouteHTTPMatchHeader,
     ServiceRouteHTTPMatchQueryParam,
+    SessionPersistence,
 )
 
 ROOT = "/"
-BackendReader = Callable[[Fields], str]
+_NO_SETTINGS = ServiceRouteDestination()
+BackendReader = Callable[[Fields], Place]
 """Returns the service of a reference. Raises DocumentRefused."""
 
 
@@ -50,10 +54,7 @@ def read_rule(fields: Fields, is_grpc: bool, resolve_service: BackendReader) -> 
     except _UnsupportedFilter:
         filters = _Filters()
         fields.ignore()
-    timeouts = fields.object("timeouts")
-    settings = msgspec.structs.replace(
-        filters.how, request_timeout=timeouts.duration("request") if timeouts is not None else 0, **read_retries(fields)
-    )
+    settings = msgspec.structs.replace(read_attempts(fields, filters.how), session_persistence=read_persistence(fields))
     if not settings.responds_directly and not any(item.weight for item in backends):
         settings, backends = fixed_response(500).how, ()
     routes = []
@@ -95,7 +96,8 @@ def _read_backend(fields: Fields, service_of: BackendReader) -> Backend:
             fields.path_of("filters"), "has a counterpart for changed headers only, so the answer is 500"
         )
         raise _UnsupportedFilter
-    return Backend(service_of(fields), "", 1 if weight is None else weight, how.request_headers, how.response_headers)
+    place, share = service_of(fields), 1 if weight is None else weight
+    return Backend(place.service, "", share, how.request_headers, how.response_headers, place.port)
 
 
 def _read_filters(fields: Fields, service_of: BackendReader) -> _Filters:
@@ -127,7 +129,8 @@ def _read_filters(fields: Fields, service_of: BackendReader) -> _Filters:
             reference = settings.object("backendRef")
             if reference is None:
                 raise settings.refuse("backendRef", "is required")
-            mirrors.append(HTTPMirror(service_of(reference), read_percent(settings)))
+            place = service_of(reference)
+            mirrors.append(HTTPMirror(place.service, read_percent(settings), port=place.port))
     how = ServiceRouteDestination(
         request_headers=request, response_headers=response, mirrors=mirrors or None, **changes
     )
@@ -189,20 +192,43 @@ def read_percent(mirror: Fields) -> float:
     return 100.0 if percentage is None else percentage
 
 
-def read_retries(fields: Fields) -> dict[str, Any]:
-    """Read the retries of a rule as fields of a service-router; empty without any."""
+def read_attempts(fields: Fields, how: ServiceRouteDestination = _NO_SETTINGS) -> ServiceRouteDestination:
+    """Read the timeouts and retries of a rule into the settings of a route. A timeout of 0s means none."""
+    timeouts = fields.object("timeouts") or Fields({}, fields.path_of("timeouts"), fields.document)
+    unlimited = -1 if timeouts.names() else 0
+    total, each = timeouts.duration("request"), timeouts.duration("backendRequest")
     retry = fields.object("retry")
-    if retry is None:
-        return {}
+    attempts = retry.integer("attempts") if retry is not None else 0
+    if retry is None or attempts == 0:
+        return msgspec.structs.replace(how, request_timeout=min(filter(None, (total, each)), default=unlimited))
     codes = retry.raw("codes") or []
     if not isinstance(codes, list) or not all(isinstance(code, int) and 400 <= code < 600 for code in codes):
         raise retry.refuse("codes", "must be a list of statuses from 400 to 599")
-    attempts = retry.integer("attempts")
-    return {
-        "num_retries": 1 if attempts is None else attempts,
-        "retry_on": ["connect-failure"],
-        "retry_on_status_codes": codes or None,
-    }
+    return msgspec.structs.replace(
+        how,
+        request_timeout=total or unlimited,
+        per_try_timeout=each,
+        num_retries=attempts or 1,
+        retry_backoff=retry.duration("backoff"),
+        retry_on=["connect-failure", "reset"],
+        retry_on_status_codes=codes or None,
+    )
+
+
+def read_persistence(rule: Fields) -> SessionPersistence | None:
+    """Read the session persistence of a rule. Without a name each rule gets its own, as they must share no session."""
+    fields = rule.object("sessionPersistence")
+    if fields is None:
+        return None
+    digest = hashlib.sha256(f"{rule.document.reference} {rule.path}".encode()).hexdigest()[:8]
+    name, kind = fields.string("sessionName", f"lictor-session-{digest}"), fields.string("type", "Cookie")
+    if kind not in ("Cookie", "Header"):
+        raise fields.refuse("type", "must be Cookie or Header")
+    cookie = fields.object("cookieConfig")
+    if cookie is not None and cookie.string("lifetimeType") == "Permanent" and kind == "Cookie":
+        return SessionPersistence(cookie=name, lifetime=fields.duration("absoluteTimeout"))
+    fields.report_unsupported("has a counterpart for a Permanent cookie only", "absoluteTimeout")
+    return SessionPersistence(cookie=name) if kind == "Cookie" else SessionPersistence(header=name)
 
 
 def _read_http_conditions(fields: Fields, prefix: str) -> Iterator[tuple[ServiceRouteHTTPMatch, str]]:

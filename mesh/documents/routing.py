@@ -4,7 +4,7 @@ A route of a service-router leads to one service. One that divides its requests 
 that only exists in configuration, `web-route-2`, whose splitter has the shares.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 import msgspec
@@ -29,13 +29,25 @@ _ALL_SHARES = 100_00
 
 
 class Backend(NamedTuple):
-    """The target of some of a route's requests. Weights are relative to those of the other backends."""
+    """The target of some of a route's requests. Weights are relative to those of the other backends.
+
+    `port` is a named one. Only gateways call one that is `outside` the mesh.
+    """
 
     service: str
     subset: str = ""
     weight: float = 1
     request_headers: HTTPHeaderModifiers | None = None
     response_headers: HTTPHeaderModifiers | None = None
+    port: str = ""
+    outside: bool = False
+
+
+class Scope(NamedTuple):
+    """The calls that some routes apply to: those to a named port, those dialed at a number, or else the others."""
+
+    port: str = ""
+    dialed: int = 0
 
 
 class Route(NamedTuple):
@@ -82,11 +94,19 @@ def compose_entries(service: str, routes: Sequence[Route], protocol: str = "http
         before = {backend[:2] for route in routes[:-1] for backend in route.backends}
         if len(backends) == 1 and backends[0]._replace(weight=1) == Backend(service):
             routes.pop()  # This is the default without a router.
-        elif Backend(service)[:2] not in before:  # No other route needs the service without its splitter.
+        elif Backend(service)[:2] not in before and not any(backend.port for backend in backends):
+            # No other route needs the service without its splitter, nor would that lead all ports to one.
             yield compose_splitter(service, routes.pop().backends)
+    yield from compose_router(service, {Scope(): routes}, {"": protocol})
+
+
+def compose_router(
+    service: str, scopes: Mapping[Scope, Sequence[Route]], protocols: Mapping[str, str]
+) -> Iterator[Any]:
+    """Yield a service's router for the routes of each scope, and their splitters; `protocols` are by port."""
     service_routes: list[ServiceRoute] = []
     divided: list[tuple[Backend, ...]] = []
-    for route in routes:
+    for scope, route in ((scope, route) for scope, routes in scopes.items() for route in _reachable(routes)):
         if not route.backends:
             destination = route.how
         elif len(route.backends) == 1:
@@ -97,15 +117,21 @@ def compose_entries(service: str, routes: Sequence[Route], protocol: str = "http
                 divided.append(route.backends)
             name = f"{service}-route-{divided.index(route.backends) + 1}"
             if is_new:
-                yield ServiceConfigEntry(kind="service-defaults", name=name, protocol=protocol)
+                yield ServiceConfigEntry(kind="service-defaults", name=name, protocol=protocols[scope.port])
                 yield compose_splitter(name, route.backends)
             destination = msgspec.structs.replace(route.how, service=name)
         service_routes += [
-            ServiceRoute(match=match, destination=_adapt_rewrite(match, destination))
+            ServiceRoute(match=_within(scope, match), destination=_adapt_rewrite(match, destination))
             for match in _route_conditions(route)
         ]
     if service_routes:
         yield ServiceRouterConfigEntry(kind="service-router", name=service, routes=service_routes)
+
+
+def _within(scope: Scope, match: ServiceRouteMatch | None) -> ServiceRouteMatch | None:
+    if scope == Scope():
+        return match
+    return ServiceRouteMatch(dialed_port=scope.dialed, http=match.http if match is not None else None, port=scope.port)
 
 
 def _reachable(routes: Sequence[Route]) -> Iterator[Route]:
@@ -141,6 +167,7 @@ def _set_backend(backend: Backend, settings: ServiceRouteDestination) -> Service
         settings,
         service=backend.service,
         service_subset=backend.subset,
+        port=backend.port,
         request_headers=merge_header_modifiers(settings.request_headers, backend.request_headers),
         response_headers=merge_header_modifiers(settings.response_headers, backend.response_headers),
     )
@@ -160,6 +187,7 @@ def compose_splitter(service: str, backends: Sequence[Backend]) -> ServiceSplitt
         ServiceSplit(
             service="" if target.service == service else target.service,
             service_subset=target.subset,
+            port=target.port,
             weight=share / 100,
             request_headers=target.request_headers,
             response_headers=target.response_headers,

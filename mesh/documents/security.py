@@ -13,10 +13,13 @@ import msgspec
 
 from mesh.documents.access import WILDCARD, AccessRule, compose_permission
 from mesh.documents.document import Document, Fields
-from mesh.documents.draft import Draft
+from mesh.documents.draft import Draft, TlsMode
 from mesh.documents.names import ISTIO_ROOT
 from mesh.documents.tokens import Token
-from model.structs.config_entries import MeshConfigEntry, ProxyConfigEntry, ServiceConfigEntry
+from mesh.extensions.rules import JWT
+from mesh.intentions import PLAIN_CALLERS
+from model.structs.catalog import EnvoyExtension
+from model.structs.config_entries import MeshConfigEntry
 from model.structs.intentions import (
     IntentionHTTPHeaderPermission,
     IntentionHTTPPermission,
@@ -37,6 +40,7 @@ from model.structs.jwt import (
 )
 
 GROUP = "security.istio.io"
+DRY_RUN = "istio.io/dry-run"
 METHODS = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "CONNECT", "OPTIONS", "TRACE")
 MAX_PERMISSIONS = 1000
 """Maximum number of permissions that one rule may need for each of its sources."""
@@ -51,6 +55,10 @@ class _UnsupportedCondition(Exception):
 
 def _translate_authorization_policy(document: Document, draft: Draft) -> None:
     spec = document.fields.object("spec") or Fields({}, "spec", document)
+    if str(document.annotations.get(DRY_RUN)).lower() == "true":
+        document.note("", f"has no effect, as {DRY_RUN} asks; and what it would deny is not logged")
+        document.fields.ignore()
+        return
     action = spec.string("action", "ALLOW")
     if action not in ("ALLOW", "DENY"):
         raise spec.refuse("action", f"{action} has no counterpart")
@@ -74,10 +82,8 @@ def _translate_authorization_policy(document: Document, draft: Draft) -> None:
 def _read_workloads(document: Document, draft: Draft, spec: Fields) -> Sequence[str]:
     """Return the services that a policy applies to."""
     namespace = document.reference.namespace
-    targets = [*spec.objects("targetRefs"), *([target] if (target := spec.object("targetRef")) is not None else [])]
-    if targets:
+    if targets := _read_targets(spec):
         for target in targets:
-            target.ignore("group")
             if target.string("kind") != "Service":
                 raise target.refuse("kind", "has no counterpart other than Service")
         return [draft.names.service(namespace, target.required("name")) for target in targets]
@@ -95,6 +101,13 @@ def _read_workloads(document: Document, draft: Draft, spec: Fields) -> Sequence[
     return all_services
 
 
+def _read_targets(spec: Fields) -> list[Fields]:
+    targets = [*spec.objects("targetRefs"), *([target] if (target := spec.object("targetRef")) is not None else [])]
+    for target in targets:
+        target.ignore("group")
+    return targets
+
+
 def _report_unselected(document: Document, services: Sequence[str]) -> None:
     """Report a document that applies to no service, as its author relies on it."""
     if not services:
@@ -108,13 +121,13 @@ def _read_rules(draft: Draft, fields: Fields, allows: bool) -> Iterator[AccessRu
         source = item.object("source")
         if source is None:
             raise item.refuse("source", "is required")
-        sources.append(
-            (
-                _read_callers(draft, source),
-                _read_principals(draft, source, "notPrincipals"),
-                _read_tokens(draft, source),
-            )
-        )
+        needs_identity = bool(source.peek("principals") or source.peek("namespaces"))
+        callers, excepted = _read_callers(draft, source), _read_principals(draft, source, "notPrincipals")
+        if needs_identity:
+            excepted.append(PLAIN_CALLERS)
+        elif WILDCARD in excepted:  # Only those without an identity remain.
+            callers, excepted = [PLAIN_CALLERS], []
+        sources.append((callers, excepted, _read_tokens(draft, source)))
         _require_all_read(source)
     headers, claims = _read_conditions(fields)
     requests = _read_requests(fields, headers)
@@ -295,31 +308,26 @@ def _compose_header_permission(name: str, values: Sequence[str], invert: bool) -
 
 def _translate_peer_authentication(document: Document, draft: Draft) -> None:
     spec = document.fields.object("spec") or Fields({}, "spec", document)
+    selects = bool(spec.peek("selector"))
     services = _read_workloads(document, draft, spec)
-    mtls = spec.object("mtls")
-    mode = mtls.string("mode", "UNSET") if mtls is not None else "UNSET"
-    if mtls is not None and mode == "DISABLE":
+    mtls = spec.object("mtls") or Fields({}, "spec.mtls", document)
+    mode = mtls.string("mode", "UNSET")
+    if mode == "DISABLE":
         raise mtls.refuse("mode", "DISABLE has no counterpart: services of the mesh take mutual TLS")
-    if mode not in ("STRICT", "PERMISSIVE"):
-        return
+    if mode not in ("STRICT", "PERMISSIVE", "UNSET"):
+        raise mtls.refuse("mode", "must be STRICT, PERMISSIVE or UNSET")
     if mode == "PERMISSIVE":
-        if mtls is not None and not any(map(draft.is_transparent, services)):
-            about = "connections without TLS reach transparent proxies only, and these services have none"
-            document.note(mtls.path_of("mode"), f"PERMISSIVE has no effect yet: {about}")
         draft.add(document, MeshConfigEntry(allow_enabling_permissive_mutual_tls=True))
-    for service in dict.fromkeys(map(draft.main_service, services)):  # A canary's Service has no defaults of its own.
-        if service == WILDCARD:
-            draft.add(document, ProxyConfigEntry(kind="proxy-defaults", name="global", mutual_tls_mode=mode.lower()))
-        else:
-            entry = ServiceConfigEntry(kind="service-defaults", name=service, mutual_tls_mode=mode.lower())
-            draft.add(document, entry)
+    # A canary's Service has no defaults of its own.
+    for service in dict.fromkeys(map(draft.main_service, services)) if mode != "UNSET" else ():
+        draft.add_tls_mode(service, TlsMode(selects, mode.lower(), document))
 
 
 # RequestAuthentication
 
 
 def _translate_request_authentication(document: Document, draft: Draft) -> None:
-    """Translate issuers. Their services refuse invalid tokens; only AuthorizationPolicies require one."""
+    """Translate issuers. Their services respond to invalid tokens with 401; only AuthorizationPolicies require one."""
     spec = document.fields.object("spec") or Fields({}, "spec", document)
     services, alone = _read_verifying_services(document, draft, spec)
     rules = spec.objects("jwtRules")
@@ -356,16 +364,22 @@ def _translate_request_authentication(document: Document, draft: Draft) -> None:
         tokens = [Token(name, item.name, item.value_prefix) for item in headers] if locations else [Token(name)]
         for token in tokens:
             draft.add_token(document, services, token, alone)
+        for service in dict.fromkeys(map(draft.main_service, services)):
+            draft.add_extension(document, service, EnvoyExtension(name=JWT, arguments={"Providers": [name]}))
 
 
 def _read_verifying_services(document: Document, draft: Draft, spec: Fields) -> tuple[Sequence[str], bool]:
     """Return the services that refuse invalid tokens, and whether they do so without any policy."""
     namespace, selector = document.reference.namespace, spec.object("selector")
     labels = selector.mapping("matchLabels") if selector is not None else {}
-    target_names = [item.string("name") for item in spec.objects("targetRefs") if item.string("kind") == "Service"]
-    spec.ignore("targetRef", "targetRefs")
-    if target_names:
-        return [draft.names.service(namespace, item) for item in target_names if item], True
+    if targets := _read_targets(spec):
+        services = []
+        for target in targets:
+            if target.string("kind") == "Service":
+                services.append(draft.main_service(draft.names.service(namespace, target.required("name"))))
+            else:
+                target.report_unsupported("has no counterpart other than a Service, so it has no effect")
+        return services, True
     if not labels:
         return [WILDCARD] if namespace == ISTIO_ROOT else draft.names.inside(namespace) or [], False
     selected = draft.names.selected(namespace, labels)

@@ -73,8 +73,6 @@ class State(NamedTuple):
     entries: Mapping[Key, Any]
     default_allow: bool = True
     datacenter: str = "dc1"
-    transparent: Callable[[str], bool] = lambda service: True
-    """Returns whether a service has transparent proxies; `*`: whether any has."""
 
 
 class Submission(NamedTuple):

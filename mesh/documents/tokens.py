@@ -1,5 +1,8 @@
 """Refuses requests with an invalid token: Istio does that, also where no token is required.
 
+Sidecars respond with 401 by the extension lictor/jwt. Terminating gateways and the agents of earlier releases do not
+know it, so intentions say the same.
+
 Intentions have no condition "invalid". So everything that they allow is allowed to requests with a valid token and to
 those without any, one after the other, and the rest is denied.
 """

@@ -138,7 +138,10 @@ def _read_document(value: Any, position: int, names: Names) -> Document:
         group, texts["kind"], namespace if isinstance(namespace, str) and namespace else "default", metadata["name"]
     )
     body = {key: item for key, item in value.items() if key not in ("apiVersion", "kind", "metadata", "status")}
-    return Document(body, reference, position, names)
+    document = Document(body, reference, position, names)
+    if isinstance(annotations := metadata.get("annotations"), dict):
+        document.annotations = annotations
+    return document
 
 
 def _translate(document: Document, draft: Draft) -> None:

@@ -139,15 +139,7 @@ async def _compile(context: Context, authz: Authorizer, submitted: ParsedSubmiss
             raise RpcError(str(error)) from None
         entries, _ = store.config_entries.list_kind()
         present = {key_of(entry): entry for entry in entries if kind_of(entry) != BOUND}
-        instances = store.catalog.instances
-
-        def is_transparent(service: str) -> bool:
-            proxies = instances.rows() if service == "*" else instances.find_by("connect", service.lower())
-            return any(item.service.proxy.mode == "transparent" for item in proxies)
-
-        state = State(
-            documents, records, present, context.acl.settings.allows_connections, context.datacenter, is_transparent
-        )
+        state = State(documents, records, present, context.acl.settings.allows_connections, context.datacenter)
         from mesh.documents.compiler import compile_entries  # Nobody else needs it.
 
         outcome = compile_entries(state, submitted.submission, lambda entry: _may_write(authz, entry))

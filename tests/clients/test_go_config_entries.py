@@ -28,15 +28,13 @@ UNSUPPORTED_FIELDS = {
     "service-defaults UpstreamConfig.Overrides.Limits.PassiveHealthCheck": "it stands beside `Limits`",
     "service-defaults UpstreamConfig.Defaults.Limits.PassiveHealthCheck": "it stands beside `Limits`",
     "api-gateway ExtAuthz": _PLUGIN,
-    "api-gateway Listeners.Default": f"JWT at gateways: {_ENTERPRISE}",
-    "api-gateway Listeners.Override": f"JWT at gateways: {_ENTERPRISE}",
     "api-gateway Listeners.TLS.SDS": _SDS,
     "tcp-route Services.TLS": _SDS,
-    "http-route Rules.Services.TLS": _SDS,
+    "http-route Rules.Services.TLS.SDS": _SDS,
     **{
-        f"http-route Rules.{place}Filters.{name}": reason
+        f"http-route Rules.{place}Filters.{name}": _PLUGIN
         for place in ("", "Services.")
-        for name, reason in (("JWT", f"JWT at gateways: {_ENTERPRISE}"), ("ExtProc", _PLUGIN), ("ExtAuthz", _PLUGIN))
+        for name in ("ExtProc", "ExtAuthz")
     },
 }
 """What is refused by name when it has a value."""

@@ -1,9 +1,6 @@
-"""The Gateway API's own conformance suite against lictor in a real Kubernetes. It takes minutes, so it runs on demand:
+"""The Gateway API's own conformance suite against lictor in a real Kubernetes. It takes minutes, so it runs on demand.
 
-    tests/support/kubernetes/gateway_api/make suite
-    LICTOR_GATEWAY_REPORT=docs pytest tests/cluster/test_gateway_conformance.py
-
-`LICTOR_GATEWAY_REPORT` names the folder for the reports, `LICTOR_GATEWAY_TEST` a single test of the suite.
+docs/gateway-api-conformance/README.md has the steps, and explains the variables `LICTOR_GATEWAY_…`.
 """
 
 from __future__ import annotations
@@ -21,16 +18,33 @@ import pytest
 from agent.config.version import VERSION
 from tests.cluster.test_kubernetes import entry, manifests, rolled_out
 from tests.support.kubernetes.control_plane import ControlPlane
-from tests.support.kubernetes.gateway_api import ECHO, define, need_gateway_api
+from tests.support.kubernetes.gateway_api import define, need_gateway_api
 
 REPORTS = os.environ.get("LICTOR_GATEWAY_REPORT", "")
 ONLY = os.environ.get("LICTOR_GATEWAY_TEST", "")
+PROGRAMS = os.environ.get("LICTOR_GATEWAY_PROGRAMS", "")
+EXPERIMENTAL = os.environ.get("LICTOR_GATEWAY_EXPERIMENTAL", "")
+# The suite writes no report without these two.
+URL = os.environ.get("LICTOR_GATEWAY_URL", "unpublished")
+CONTACT = os.environ.get("LICTOR_GATEWAY_CONTACT", "unpublished")
+ECHO_ADVANCED = """
+case $1 in
+"" | --*) cp "$0/cert.crt" "$0/cert.key" / && exec "$0/server" "$@" ;;
+*) exec "$0/client" "$@" ;;
+esac
+"""
+"""Stands for the image: its Pods get flags at most, and the suite runs `client URL` in them."""
 MESH_FEATURES = (
+    "GRPCRoute",
     "HTTPRoute",
     "HTTPRoute303RedirectStatusCode",
     "HTTPRoute307RedirectStatusCode",
     "HTTPRoute308RedirectStatusCode",
+    "HTTPRouteParentRefPort",
+    "HTTPRouteResponseHeaderModification",
     "Mesh",
+    "MeshClusterIPMatching",
+    "MeshConsumerRoute",
     "MeshHTTPRouteBackendRequestHeaderModification",
     "MeshHTTPRouteNamedRouteRule",
     "MeshHTTPRouteQueryParamMatching",
@@ -49,18 +63,19 @@ pytestmark = [
 ]
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def kubernetes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ControlPlane]:
     """Kubernetes with lictor and the Gateway API."""
+    assert PROGRAMS, "LICTOR_GATEWAY_PROGRAMS must name the folder with the programs of the suite's images"
     images = {
         "lictor": [str(Path(sys.executable).with_name("lictor"))],
         "registry.k8s.io/gateway-api/echo-basic": [str(need_gateway_api("suite") / "echo")],
-        "registry.k8s.io/gateway-api/echo-advanced": [sys.executable, str(ECHO)],
-        "registry.k8s.io/coredns": ["sh", "-c", "exec sleep infinity"],
+        "registry.k8s.io/gateway-api/echo-advanced": ["sh", "-c", ECHO_ADVANCED, PROGRAMS],
+        "registry.k8s.io/coredns": [f"{PROGRAMS}/coredns"],
     }
     with ControlPlane(tmp_path_factory.mktemp("kubernetes"), images) as found:
         found.apply(manifests("-servers=1", "-controllers=1", "-gateways"))
-        define(found)
+        define(found, Path(EXPERIMENTAL) if EXPERIMENTAL else None)
         rolled_out(found, "statefulset", "lictor-server", "lictor")
         rolled_out(found, "deployment", "lictor-controller", "lictor")
         # The class says which features there are to be tested.
@@ -68,7 +83,7 @@ def kubernetes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ControlPlan
         yield found
 
 
-def conform(kubernetes: ControlPlane, folder: Path, report: str, profiles: str, *more: str) -> None:
+def conform(kubernetes: ControlPlane, folder: Path, mode: str, profiles: str, *more: str) -> None:
     """Run the suite, which must pass; the report goes to the folder that is asked for."""
     words = [
         str(need_gateway_api("suite") / "suite"),
@@ -79,10 +94,12 @@ def conform(kubernetes: ControlPlane, folder: Path, report: str, profiles: str, 
         "-organization=lictor",
         "-project=lictor",
         f"-version={VERSION}",
-        "-url=https://lictor.example",
-        "-contact=the maintainers",
+        f"-mode={mode}",
+        f"-url={URL}",
+        f"-contact={CONTACT}",
         *more,
     ]
+    report = f"{'experimental' if EXPERIMENTAL else 'standard'}-{VERSION}-{mode}-report.yaml"
     words += [f"-run-test={ONLY}"] if ONLY else [f"-report-output={Path(REPORTS).resolve() / report}"]
     log = folder / "suite.log"
     with kubernetes.island.inside(), log.open("w") as output:
@@ -96,8 +113,8 @@ def conform(kubernetes: ControlPlane, folder: Path, report: str, profiles: str, 
 
 
 def test_gateways_conform(kubernetes: ControlPlane, tmp_path: Path) -> None:
-    profiles = "GATEWAY-HTTP,GATEWAY-GRPC,GATEWAY-TLS,GATEWAY-TCP"
-    conform(kubernetes, tmp_path, "gateway-api-conformance.yaml", profiles)
+    profiles = "GATEWAY-HTTP,GATEWAY-GRPC,GATEWAY-TLS,GATEWAY-TCP,GATEWAY-UDP"
+    conform(kubernetes, tmp_path, "default", profiles)
 
 
 def test_the_mesh_conforms(kubernetes: ControlPlane, tmp_path: Path) -> None:
@@ -114,6 +131,8 @@ def test_the_mesh_conforms(kubernetes: ControlPlane, tmp_path: Path) -> None:
     kubernetes.apply(json.dumps({"apiVersion": "v1", "kind": "Service", "metadata": about, "spec": caller}))
     everybody = {"destination": {"name": "*"}, "sources": [{"name": "*", "action": "allow"}]}
     kubernetes.kubectl("apply", "-n", "lictor", "-f", "-", text=entry("ServiceIntentions", "everybody", everybody))
+    direct = {"transparentProxy": {"dialedDirectly": True}}
+    kubernetes.kubectl("apply", "-n", "lictor", "-f", "-", text=entry("ProxyDefaults", "global", direct))
     features = f"-supported-features={','.join(MESH_FEATURES)}"
     labels = f"-namespace-labels={','.join(LABELS)}"
-    conform(kubernetes, tmp_path, "gateway-api-mesh-conformance.yaml", "MESH-HTTP", features, labels)
+    conform(kubernetes, tmp_path, "mesh", "MESH-HTTP,MESH-GRPC", features, labels)

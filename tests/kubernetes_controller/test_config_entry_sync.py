@@ -20,7 +20,7 @@ from kubernetes_controller.documents import synced_status
 from kubernetes_controller.gateways.gateways import Destinations
 from kubernetes_controller.informer import Informer
 from kubernetes_controller.mesh_services import MeshServices
-from kubernetes_controller.objects import Metadata, Resource, Service, ServiceSpec
+from kubernetes_controller.objects import Metadata, Resource, Service, ServicePort, ServiceSpec
 from mesh.documents.compiler import compile_entries
 from mesh.documents.document import Reference
 from mesh.documents.names import Names, Part, Place, Unresolved
@@ -156,7 +156,7 @@ def test_a_policy_for_a_whole_namespace_says_nothing_of_a_canarys_service() -> N
     for name, version in (("web", ""), ("web-stable", "v1"), ("web-canary", "v2")):
         about = Metadata(name, "default")
         selector = {"app": "web"} | ({"version": version} if version else {})
-        services._store(about.key, Service(about, ServiceSpec(selector=selector)))
+        services._store(about.key, Service(about, ServiceSpec(selector=selector, ports=[ServicePort("http", 80)])))
     proxy = {"Kind": "connect-proxy", "Proxy": {"DestinationServiceName": "web"}}
     meshed.update(("default", "web"), {("n", "p"): {"Service": proxy, "Check": {"Status": "passing"}}})
     names = ClusterNames(services, {}, lambda service, by: "", meshed)
@@ -420,7 +420,7 @@ kind: Gateway
 metadata: {name: bookinfo-gateway}
 spec: {selector: {istio: ingressgateway}, servers: [{port: {number: 80, name: http, protocol: HTTP}, hosts: ["*"]}]}
 """
-    assert [("Gateway API" in one.reason, one.refused) for one in judged(text)[1]] == [(True, False)]
+    assert [("is not run" in one.reason, one.refused) for one in judged(text)[1]] == [(True, False)]
 
 
 SHARED_ROUTE = """

@@ -121,7 +121,7 @@ def test_a_token_that_is_not_valid_is_refused(agent: Agent, upstream: int, tmp_p
     keys = {"keys": [{**json.loads(RSAAlgorithm.to_jwk(key.public_key())), "kid": "k", "alg": "RS256"}]}
     write(agent, tmp_path, LOGIN % json.dumps(keys))
     valid = jwt.encode({"iss": "https://login.example", "exp": time.time() + 3600}, key, "RS256", {"kid": "k"})
-    until(lambda: ask(upstream, Authorization="Bearer x.y.z")[0] == 403)
+    until(lambda: ask(upstream, Authorization="Bearer x.y.z")[0] == 401)
     until(lambda: ask(upstream, Authorization=f"Bearer {valid}")[0] == 200)
     assert ask(upstream)[0] == 200
     assert ask(upstream, Authorization="Basic dTpw")[0] == 200

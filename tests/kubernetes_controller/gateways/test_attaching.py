@@ -7,14 +7,13 @@ import msgspec
 from kubernetes_controller.gateways.attaching import (
     AttachedGateway,
     ParentAttachment,
-    ReferenceGrants,
     attach,
-    gateway_document,
     parse_gateway,
-    route_document,
 )
 from kubernetes_controller.gateways.objects import CONTROLLER
+from kubernetes_controller.gateways.references import ReferenceGrants
 from kubernetes_controller.gateways.statuses import gateway_status, route_status
+from kubernetes_controller.gateways.translating import gateway_document, route_document
 from kubernetes_controller.objects import Metadata, Resource
 from mesh.documents.document import Problem, Reference
 
@@ -113,6 +112,7 @@ def test_the_status_of_a_gateway() -> None:
     assert {found["type"]: (found["status"], found["reason"]) for found in status["conditions"]} == {
         "Accepted": ("True", "ListenersNotValid"),
         "Programmed": ("True", "Programmed"),
+        "ResolvedRefs": ("True", "ResolvedRefs"),
     }
     assert [(part["name"], part["attachedRoutes"], len(part["supportedKinds"])) for part in status["listeners"]] == [
         ("http", 1, 2),
@@ -150,4 +150,4 @@ def test_one_listener_of_a_host_and_port_counts() -> None:
         {"name": "other", "port": 443, "protocol": "TLS", "hostname": "b.example", "tls": tls},
     ]
     found = [one.conditions[0].reason for one in gateway(*listeners).listeners]
-    assert found == ["UnsupportedProtocol", "Accepted", "HostnameConflict", "Accepted"]
+    assert found == ["Accepted", "Accepted", "HostnameConflict", "Accepted"]

@@ -45,9 +45,9 @@ def test_only_ports_that_routes_lead_to_are_registered() -> None:
     found, _ = backends()
     noted: list[tuple[str, str]] = []
     found.on_ports_change.append(noted.append)
-    assert found.resolve(WEB, 81) == Place("web.shop.81", True, "http2")
+    assert found.resolve(WEB, 81) == Place("web.shop.81", True, "http2", section="h2")
     assert found.compose_registrations(WEB, [endpoints()], lambda key: None) == {}
-    found.set_required_ports({("shop", "web"): frozenset({81})})
+    found.set_required_ports({("shop", "web"): frozenset({"81"})})
     assert noted == [("shop", "web")]
     ((one, body),) = found.compose_registrations(WEB, [endpoints()], lambda key: None).items()
     assert (body["Service"]["Service"], body["Service"]["Address"], body["Service"]["Port"]) == (
@@ -72,9 +72,12 @@ def test_what_is_in_the_mesh_is_called_there_at_the_port_that_a_route_names() ->
     assert found.resolve(WEB, 80).outside
     ports = [{"Name": "http", "Port": 8080, "Default": True}, {"Name": "h2", "Port": 8081, "Default": False}]
     meshed.update(("shop", "web"), proxy("shop-web", ports=ports))
-    assert (found.resolve(WEB, 80), found.resolve(WEB, 81)) == (Place("shop-web"), Place("shop-web", port="h2"))
+    assert (found.resolve(WEB, 80), found.resolve(WEB, 81)) == (
+        Place("shop-web", section="http"),
+        Place("shop-web", port="h2", section="h2"),
+    )
     canary = msgspec.structs.replace(WEB, metadata=Metadata(name="web-v2", namespace="shop"))
-    assert found.resolve(canary, 81, Part("shop-web", {}, ("shop", "web"))) == Place("web-v2", port="h2")
+    assert found.resolve(canary, 81, Part("shop-web", {}, ("shop", "web"))) == Place("web-v2", port="h2", section="h2")
 
 
 def test_the_pods_of_a_gateway_are_gateways_only_in_our_own_namespace() -> None:
@@ -95,7 +98,7 @@ def test_routes_wait_until_the_catalog_knows_where_they_lead() -> None:
         found, _ = backends()
         noted: list[tuple[str, str]] = []
         found.on_ports_change.append(noted.append)
-        old, new = {("shop", "web"): frozenset({80})}, {("shop", "web"): frozenset({81})}
+        old, new = {("shop", "web"): frozenset({"80"})}, {("shop", "web"): frozenset({"81"})}
         found.set_required_ports(old)
         found.compose_registrations(WEB, [endpoints()], lambda key: None)
         preparing = asyncio.ensure_future(found.require_ports(new))

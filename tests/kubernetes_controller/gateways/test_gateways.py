@@ -12,10 +12,11 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from kubernetes_controller.api import Access, KubernetesApi, KubernetesError
 from kubernetes_controller.gateways import serving
-from kubernetes_controller.gateways.attaching import ReferenceGrants, parse_gateway
+from kubernetes_controller.gateways.attaching import parse_gateway
 from kubernetes_controller.gateways.backends import GATEWAY_ANNOTATION
 from kubernetes_controller.gateways.gateways import GatewayController, config_entry_name
 from kubernetes_controller.gateways.objects import CONTROLLER, Secret, gateway_object_name
+from kubernetes_controller.gateways.references import ReferenceGrants
 from kubernetes_controller.informer import Informer
 from kubernetes_controller.injection import Injection
 from kubernetes_controller.mesh_services import MeshServices
@@ -83,7 +84,7 @@ def settle(found: GatewayController, *documents: Resource) -> None:
 
 def test_one_gateway_that_is_refused_holds_up_no_other(api: Api) -> None:
     settle(running(api), gateway("a", infrastructure={"labels": {"bad": "x"}}), gateway("b"))
-    assert {path.rpartition("/")[2] for path in api.applied} == {gateway_object_name("shop", "b")}
+    assert {path.rpartition("/")[2] for path in api.applied} == {gateway_object_name("shop", "b"), "b-ours"}
     refused = api.statuses["a"]["conditions"][1]
     assert (refused["status"], refused["message"]) == ("False", "bad is no label")
     assert "b" in api.statuses
@@ -134,7 +135,7 @@ def test_a_gateway_has_the_address_that_it_asks_for(api: Api) -> None:
             ("lictor", name), msgspec.structs.replace(service, status=ServiceStatus(LoadBalancer(ingress)))
         )
         settle(found, gateway("edge", **more) if more else wanted)
-        accepted, programmed = api.statuses.pop("edge")["conditions"]
+        accepted, programmed, _ = api.statuses.pop("edge")["conditions"]
         return str((programmed if accepted["status"] == "True" else accepted)["reason"])
 
     assert reason() == reason("192.0.2.9") == "AddressNotUsable"
@@ -165,7 +166,7 @@ def test_a_listener_set_adds_listeners_to_a_gateway(api: Api) -> None:
     }
     for namespace in ("shop", "team"):
         about = Metadata(name=namespace, namespace=namespace, resource_version="1")
-        controller._secrets._store(about.key, Secret(about, data))
+        controller.certificates.secrets._store(about.key, Secret(about, data))
     controller._labels_of = lambda name: {"edge": "yes"} if name == "team" else {}
     allowed = {"namespaces": {"from": "Selector", "selector": {"matchLabels": {"edge": "yes"}}}}
     route = document(
@@ -208,7 +209,7 @@ def test_a_key_of_a_strange_kind_holds_up_nobody(api: Api) -> None:
     assert strange != key
     pem = f"-----BEGIN PRIVATE KEY-----\n{base64.b64encode(strange).decode()}\n-----END PRIVATE KEY-----\n"
     data = {"tls.crt": "", "tls.key": base64.b64encode(pem.encode()).decode()}
-    found._secrets._store(("shop", "odd"), Secret(Metadata(name="odd", namespace="shop"), data))
+    found.certificates.secrets._store(("shop", "odd"), Secret(Metadata(name="odd", namespace="shop"), data))
     tls = {"certificateRefs": [{"name": "odd"}]}
     settle(found, gateway("a", listeners=[{"name": "s", "port": 443, "protocol": "HTTPS", "tls": tls}]), gateway("b"))
     (listener,) = api.statuses["a"]["listeners"]
@@ -226,9 +227,18 @@ def test_a_gateway_says_why_the_cluster_refuses_it(api: Api) -> None:
 
 def test_what_runs_is_found_by_a_service_that_was_there_first(api: Api) -> None:
     settle(running(api), gateway("a"))
-    assert [path.split("/")[-2] for path in api.applied] == ["services", "deployments", "services"]
+    assert [path.split("/")[-2] for path in api.applied[:3]] == ["services", "deployments", "services"]
 
 
 def test_routes_of_two_kinds_may_have_one_name() -> None:
-    kinds = ("HTTPRoute", "GRPCRoute", "TCPRoute", "TLSRoute")
-    assert len({(kind[0] in "HG", config_entry_name(kind, "shop", "web")) for kind in kinds}) == 4
+    kinds = ("HTTPRoute", "GRPCRoute", "VirtualService", "TCPRoute", "TLSRoute", "UDPRoute")
+    assert len({(kind[0] in "HGV", config_entry_name(kind, "shop", "web")) for kind in kinds}) == 6
+
+
+def test_the_alias_of_a_gateway_replaces_no_service_and_goes_with_it(api: Api) -> None:
+    found = running(api)
+    for name, annotations in (("a-ours", {}), ("gone-ours", {serving.ALIAS: gateway_object_name("shop", "gone")})):
+        found._services._store(("shop", name), Service(Metadata(name=name, namespace="shop", annotations=annotations)))
+    settle(found, gateway("a"), gateway("b"))
+    assert [path for path in api.applied if "/shop/" in path] == ["/api/v1/namespaces/shop/services/b-ours"]
+    assert api.deleted == ["/api/v1/namespaces/shop/services/gone-ours"]

@@ -5,9 +5,9 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from mesh.documents.state import Rejected, Takeover
+from mesh.documents.state import Rejected, Submission, Takeover
 from tests.mesh.documents.test_istio_security import WEB, policy
-from tests.mesh.documents.written import Written
+from tests.mesh.documents.written import Written, read
 
 ROUTES = """
 apiVersion: networking.istio.io/v1
@@ -145,12 +145,13 @@ def test_what_a_server_that_died_left_undone_is_done_next(texts: list[str], step
 
 def test_an_entry_that_people_changed_keeps_what_they_said() -> None:
     cluster = Written()
-    cluster.write(ROUTES % ("web", FAULT))
+    routes = ROUTES % ("web", "{route: [{destination: {host: web}}], corsPolicy: {allowOrigins: [{exact: a}]}}")
+    cluster.write(routes)
     cluster.put(Kind="service-defaults", Name="web", Protocol="http", MaxInboundConnections=5)
-    cluster.write(ROUTES % ("web", FAULT))
+    cluster.write(routes)
     entry = cluster.entries["service-defaults", "web"]
     assert (entry.max_inbound_connections, len(entry.envoy_extensions)) == (5, 1)
-    cluster.delete(ROUTES % ("web", FAULT))
+    cluster.delete(routes)
     entry = cluster.entries["service-defaults", "web"]
     assert (entry.protocol, entry.max_inbound_connections, entry.envoy_extensions) == ("http", 5, None)
 
@@ -319,3 +320,19 @@ def test_what_people_deny_everybody_stays_when_a_document_that_says_the_same_goe
     cluster.write(nobody)
     assert "web stays, as people or an earlier release made it" in cluster.delete(nobody).problems[0].reason
     assert not cluster.may("shop")
+
+
+def test_routes_that_are_removed_for_a_moment_come_back_though_the_server_dies() -> None:
+    """The splitter must go while the protocol changes."""
+    text = (
+        "apiVersion: gateway.networking.k8s.io/v1\nkind: %s\nmetadata: {name: web}\n"
+        "spec: {parentRefs: [{kind: Service, name: web}], rules: [{backendRefs: [{name: a}, {name: b}]}]}\n"
+    )
+    whole = Written()
+    whole.write(text % "GRPCRoute")
+    for steps in range(6):
+        cluster = Written()
+        cluster.write(text % "HTTPRoute")
+        cluster.submit(Submission(documents=read(text % "GRPCRoute"), removed=read(text % "HTTPRoute")), steps)
+        cluster.write(text % "GRPCRoute")
+        assert cluster.said() == whole.said()

@@ -85,7 +85,7 @@ def test_requests_of_gateways_are_answered_as_the_api_wants_it():
     assert [one.refuse for one in impossible.services] == [True]
     assert [(one.field, one.code) for one in found.problems] == [
         ("spec.rules[1].backendRefs[1]", "RefNotPermitted"),
-        ("spec.rules[2].filters[0]", ""),
+        ("spec.rules[2].filters[0].extensionRef", "InvalidKind"),
     ]
 
 
@@ -233,4 +233,38 @@ kind: BackendTLSPolicy
 metadata: {name: web}
 spec: {targetRefs: [{group: "", kind: Service, name: web}], validation: {hostname: web.example}}
 """).problems
-    assert "without TLS" in problem.reason and not problem.refused
+    assert "in Kubernetes only" in problem.reason and not problem.refused
+
+
+def test_retries_and_sessions_at_gateways_and_between_services():
+    rules = """
+  - retry: {codes: [503], attempts: 3, backoff: 100ms}
+    timeouts: {request: 5s, backendRequest: 1s}
+    sessionPersistence: {sessionName: cart, absoluteTimeout: 1h, cookieConfig: {lifetimeType: Permanent}}
+    backendRefs: [{name: web}]
+"""
+    (rule,) = entries(GATEWAY + route("{name: edge, namespace: infra, sectionName: web}", rules))["http-route/web"][
+        "Rules"
+    ]
+    retry = rule["Filters"]["RetryFilter"]
+    assert [retry[key] for key in ("NumRetries", "RetryOnStatusCodes", "Backoff", "PerTryTimeout")] == [
+        3,
+        [503],
+        "100ms",
+        "1s",
+    ]
+    (inner,) = (one["Destination"] for one in entries(route(SERVICE, rules))["service-router/web"]["Routes"])
+    assert [inner[key] for key in ("NumRetries", "RetryOnStatusCodes", "RetryBackoff", "PerTryTimeout")] == [
+        3,
+        [503],
+        "100ms",
+        "1s",
+    ]
+    assert (
+        rule["Filters"]["SessionPersistence"] == inner["SessionPersistence"] == {"Cookie": "cart", "Lifetime": "1h0m0s"}
+    )
+
+
+def test_a_consumer_route_needs_kubernetes():
+    (problem,) = translated(route('{group: "", kind: Service, name: web, namespace: shop}', "[{}]")).problems
+    assert (problem.field, problem.refused) == ("spec.parentRefs[0].namespace", True)

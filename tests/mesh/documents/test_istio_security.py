@@ -8,7 +8,7 @@ import re
 
 import pytest
 
-from mesh.intentions import WILDCARD
+from mesh.intentions import PLAIN_CALLERS, WILDCARD
 from model.structs.intentions import (
     Intention,
     IntentionHTTPHeaderPermission,
@@ -227,7 +227,7 @@ def test_a_token_may_be_in_headers_of_its_own() -> None:
 def test_keys_that_no_service_verifies_with_are_named():
     alone = LOGIN.replace("  selector: {matchLabels: {app: web}}\n", "") % ""
     assert [one.reason for one in translated(alone).problems] == [
-        "has no effect by itself: without a selector it is about services for which there is a policy"
+        "has no effect on services whose protocol is tcp, as it has no selector"
     ]
     assert not may(f"{alone}---\n{ALLOW}", "admin", "GET /", authorization="Bearer forged")
 
@@ -244,6 +244,44 @@ kind: PeerAuthentication
 metadata: {name: default, namespace: istio-system}
 spec: {mtls: {mode: STRICT}}
 """)
-    assert found["service-defaults/web"] == {"MutualTLSMode": "permissive"}
+    assert found["service-defaults/web"] == {
+        "MutualTLSMode": "permissive",
+        "EnvoyExtensions": [{"Name": "lictor/plain-callers", "Required": False}],
+    }
     assert found["proxy-defaults/global"] == {"MutualTLSMode": "strict"}
     assert found["mesh/mesh"]["AllowEnablingPermissiveMutualTLS"] is True
+
+
+def peer_authentication(name: str, spec: str) -> str:
+    return f"apiVersion: security.istio.io/v1\nkind: PeerAuthentication\nmetadata: {{name: {name}}}\nspec: {spec}\n"
+
+
+def test_documents_that_contradict_each_other_name_both() -> None:
+    first = peer_authentication("old", f"{{{WEB}, mtls: {{mode: STRICT}}}}")
+    second = peer_authentication("new", f"{{{WEB}, mtls: {{mode: PERMISSIVE}}}}")
+    (problem,) = translated(f"{first}---\n{second}").problems
+    assert problem.refused and "default/old" in str(problem) and "default/new" in str(problem)
+
+
+@pytest.mark.parametrize(
+    ("source", "plain", "meshed"),
+    [
+        ("principals: ['*']", False, True),
+        ("notPrincipals: ['*']", True, False),
+        ("notPrincipals: [td/ns/default/sa/shop]", True, False),
+    ],
+)
+def test_policies_tell_plain_callers_from_those_with_an_identity(source: str, plain: bool, meshed: bool) -> None:
+    documents = policy(f"{{{WEB}, rules: [{{from: [{{source: {{{source}}}}}]}}]}}")
+    documents += "---\n" + peer_authentication("web", f"{{{WEB}, mtls: {{mode: PERMISSIVE}}}}")
+    assert (may(documents, PLAIN_CALLERS, "GET /"), may(documents, "shop", "GET /")) == (plain, meshed)
+
+
+def test_a_dry_run_denies_nothing() -> None:
+    found = translated(f"{HEAD}metadata: {{name: a, annotations: {{istio.io/dry-run: 'true'}}}}\nspec: {{{WEB}}}\n")
+    assert not found.entries and "dry-run" in found.problems[0].reason
+
+
+def test_a_service_verifies_tokens_without_any_policy() -> None:
+    (extension,) = entries(LOGIN % "")["service-defaults/web"]["EnvoyExtensions"]
+    assert (extension["Name"], extension["Arguments"]) == ("lictor/jwt", {"Providers": ["login"]})

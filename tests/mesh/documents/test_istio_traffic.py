@@ -211,18 +211,27 @@ def test_routes_answer_and_copy_requests():
     ]
 
 
-def test_faults_are_extensions_of_the_called_service():
+def test_a_fault_is_for_the_requests_of_its_route():
     found = entries(
-        virtual_service("""[{
+        virtual_service("""[{match: [{uri: {prefix: /slow}}],
         fault: {delay: {fixedDelay: 2s, percentage: {value: 10}}, abort: {httpStatus: 503, percentage: {value: 5}}},
-        corsPolicy: {allowOrigins: [{prefix: "https://a"}]},
         route: [{destination: {host: web}}]}, {route: [{destination: {host: web}}]}]""")
     )
-    assert [(one["Name"], one["Arguments"]) for one in found["service-defaults/web"]["EnvoyExtensions"]] == [
-        ("lictor/fault", {"Delay": "2s", "Percent": 10}),
-        ("lictor/fault", {"Status": 503, "Percent": 5}),
-        ("lictor/cors", {"Origins": ["/https://a.*/"]}),
-    ]
+    (route,) = found["service-router/web"]["Routes"]
+    assert route["Match"] == {"HTTP": {"PathPrefix": "/slow"}}
+    assert route["Destination"]["Fault"] == {"Delay": "2s", "DelayPercent": 10, "Status": 503, "StatusPercent": 5}
+
+
+def test_a_fault_without_a_percentage_hits_no_request():
+    found = translated(virtual_service("[{fault: {abort: {httpStatus: 503}}, route: [{destination: {host: web}}]}]"))
+    assert [one.field for one in found.problems] == ["spec.http[0].fault.abort"]
+    assert shown(found)["service-router/web"]["Routes"][0]["Destination"]["Fault"]["StatusPercent"] == 0
+
+
+def test_one_document_routes_several_hosts():
+    several = virtual_service("[{match: [{uri: {prefix: /a}}], route: [{destination: {host: a}}]}]")
+    found = entries(several.replace("hosts: [web]", "hosts: [web, shop]"))
+    assert found["service-router/web"] == found["service-router/shop"]
 
 
 def test_credentials_are_not_for_every_site():
@@ -385,3 +394,41 @@ metadata: {name: web}
 spec: {hosts: [web.example], gateways: [edge, default/edge], http: [{route: [{destination: {host: web}}]}]}
 """)
     assert [one["Name"] for one in found["http-route/web"]["Parents"]] == ["edge"]
+
+
+def test_a_gateway_redirects_to_https_and_takes_the_routes_of_some_namespaces() -> None:
+    found = translated("""
+apiVersion: networking.istio.io/v1
+kind: Gateway
+metadata: {name: edge}
+spec:
+  servers:
+  - {port: {number: 80, protocol: HTTP}, hosts: ["*"], tls: {httpsRedirect: true}}
+  - {port: {number: 443, protocol: HTTPS}, hosts: [./web.example], tls: {mode: SIMPLE, credentialName: web}}
+---
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: {name: web}
+spec: {hosts: [web.example], gateways: [edge], http: [{route: [{destination: {host: web}}]}]}
+---
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: {name: other, namespace: shop}
+spec: {hosts: [web.example], gateways: [default/edge], http: [{route: [{destination: {host: other}}]}]}
+""")
+    routes = {key: one for key, one in shown(found).items() if key.startswith("http-route/")}
+    assert {key: [parent["SectionName"] for parent in one["Parents"]] for key, one in routes.items()} == {
+        "http-route/edge_redirect": ["80-1"],
+        "http-route/web": ["443-2"],
+    }
+    assert [(one.document.name, one.field) for one in found.problems] == [("other", "spec.gateways")]
+
+
+def test_a_service_takes_its_routes_from_one_document() -> None:
+    routes = (
+        "[{match: [{uri: {prefix: /a}}], route: [{destination: {host: a}}]}, {route: [{destination: {host: web}}]}]"
+    )
+    (problem,) = translated(f"{CANARY}---\n{virtual_service(routes).replace('{name: web}', '{name: more}')}").problems
+    assert problem.refused and str(problem) == (
+        "VirtualService default/more: routes the requests for web, which VirtualService default/web does already"
+    )

@@ -10,7 +10,6 @@ import pytest
 from mesh.documents.submissions import MAX_DOCUMENT
 from model.commands import CommandType
 from model.errors import RpcError
-from model.structs.catalog import ConnectProxyConfig, NodeService
 from model.structs.config_entries import ServiceConfigEntry
 from server.endpoints.context import WRITES
 from tests.server.endpoints.acl_server import ROOT, AclServer, acl_server, refusal
@@ -173,7 +172,7 @@ async def test_who_writes_an_entry_meanwhile_loses_nothing(monkeypatch: pytest.M
         "metadata": {"name": "web"},
         "spec": {
             "hosts": ["web"],
-            "http": [{"route": [{"destination": {"host": "web"}}], "fault": {"abort": {"httpStatus": 418}}}],
+            "http": [{"route": [{"destination": {"host": "web"}}], "corsPolicy": {"allowOrigins": [{"exact": "a"}]}}],
         },
     }
     propose, others = server.raft.propose, [1]
@@ -188,7 +187,7 @@ async def test_who_writes_an_entry_meanwhile_loses_nothing(monkeypatch: pytest.M
     monkeypatch.setattr(server.raft, "propose", overtaken)
     assert (await submit(server, route))["Written"]
     entry, _ = server.store.config_entries.get("service-defaults", "web")
-    assert (entry.max_inbound_connections, [one.name for one in entry.envoy_extensions]) == (5, ["lictor/fault"])
+    assert (entry.max_inbound_connections, [one.name for one in entry.envoy_extensions]) == (5, ["lictor/cors"])
 
 
 async def test_what_was_written_before_others_came_between_is_told_too(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -235,27 +234,6 @@ async def test_the_default_for_calls_counts() -> None:
     await submit(server, policy("a", action="DENY", rules=[{"to": [{"operation": {"paths": ["/x"]}}]}]), token=ROOT)
     entry, _ = server.store.config_entries.get("service-intentions", "web")
     assert [(one.name, one.action) for one in entry.sources] == [("*", "deny")]
-
-
-async def test_a_mode_without_effect_is_named() -> None:
-    """Without transparent proxies nothing takes connections without TLS."""
-    document = {
-        "apiVersion": "security.istio.io/v1",
-        "kind": "PeerAuthentication",
-        "metadata": {"name": "web"},
-        "spec": {"selector": {"matchLabels": {"app": "web"}}, "mtls": {"mode": "PERMISSIVE"}},
-    }
-    server = FakeServer()
-    told = (await submit(server, document))["Problems"]
-    assert [(one["Field"], one["Refused"]) for one in told] == [("spec.mtls.mode", False)]
-    proxy = NodeService(
-        service="web-sidecar-proxy",
-        kind="connect-proxy",
-        port=1,
-        proxy=ConnectProxyConfig(destination_service_name="web", mode="transparent"),
-    )
-    await server.call("Catalog.Register", node="n", address="10.0.0.1", service=proxy)
-    assert (await submit(server, document))["Problems"] == []
 
 
 async def test_documents_belong_to_the_primary_datacenter() -> None:

@@ -16,6 +16,7 @@ SCRIPT = r"""
 set -e
 root=$1 user=$2 rights=$3
 shift 3
+echo "$HOSTNAME" >/proc/sys/kernel/hostname
 mount --make-rslave /
 mount -t tmpfs none "$root"
 mkdir "$root/upper" "$root/work" "$root/root"
@@ -69,7 +70,7 @@ class Container:
         root.mkdir(exist_ok=True)
         self._made.unlink(missing_ok=True)
         bound = [word for source, target in mounts for word in (str(source), target)]
-        words = [*DYING, "ip", "netns", "exec", self._namespace, "unshare", "--mount"]
+        words = [*DYING, "ip", "netns", "exec", self._namespace, "unshare", "--mount", "--uts"]
         words += ["--propagation=slave", "sh", "-c", SCRIPT, "sh"]
         with self._log.open("ab") as output:
             self._process = await asyncio.create_subprocess_exec(

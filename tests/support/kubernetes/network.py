@@ -33,7 +33,7 @@ def rules(services: Iterable[Service], slices: Iterable[EndpointSlice]) -> str:
                 for pod, ports in targets.get(service.metadata.key, ())
                 if port.name in ports
             ]
-            match = f"ip daddr {{ {addresses} }} tcp dport {port.port}"
+            match = f"ip daddr {{ {addresses} }} {port.protocol.lower()} dport {port.port}"
             if places:
                 chosen = ", ".join(f"{number} : {place}" for number, place in enumerate(places))
                 lines.append(f"{match} dnat to numgen random mod {len(places)} map {{ {chosen} }}")

@@ -66,7 +66,7 @@ func main() {
 			fmt.Fprintln(os.Stderr, kind, err)
 			os.Exit(1)
 		}
-		fill(reflect.ValueOf(entry).Elem(), 12)
+		fill(reflect.ValueOf(entry).Elem(), 16)
 		if field := reflect.ValueOf(entry).Elem().FieldByName("Kind"); field.IsValid() {
 			field.SetString(kind)
 		}

@@ -9,8 +9,6 @@ from tests.support.kubernetes.control_plane import ControlPlane
 from tests.support.tools import lacking
 
 RELEASE = "1.6.3"
-ECHO = Path(__file__).with_name("echo.py")
-"""Stands for the image of the Pods that call one another in the mesh."""
 CLASS = """
 apiVersion: gateway.networking.k8s.io/v1
 kind: GatewayClass
@@ -28,9 +26,9 @@ def need_gateway_api(part: str = "definitions") -> Path:
     return found
 
 
-def define(kubernetes: ControlPlane) -> None:
-    """Let a cluster know the Gateway API, and the class of lictor's gateways."""
-    folder = need_gateway_api() / "definitions"
+def define(kubernetes: ControlPlane, folder: Path | None = None) -> None:
+    """Let a cluster know the Gateway API, by default its standard channel, and the class of lictor's gateways."""
+    folder = folder or need_gateway_api() / "definitions"
     kubernetes.kubectl("apply", "--server-side", "-f", str(folder))
     kubernetes.kubectl("wait", "--for=condition=established", "crd", "--all")
     kubernetes.apply(CLASS)

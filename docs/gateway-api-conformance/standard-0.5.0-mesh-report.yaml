@@ -1,17 +1,25 @@
 apiVersion: gateway.networking.k8s.io/v1
-date: "2026-12-23T17:41:33Z"
+date: "2026-12-25T20:13:20Z"
 gatewayAPIChannel: standard
 gatewayAPIVersion: v1.6.3
 implementation:
   contact:
-  - the maintainers
+  - unpublished
   organization: lictor
   project: lictor
-  url: https://lictor.example
-  version: 0.1.0
+  url: unpublished
+  version: 0.5.0
 kind: ConformanceReport
-mode: default
+mode: mesh
 profiles:
+- core:
+    result: success
+    statistics:
+      Failed: 0
+      Passed: 2
+      Skipped: 0
+  name: MESH-GRPC
+  summary: Core tests succeeded.
 - core:
     result: success
     statistics:
@@ -25,6 +33,8 @@ profiles:
       Passed: 7
       Skipped: 0
     supportedFeatures:
+    - MeshClusterIPMatching
+    - MeshConsumerRoute
     - MeshHTTPRouteBackendRequestHeaderModification
     - MeshHTTPRouteNamedRouteRule
     - MeshHTTPRouteQueryParamMatching
@@ -32,8 +42,5 @@ profiles:
     - MeshHTTPRouteRedirectPort
     - MeshHTTPRouteRewritePath
     - MeshHTTPRouteSchemeRedirect
-    unsupportedFeatures:
-    - MeshClusterIPMatching
-    - MeshConsumerRoute
   name: MESH-HTTP
   summary: Core tests succeeded. Extended tests succeeded.

@@ -1,0 +1,83 @@
+"""The certificates of Gateways in Secrets, and the authorities that they trust in ConfigMaps."""
+
+import asyncio
+from collections.abc import Callable
+from typing import Any
+
+from kubernetes_controller.api import KubernetesApi
+from kubernetes_controller.gateways.objects import ConfigMap, Key, Secret
+from kubernetes_controller.informer import Informer
+from mesh.api_gateway_rules import normalize_certificate
+from mesh.direct_response_rules import authorities_problem
+from mesh.documents.gateway_listeners import CA_KEY, read_certificate
+from model.errors import RpcError
+
+
+class Certificates:
+    """Watches both kinds. Checks take a while, so they may run in a thread; a document is what was checked last."""
+
+    def __init__(self, api: KubernetesApi) -> None:
+        # Of all Secrets only certificates are read, and only where Gateways were asked for.
+        self.secrets = Informer(api, "/api/v1/secrets", Secret, fieldSelector="type=kubernetes.io/tls")
+        self.config_maps = Informer(api, "/api/v1/configmaps", ConfigMap)
+        self._checked_secrets: dict[Key, tuple[Secret, str]] = {}
+        """Verified certificates and their problems."""
+        self._checked_authorities: dict[Key, tuple[str, str]] = {}
+
+    async def run(self, on_change: Callable[[], None]) -> None:
+        """Watch until cancelled."""
+
+        def config_map_changed(before: ConfigMap | None, after: ConfigMap | None) -> None:
+            if (before and before.data.certificates) != (after and after.data.certificates):
+                on_change()
+
+        with self.secrets.subscribe(lambda *_: on_change()), self.config_maps.subscribe(config_map_changed):
+            async with asyncio.TaskGroup() as group:
+                group.create_task(self.secrets.run())
+                group.create_task(self.config_maps.run())
+
+    async def wait_until_synced(self) -> None:
+        """Wait until all are known."""
+        await self.secrets.synced.wait()
+        await self.config_maps.synced.wait()
+
+    def certificate_problem(self, key: Key) -> str:
+        """Return the problem of a certificate, or ""; each version is verified once."""
+        secret = self.secrets.get(key)
+        if secret is None:
+            self._checked_secrets.pop(key, None)
+            return "there is no Secret of type kubernetes.io/tls with this name"
+        checked, problem = self._checked_secrets.get(key, (None, ""))
+        if checked is None or checked.metadata.resource_version != secret.metadata.resource_version:
+            problem = ""
+            try:
+                normalize_certificate(read_certificate(key[1], secret.data))
+            except (RpcError, ValueError) as error:
+                problem = str(error)
+            self._checked_secrets[key] = secret, problem
+        return problem
+
+    def authority_problem(self, key: Key) -> str:
+        """Return the problem of the authorities in a ConfigMap, or ""."""
+        config_map = self.config_maps.get(key)
+        text = config_map.data.certificates if config_map is not None else None
+        if text is None:
+            self._checked_authorities.pop(key, None)
+            return f"there is no ConfigMap with this name and a {CA_KEY}"
+        if self._checked_authorities.get(key, (None,))[0] != text:
+            problem = authorities_problem(text)
+            self._checked_authorities[key] = text, problem and f"{CA_KEY} {problem}"
+        return self._checked_authorities[key][1]
+
+    def secret_document(self, key: Key, source: Key) -> dict[str, Any]:
+        """Return the document of a certificate, with the data of the checked Secret `source`."""
+        secret, _ = self._checked_secrets.get(source) or (None, "")
+        return {**_document("Secret", key, secret.data if secret else {}), "type": "kubernetes.io/tls"}
+
+    def config_map_document(self, key: Key) -> dict[str, Any]:
+        """Return the document of checked authorities."""
+        return _document("ConfigMap", key, {CA_KEY: self._checked_authorities.get(key, ("",))[0]})
+
+
+def _document(kind: str, key: Key, data: dict[str, str]) -> dict[str, Any]:
+    return {"apiVersion": "v1", "kind": kind, "metadata": {"namespace": key[0], "name": key[1]}, "data": data}

@@ -1,0 +1,89 @@
+"""Runs Istio's Gateways like those of the Gateway API: `mesh.documents` translates them as they are. Pure.
+
+Only those for Istio's usual ingress gateway are run. Others may be for egress or for an internal network, and must not
+get a public address.
+"""
+
+from typing import NamedTuple
+
+import msgspec
+
+from kubernetes_controller.gateways.attaching import RESERVED_PORTS, AttachedGateway, AttachedListener
+from kubernetes_controller.gateways.objects import GatewaySpec, Key, Listener
+from kubernetes_controller.gateways.references import Condition, ProblemOf
+from kubernetes_controller.objects import Resource
+from mesh.documents import istio
+from mesh.documents.names import ISTIO_ROOT
+
+_INGRESS_LABELS = {
+    ("istio", "ingressgateway"),
+    ("istio", "ingress"),
+    ("app", "istio-ingressgateway"),
+    ("app", "istio-ingress"),
+}
+_ACCEPTED = Condition("Accepted", True, "Accepted")
+
+
+class _Port(msgspec.Struct, frozen=True):
+    number: int
+
+
+class _Tls(msgspec.Struct, rename="camel", frozen=True):
+    credential_name: str = ""
+
+
+class _Server(msgspec.Struct, frozen=True):
+    port: _Port
+    tls: _Tls = _Tls()
+
+
+class _Spec(msgspec.Struct, frozen=True):
+    selector: dict[str, str] = {}
+    servers: list[_Server] = []
+
+
+class IstioGateway(NamedTuple):
+    """A Gateway to run. `certificates` has the valid Secret for each that it names, `problems` are those of others."""
+
+    gateway: AttachedGateway
+    certificates: dict[Key, Key]
+    problems: tuple[str, ...]
+
+
+def is_istio_gateway(resource: Resource) -> bool:
+    """Return whether a document is a Gateway of Istio."""
+    return resource.kind == "Gateway" and resource.api_version.startswith(f"{istio.GROUP}/")
+
+
+def running_key(key: Key) -> Key:
+    """Return the key under which it runs: a Gateway of the Gateway API may have its name, as its successor."""
+    return key[0], f"istio.{key[1]}"
+
+
+def parse_istio_gateway(document: Resource, certificate_problem: ProblemOf) -> IstioGateway | None:
+    """Parse a Gateway; None for one that is not to be run. Raises msgspec.ValidationError.
+
+    Istio looks for certificates where its gateway runs, so those of its own namespace count, too.
+    """
+    spec = msgspec.convert(document.spec, _Spec)
+    if not spec.selector or not spec.selector.items() <= _INGRESS_LABELS:
+        return None
+    namespace, name = running_key(document.metadata.key)
+    certificates, problems = dict[Key, Key](), []
+    for secret in dict.fromkeys(filter(None, (server.tls.credential_name for server in spec.servers))):
+        key = namespace, secret
+        if source := next((item for item in (key, (ISTIO_ROOT, secret)) if not certificate_problem(item)), None):
+            certificates[key] = source
+        else:
+            problems.append(f"has a closed port for want of the certificate {secret}: {certificate_problem(key)}")
+    ports = dict.fromkeys(server.port.number for server in spec.servers)
+    problems += [
+        f"cannot have the port {port}, which the gateway itself uses" for port in ports if port in RESERVED_PORTS
+    ]
+    renamed = msgspec.structs.replace(document, metadata=msgspec.structs.replace(document.metadata, name=name))
+    listeners = tuple(
+        AttachedListener(Listener(str(port), port, "TCP"), renamed, (), (_ACCEPTED,), (), [])
+        for port in ports
+        if port not in RESERVED_PORTS
+    )
+    return IstioGateway(AttachedGateway(renamed, GatewaySpec(""), listeners, _ACCEPTED), certificates, tuple(problems))

@@ -1,0 +1,81 @@
+"""Finds the BackendTLSPolicy that applies to each Service behind a Gateway, and the problems of policies. Pure."""
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Any, NamedTuple
+
+from kubernetes_controller.gateways.attaching import ParentAttachment
+from kubernetes_controller.gateways.objects import BackendPolicySpec, Key, PolicyTarget
+from kubernetes_controller.gateways.references import (
+    NO_AUTHORITY,
+    Condition,
+    ProblemOf,
+    ReferenceGrants,
+    resolve_authorities,
+)
+from kubernetes_controller.objects import Resource, Service
+
+
+class BackendPolicy(NamedTuple):
+    """A policy with the `targets` at which no older one applies, and its valid `authorities`.
+
+    `gateways` are those that have a route to one of its Services.
+    """
+
+    document: Resource
+    targets: tuple[PolicyTarget, ...]
+    authorities: tuple[Key, ...]
+    accepted: Condition
+    resolved: Condition
+    gateways: tuple[Key, ...]
+
+
+def backend_references(route: Resource) -> Iterator[tuple[Key, Any]]:
+    """Yield the Services that the rules of a route lead or copy requests to, each with its port."""
+    for rule in route.spec.get("rules") or ():
+        mirrors = ((item.get("requestMirror") or {}).get("backendRef") for item in rule.get("filters") or ())
+        for reference in (*(rule.get("backendRefs") or ()), *filter(None, mirrors)):
+            yield (reference.get("namespace") or route.metadata.namespace, reference.get("name")), reference.get("port")
+
+
+def gateways_by_backend(routes: Iterable[tuple[Resource, Iterable[ParentAttachment]]]) -> dict[Key, set[Key]]:
+    """Return the Gateways that send requests to each Service."""
+    result: dict[Key, set[Key]] = {}
+    for route, attachments in routes:
+        if route.kind in ("HTTPRoute", "GRPCRoute"):
+            gateways = {attachment.gateway for attachment in attachments if attachment.listeners}
+            for key, _ in backend_references(route):
+                result.setdefault(key, set()).update(gateways)
+    return result
+
+
+def attach_policies(
+    policies: Iterable[tuple[Resource, BackendPolicySpec]],
+    gateways_of: Mapping[Key, set[Key]],
+    service_of: Callable[[Key], Service | None],
+    authority_problem: ProblemOf,
+) -> Iterator[BackendPolicy]:
+    """Yield policies, which come the oldest first, with their conditions."""
+    winners: dict[tuple[Key, str], Resource] = {}
+    for document, spec in policies:
+        namespace, validation = document.metadata.namespace, spec.validation
+        references = validation.ca_certificate_refs
+        authorities, problem = resolve_authorities(references, document, ReferenceGrants(()), authority_problem)
+        accepted = Condition("Accepted", True, "Accepted")
+        if references and not authorities:
+            accepted = NO_AUTHORITY
+        elif not references and validation.well_known != "System":
+            accepted = Condition("Accepted", False, "Invalid", "wellKnownCACertificates must be System")
+        targets, gateways = [], set[Key]()
+        for target in (item for item in spec.target_refs if (item.group, item.kind) == ("", "Service")):
+            key = namespace, target.name
+            service = service_of(key)
+            gateways |= gateways_of.get(key, set())
+            if (winner := winners.setdefault((key, target.section_name), document)) is not document:
+                text = f"the older BackendTLSPolicy {winner.metadata.name} is for {target.name}, too"
+                accepted = Condition("Accepted", False, "Conflicted", text)
+                continue
+            if service is None or target.section_name not in ("", *(port.name for port in service.spec.ports)):
+                accepted = Condition("Accepted", False, "TargetNotFound", f"{target.name} has no such Service or port")
+            targets.append(target)
+        resolved = problem or Condition("ResolvedRefs", True, "ResolvedRefs")
+        yield BackendPolicy(document, tuple(targets), authorities, accepted, resolved, tuple(sorted(gateways)))

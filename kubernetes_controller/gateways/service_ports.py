@@ -1,0 +1,63 @@
+"""The ports of Services as routes between services name them. Pure."""
+
+from collections.abc import Callable, Iterable, Set
+from typing import Any
+
+from kubernetes_controller.gateways.objects import GROUP, Key
+from kubernetes_controller.gateways.policies import backend_references
+from kubernetes_controller.objects import Resource, Service
+from mesh.documents.kubernetes import APP_PROTOCOLS
+from mesh.documents.names import NOT_FOUND, Port, Unresolved
+
+
+def resolve_port(service: Service, wanted: int | str, whole: Service, named: Set[str]) -> Port:
+    """Return a Service's port, by its number or name. Raises Unresolved.
+
+    `whole` is the Service of all Pods of its mesh service, and `named` has the names of those of its ports that are
+    not the default one. Transparent proxies lead all other numbers to the default one.
+    """
+    ports = [port for port in service.spec.ports if port.protocol == "TCP"]
+    targets = {port.target_port or port.port: port.name for port in whole.spec.ports if port.name in named}
+    names = {port.port: targets.get(port.target_port or port.port, "") for port in ports}
+    number = next((port.port for port in ports if wanted in (port.port, port.name)), None)
+    if number is None:
+        raise Unresolved(NOT_FOUND, f"is no port of the Service {service.metadata.name}")
+    if names[number]:
+        return Port(names[number])
+    first, *others = (candidate for candidate, name in names.items() if not name)
+    default = Port(aliases=tuple(others), is_sole=len(ports) == 1) if number == first else Port(dialed=number)
+    return default._replace(named=tuple(sorted(named)))
+
+
+def service_documents(
+    parts: Iterable[Service], resources: Iterable[Resource], service_of: Callable[[Key], Service | None]
+) -> list[dict[str, Any]]:
+    """Return the documents of Services: of the `parts` of others, and of those that consumers have routes for.
+
+    A consumer may not set the protocol of another namespace's service. Its Service does, where it declares one.
+    """
+    ports: dict[Key, dict[int, str]] = {service.metadata.key: {} for service in parts}
+    for key, wanted in (item for resource in resources for item in _consumed_ports(resource)):
+        service = service_of(key)
+        candidates = service.spec.ports if service is not None else []
+        port = next((item for item in candidates if wanted in (None, item.port, item.name)), None)
+        if port is not None and port.app_protocol in APP_PROTOCOLS:
+            ports.setdefault(key, {})[port.port] = port.app_protocol
+    documents: list[dict[str, Any]] = []
+    for (namespace, name), protocols in ports.items():
+        declared = [{"port": number, "appProtocol": protocol} for number, protocol in sorted(protocols.items())]
+        head = {"apiVersion": "v1", "kind": "Service", "metadata": {"name": name, "namespace": namespace}}
+        documents.append({**head, "spec": {"ports": declared}} if declared else head)
+    return documents
+
+
+def _consumed_ports(route: Resource) -> list[tuple[Key, Any]]:
+    """Return the Services of a consumer's route with their ports; none for any other document."""
+    if not route.api_version.startswith(f"{GROUP}/"):
+        return []
+    parents = [
+        ((parent["namespace"], parent.get("name")), parent.get("sectionName") or parent.get("port"))
+        for parent in route.spec.get("parentRefs") or ()
+        if parent.get("kind") == "Service" and parent.get("namespace") not in (None, route.metadata.namespace)
+    ]
+    return [*parents, *backend_references(route)] if parents else []

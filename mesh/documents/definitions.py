@@ -1,0 +1,51 @@
+"""What documents about gateways define for others of the same source, beside entries."""
+
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from mesh.documents.document import Document
+from model.structs.api_gateway import APIGatewayConfigEntry, APIGatewayPolicy
+from model.structs.intentions import IntentionJWTRequirement
+from model.structs.routing import BackendTLS
+
+Key = tuple[str, str]
+"""Namespace and name."""
+Section = tuple[str, str, str]
+"""Namespace, name, and the name of a listener or port; "" for all."""
+
+
+class BackendPolicy(NamedTuple):
+    """The TLS to a Service; None if the policy is invalid, so that nothing may call it."""
+
+    tls: BackendTLS | None
+    document: Document
+
+
+class ListenerPolicy(NamedTuple):
+    """The tokens that listeners require."""
+
+    default: APIGatewayPolicy | None
+    override: APIGatewayPolicy | None
+    document: Document
+
+
+class IstioListener(NamedTuple):
+    """A listener of an Istio Gateway, and the namespaces whose VirtualServices it takes: `*` for all."""
+
+    name: str
+    hostname: str
+    namespaces: frozenset[str]
+
+
+@dataclass(frozen=True)
+class Definitions:
+    """The definitions so far."""
+
+    authorities: dict[Key, str] = field(default_factory=dict)
+    """The certificates in ConfigMaps."""
+    gateways: dict[Key, APIGatewayConfigEntry] = field(default_factory=dict)
+    """Gateways of the Gateway API, without their policies."""
+    listener_policies: dict[Section, ListenerPolicy] = field(default_factory=dict)
+    backend_policies: dict[Section, BackendPolicy] = field(default_factory=dict)
+    auth_filters: dict[Key, IntentionJWTRequirement] = field(default_factory=dict)
+    istio_gateways: dict[Key, list[IstioListener]] = field(default_factory=dict)
