@@ -1,5 +1,5 @@
 apiVersion: gateway.networking.k8s.io/v1
-date: "2026-12-25T19:54:37Z"
+date: "2026-12-25T20:42:37Z"
 gatewayAPIChannel: standard
 gatewayAPIVersion: v1.6.3
 implementation:

@@ -1,5 +1,5 @@
 apiVersion: gateway.networking.k8s.io/v1
-date: "2026-12-25T20:13:20Z"
+date: "2026-12-25T20:45:55Z"
 gatewayAPIChannel: standard
 gatewayAPIVersion: v1.6.3
 implementation:
