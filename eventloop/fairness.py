@@ -2,7 +2,8 @@
 
 A hundred questions in one packet or a change that a thousand readers wait for wake as many tasks at once, and the loop
 runs them all before anything else. So each piece begins with `await checkpoint()`, which returns at once while there is
-time in this turn. Of those that have to wait, one continues in each further turn, in their order.
+time in this turn. Of those that have to wait, one continues in each further turn, in their order. Urgent
+pieces go before the others: a write must not wait for the thousands of readers that the one before it woke.
 
 Where there is no task, as when a thousand connections have data, `is_time_left` returns whether to begin, and `defer`
 schedules a later call.
@@ -16,8 +17,9 @@ from collections import deque
 from collections.abc import Callable
 from weakref import WeakKeyDictionary
 
-TURN = 0.005
-"""Seconds of CPU time for which pieces of work begin one after the other before everybody else is served."""
+TURN = 0.001
+"""Seconds of CPU time for which pieces of work begin one after the other before everybody else is served. A write
+needs a dozen turns on its way."""
 AT_ONCE = 32
 """Pieces of work that are called in a turn. Those for whom there is no time after all are called again."""
 
@@ -29,6 +31,7 @@ class _Scheduler:
         self.end = 0.0
         """CPU time of the thread at which the present turn has been long enough."""
         self._waiting: deque[asyncio.Future[bool]] = deque()
+        self._urgent: deque[asyncio.Future[bool]] = deque()
         self._retries: list[asyncio.Future[bool]] = []
         """Those for whom there was no time left when it was their turn."""
         self._deferred: deque[Callable[[], object]] = deque()
@@ -48,6 +51,12 @@ class _Scheduler:
             future = self._future_turn(loop)
             self._retries.append(future)
 
+    async def wait_urgently(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Wait for a later turn, before those who `wait`."""
+        self._urgent.append(future := self._future_turn(loop))
+        while not await future and time.thread_time() >= self.end + TURN:
+            self._urgent.append(future := self._future_turn(loop))
+
     def _future_turn(self, loop: asyncio.AbstractEventLoop) -> asyncio.Future[bool]:
         """Return a future for a later turn; its result is whether to continue in any case."""
         self._schedule(loop)
@@ -63,14 +72,15 @@ class _Scheduler:
         self.end = time.thread_time() + TURN
         self._waiting.extendleft(reversed(self._retries))
         self._retries.clear()
-        woken = 0
-        while self._waiting and woken < AT_ONCE:
-            future = self._waiting.popleft()
-            if not future.done():  # Otherwise it was cancelled.
-                future.set_result(woken == 0)
-                woken += 1
+        for queue in (self._urgent, self._waiting):
+            woken = 0
+            while queue and woken < AT_ONCE:
+                future = queue.popleft()
+                if not future.done():  # Otherwise it was cancelled.
+                    future.set_result(woken == 0)
+                    woken += 1
         self._is_scheduled = False
-        if self._waiting:
+        if self._waiting or self._urgent:
             self._schedule(loop)
         self._run_deferred(loop)
 
@@ -96,13 +106,13 @@ def _scheduler_of(loop: asyncio.AbstractEventLoop) -> _Scheduler:
     return scheduler
 
 
-async def checkpoint() -> None:
+async def checkpoint(is_urgent: bool = False) -> None:
     """Continue in a turn of the loop that has time left: usually at once."""
     loop = asyncio.get_running_loop()
     scheduler = _scheduler_of(loop)
     # asyncio does not report the end of a turn. So the first piece after so much work waits, too, at next to no cost.
-    if time.thread_time() >= scheduler.end:
-        await scheduler.wait(loop)
+    if time.thread_time() >= scheduler.end + is_urgent * TURN:
+        await (scheduler.wait_urgently if is_urgent else scheduler.wait)(loop)
 
 
 def is_time_left() -> bool:

@@ -60,7 +60,7 @@ from model.structs.acl import (
     RemoteACLAuthorizationRequest,
 )
 from model.structs.auto_config import AutoConfigRequest, AutoConfigResponse
-from model.structs.base import Empty
+from model.structs.base import Empty, Query
 from model.structs.catalog_rpc import (
     CatalogSummary,
     ChecksInStateRequest,
@@ -199,6 +199,11 @@ class Method(NamedTuple):
     def service(self) -> str:
         """The part before the dot, such as `Catalog`."""
         return self.name.partition(".")[0]
+
+    @property
+    def is_urgent(self) -> bool:
+        """Whether it goes before reads: all that changes something, and what servers ask each other's health by."""
+        return not issubclass(self.args, Query) or self.name == "Session.Renew"
 
 
 METHODS: dict[str, Method] = {

@@ -12,6 +12,7 @@ import socket
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AbstractContextManager
+from functools import partial
 from typing import Any
 
 from eventloop.metering import account_for
@@ -37,7 +38,7 @@ from rpc.incoming_connection import (
     HandOver,
     IncomingConnection,
 )
-from rpc.messages import ForwardingInfo, OutOfData, ValueReader, encode_reply, parse_forwarding
+from rpc.messages import ForwardingInfo, OutOfData, ValueReader, encode_reply, is_urgent, parse_forwarding
 from rpc.security import Security
 from rpc.session import Session, Stream
 from rpc.streams import send
@@ -242,7 +243,7 @@ class Listener:
             inner_writer.close()
 
     async def _serve_stream(self, stream: Stream, client: str) -> None:
-        await self._serve_calls(stream.read, stream.write, client, cancel_scope=stream.cancel_on_reset)
+        await self._serve_calls(partial(stream.read, is_urgent), stream.write, client, None, stream.cancel_on_reset)
 
     async def _serve_calls(
         self,

@@ -12,6 +12,7 @@ import msgspec
 
 from model.budget import charge
 from model.codec import Wire, WireError, decoded_size, from_wire, pack_builtins, to_wire
+from model.methods import METHODS
 from model.structs.catalog import CheckServiceNode
 from model.structs.catalog_rpc import IndexedCheckServiceNodes
 
@@ -20,6 +21,9 @@ MAX_CLIENT = 64
 """Characters of a client's address."""
 ESTIMATE_THRESHOLD = 64 << 10
 """Bytes above which the size of a value in memory is estimated."""
+MAX_HEADER = 80
+_METHOD_KEY = pack_builtins("ServiceMethod")
+_URGENT = frozenset(name.encode() for name, method in METHODS.items() if method.is_urgent)
 MAX_SHARED_ROWS = 2000
 _NO_NODES = pack_builtins({"Nodes": None})[1:]
 _recent_instances: deque[tuple[list[CheckServiceNode], bytes]] = deque(maxlen=4)
@@ -139,6 +143,12 @@ def _encode_instances(reply: IndexedCheckServiceNodes, rows: list[CheckServiceNo
             _recent_instances.appendleft((rows, encoded))
     before, _, after = pack_builtins(to_wire(msgspec.structs.replace(reply, nodes=None))).rpartition(_NO_NODES)
     return b"".join((before, _NO_NODES[:-1], encoded, after))
+
+
+def is_urgent(message: bytearray) -> bool:
+    """Return whether the beginning of a call or a reply is that of an urgent method, without parsing it."""
+    _, _, rest = message[:MAX_HEADER].partition(_METHOD_KEY)
+    return bool(rest) and bytes(rest[1 : 1 + (rest[0] & 0x1F)]) in _URGENT
 
 
 def encode_request(sequence: int, method: str, args: Wire, passed: ForwardingInfo = NOT_FORWARDED) -> bytes:

@@ -14,7 +14,16 @@ from model.methods import METHODS
 from model.structs.base import Query
 from rpc import yamux
 from rpc.dialing import MULTIPLEXED, Dialer
-from rpc.messages import NOT_FORWARDED, OWN_CALL, ForwardingInfo, OutOfData, ValueReader, decode_reply, encode_request
+from rpc.messages import (
+    NOT_FORWARDED,
+    OWN_CALL,
+    ForwardingInfo,
+    OutOfData,
+    ValueReader,
+    decode_reply,
+    encode_request,
+    is_urgent,
+)
 from rpc.session import Session, Stream
 from rpc.streams import set_acknowledgement_timeout
 
@@ -29,6 +38,8 @@ PER_CHARGE = 25
 """Characters of a reply that came as one string, as lists of configuration entries do, that cost as much as a row."""
 _SECOND = 1_000_000_000
 DEFAULT_QUERY_TIME = 300.0
+_Route = tuple[str, bool]
+"""An address, and whether the connections are for writes."""
 
 
 class _Connection:
@@ -45,12 +56,14 @@ class _Connection:
 class Pool:
     """Calls to servers by `ip:port`, over connections that `dialer` makes."""
 
-    def __init__(self, dialer: Dialer | None = None) -> None:
+    def __init__(self, dialer: Dialer | None = None, separates_writes: bool = False) -> None:
+        """With `separates_writes` these have connections of their own, where no thousand replies are before them."""
+        self._separates_writes = separates_writes
         self.dialer = dialer or Dialer()
         self.call_timeout = CALL_TIMEOUT
         """Seconds that a call may take, in addition to the time for which it may block."""
-        self._connections: dict[str, list[_Connection]] = {}
-        self._dial_locks: dict[str, asyncio.Lock] = {}
+        self._connections: dict[_Route, list[_Connection]] = {}
+        self._dial_locks: dict[_Route, asyncio.Lock] = {}
         self._sequence = itertools.count(1)
 
     async def call(
@@ -69,7 +82,7 @@ class Pool:
         definition = METHODS[method]
         if passed is NOT_FORWARDED and ((usage := USAGE.get()) is None or usage.is_settled):
             passed = OWN_CALL
-        connection = await self._connection(address)
+        connection = await self._connection((address, self._separates_writes and definition.is_urgent))
         stream, values = connection.idle.pop() if connection.idle else (connection.session.open(), ValueReader())
         reusable = False
         blocking_seconds = _blocking_seconds(args)
@@ -106,28 +119,29 @@ class Pool:
             else:
                 stream.abort()
 
-    def _find_connection(self, address: str) -> _Connection | None:
-        return next((connection for connection in self._connections.get(address, ()) if connection.has_room), None)
+    def _find_connection(self, route: _Route) -> _Connection | None:
+        return next((connection for connection in self._connections.get(route, ()) if connection.has_room), None)
 
-    async def _connection(self, address: str) -> _Connection:
-        connection = self._find_connection(address)
+    async def _connection(self, route: _Route) -> _Connection:
+        connection = self._find_connection(route)
         if connection is not None:
             return connection
-        async with self._dial_locks.setdefault(address, asyncio.Lock()):
-            connection = self._find_connection(address)
+        async with self._dial_locks.setdefault(route, asyncio.Lock()):
+            connection = self._find_connection(route)
             if connection is not None:
                 return connection
-            reader, writer = await self.dialer.dial(address, MULTIPLEXED, DIAL_TIMEOUT)
+            reader, writer = await self.dialer.dial(route[0], MULTIPLEXED, DIAL_TIMEOUT)
             set_acknowledgement_timeout(writer, UNACKNOWLEDGED_TIMEOUT)
             connection = _Connection(Session(reader, writer, True))
-            usable = [existing for existing in self._connections.get(address, ()) if existing.session.is_usable]
-            self._connections[address] = [*usable, connection]
+            usable = [existing for existing in self._connections.get(route, ()) if existing.session.is_usable]
+            self._connections[route] = [*usable, connection]
             return connection
 
     def check_liveness(self, address: str) -> None:
         """Close the connections to a server soon, unless it proves to be alive, so that callers can try another."""
-        for connection in self._connections.get(address, ()):
-            connection.session.check_liveness()
+        for route in ((address, False), (address, True)):
+            for connection in self._connections.get(route, ()):
+                connection.session.check_liveness()
 
     async def close(self) -> None:
         """Close every connection."""
@@ -151,7 +165,7 @@ async def _read_value(stream: Stream, values: ValueReader) -> Any:
     while True:
         with contextlib.suppress(OutOfData):
             return values.next_value()
-        data = await stream.read()
+        data = await stream.read(is_urgent)
         if not data:
             raise ConnectionResetError("EOF")
         values.feed(data)

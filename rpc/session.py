@@ -41,8 +41,11 @@ class Stream:
         finally:
             self._cancellable_task = None
 
-    async def read(self) -> bytes:
-        """Return the data that has arrived, at least one byte; b"" at the end. Raises ConnectionError after a reset."""
+    async def read(self, is_urgent: Callable[[bytearray], bool] = lambda data: False) -> bytes:
+        """Return the data that has arrived, at least one byte; b"" at the end. Raises ConnectionError after a reset.
+
+        Data that `is_urgent` is returned before that of other streams.
+        """
         while not self._buffer:
             if self._is_reset:
                 raise ConnectionResetError("stream reset")
@@ -50,7 +53,7 @@ class Stream:
                 return b""
             self._readable.clear()
             await self._readable.wait()
-        await checkpoint()  # One packet may have brought hundreds of calls or answers.
+        await checkpoint(is_urgent(self._buffer))  # One packet may have brought hundreds of calls or answers.
         data = bytes(self._buffer)
         self._buffer.clear()
         self.session.acknowledge(self.number, len(data))

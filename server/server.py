@@ -130,7 +130,7 @@ class Server(GossipPools):
             self.find_remote_datacenter,
             self.gateway_transport.connect if self.gateway_transport is not None else None,
         )
-        self.pool = Pool(self.dialer)
+        self.pool = Pool(self.dialer, separates_writes=True)
         self.listener = Listener(
             self._handle_remote_call,
             self._on_raft_connection,

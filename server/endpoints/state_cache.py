@@ -43,7 +43,7 @@ MAX_BYTES = 96 << 20
 """Bytes that all replies may take, about, with what was encoded of them."""
 FOREIGN_WAIT = 1_000_000_000
 """Nanoseconds for which a read waits with an index that this cluster has not reached: its servers lost their disks."""
-SLICE = 0.002
+SLICE = 0.001
 """Seconds of waking after which others get a turn."""
 RETRY = 30.0
 """Seconds after which a read is tried on the event loop again that took too long twice: the first time caches may be

@@ -128,3 +128,17 @@ async def test_hundreds_who_connect_at_once_leave_room_for_others(
     assert await worker.most_at_once(200) <= 4
     assert worker.done == list(range(200))
     assert not any(getattr(wire, "is_paused", False) for wire in wires), "what they say next is never read"
+
+
+async def test_urgent_work_goes_first_and_starves_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
+    worker = Worker(monkeypatch)
+
+    async def work_urgently(number: int) -> None:
+        await checkpoint(is_urgent=True)
+        worker.call(number)
+
+    tasks = [asyncio.create_task(worker.work(number)) for number in range(200)]
+    tasks += [asyncio.create_task(work_urgently(number)) for number in range(-100, 0)]
+    assert await worker.most_at_once(300) <= 8
+    last_urgent = max(position for position, number in enumerate(worker.done) if number < 0)
+    assert 110 < last_urgent < 150
