@@ -1,4 +1,4 @@
-"""Thousands of Pods: what Kubernetes' controller costs, and how soon DNS knows of a Pod that is ready.
+"""Thousands of Pods: what Kubernetes' controller costs, how soon DNS knows of a Pod, and what floods do.
 
 A real API server with its endpoint controllers. The Pods run nothing: this process says of each that it is ready, as
 kubelets do.
@@ -24,6 +24,7 @@ from kubernetes_controller.controller import NAME
 from kubernetes_controller.kubeconfig import find_access
 from kubernetes_controller.objects import EndpointSlice
 from tests.support.kubernetes.control_plane import ControlPlane, need_kubernetes
+from tests.support.kubernetes.gateway_api import define
 
 DNS = ("127.0.0.1", 8600)
 PER_SERVICE = 5
@@ -31,6 +32,7 @@ AT_ONCE = 32
 """Requests to the API server at the same time."""
 CHANGES = 200
 """Pods whose way into DNS is timed."""
+GATEWAY_API = "/apis/gateway.networking.k8s.io/v1/namespaces/default"
 PATIENCE = 900.0
 """Seconds in which everything must have happened."""
 
@@ -56,7 +58,11 @@ class _Pod(NamedTuple):
 
     def document(self) -> dict[str, Any]:
         """As it is once it has been injected and bound to a node."""
-        about = {"name": f"pod-{self.number}", "labels": {"app": self.service}, "annotations": {STATUS: "injected"}}
+        about = {
+            "name": f"pod-{self.number}",
+            "labels": {"app": self.service, "all": "pods"},
+            "annotations": {STATUS: "injected"},
+        }
         container = {"name": "app", "image": "app", "ports": [{"containerPort": 8080}]}
         spec = {"nodeName": self.node, "serviceAccountName": "default", "containers": [container]}
         return {"metadata": about, "spec": spec}
@@ -118,13 +124,15 @@ async def run(full: bool) -> list[Figure]:
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         plane = stack.enter_context(ControlPlane(folder, None))
+        define(plane)
         stack.enter_context(plane.island.inside())
         stack.enter_context(_lictor(folder, "agent", "-dev", "-bind=127.0.0.1"))
-        words = ("-servers=127.0.0.1", "-http-port=8500", f"-kubeconfig={plane.kubeconfig}", "-port=8443")
+        words = ("-servers=127.0.0.1", "-http-port=8500", f"-kubeconfig={plane.kubeconfig}", "-port=8443", "-gateways")
         pid = stack.enter_context(_lictor(folder, "kubernetes", "controller", *words))
         api = KubernetesApi(find_access(str(plane.kubeconfig)))
         try:
-            return await _measured(api, pid, [_Pod(number) for number in range(count)])
+            pods = [_Pod(number) for number in range(count)]
+            return [*await _measured(api, pid, pods), *await _flooded(api, pid, pods), *_long_turns(folder)]
         finally:
             await api.close()
 
@@ -193,3 +201,47 @@ async def _measured(api: KubernetesApi, pid: int, pods: list[_Pod]) -> list[Figu
         Figure("from a ready Pod to DNS, 99th percentile", 1e3 * percentile(delays, 0.99), "ms", goal="under 1 s"),
         Figure("from Kubernetes' endpoints to DNS, 99th percentile", 1e3 * percentile(own, 0.99), "ms"),
     ]
+
+
+async def _flooded(api: KubernetesApi, pid: int, pods: list[_Pod]) -> list[Figure]:
+    """Create one Service of all Pods, and two routes of a Gateway for each of the other Services."""
+    targets = [pod.service for pod in pods[::PER_SERVICE]] * 2
+
+    async def route(number: int) -> None:
+        rules = [{"backendRefs": [{"name": targets[number], "port": 80}]}]
+        spec = {"parentRefs": [{"name": "edge"}], "hostnames": [f"host-{number}.example"], "rules": rules}
+        about = {"apiVersion": "gateway.networking.k8s.io/v1", "kind": "HTTPRoute"}
+        await api.create(f"{GATEWAY_API}/httproutes", {**about, "metadata": {"name": f"r{number}"}, "spec": spec})
+
+    async def is_accepted(number: int) -> bool:
+        parents = (await api.get(f"{GATEWAY_API}/httproutes/r{number}")).get("status", {}).get("parents")
+        return bool(parents) and all(condition["status"] == "True" for condition in parents[0]["conditions"])
+
+    used = precise_cpu_seconds(pid)
+    spec: dict[str, Any] = {"selector": {"all": "pods"}, "ports": [{"port": 80, "targetPort": 8080}]}
+    await api.create("/api/v1/namespaces/default/services", {"metadata": {"name": "all"}, "spec": spec})
+    spec = {"gatewayClassName": "lictor", "listeners": [{"name": "http", "port": 80, "protocol": "HTTP"}]}
+    gateway = {"apiVersion": "gateway.networking.k8s.io/v1", "kind": "Gateway", "metadata": {"name": "edge"}}
+    await api.create(f"{GATEWAY_API}/gateways", {**gateway, "spec": spec})
+    await _all(route, iter(range(len(targets))))
+    async with asyncio.timeout(PATIENCE):
+        for number in range(len(targets)):
+            while not await is_accepted(number):
+                await asyncio.sleep(1)
+    name = f"{len(targets):,} routes and a Service of {len(pods):,} Pods more"
+    return [
+        Figure(f"{name}: the controller's CPU until all are accepted", precise_cpu_seconds(pid) - used, "s"),
+        Figure(f"{name}: its memory at most", _peak_bytes(pid) / 1e6, "MB"),
+    ]
+
+
+def _peak_bytes(pid: int) -> int:
+    return 1024 * int(Path(f"/proc/{pid}/status").read_text().partition("VmHWM:")[2].split()[0])
+
+
+def _long_turns(folder: Path) -> Iterator[Figure]:
+    """Yield how often the watchdogs have reported a turn of 50 ms or more, and print where."""
+    for name, file in (("controller", "kubernetes.log"), ("server", "agent.log")):
+        reports = [line for line in (folder / file).read_text().splitlines() if "held the event loop" in line]
+        print(*reports, sep="\n", end="\n" if reports else "")
+        yield Figure(f"seconds in which the {name}'s event loop was held for 50 ms", len(reports), "", goal="none")

@@ -36,7 +36,21 @@ WORK: ContextVar[str] = ContextVar("work", default="")
 
 _LOOP_MODULE = "asyncio.runners"
 """The module whose frame lies between the start of the program and what the loop runs."""
-_PACKAGES = frozenset(("agent", "server", "connect_proxy", "ui", "kv", "mesh", "gossip", "rpc", "eventloop", "model"))
+_PACKAGES = frozenset(
+    (
+        "agent",
+        "server",
+        "connect_proxy",
+        "kubernetes_controller",
+        "ui",
+        "kv",
+        "mesh",
+        "gossip",
+        "rpc",
+        "eventloop",
+        "model",
+    )
+)
 
 
 class Held(tuple[float, str, str]):

@@ -1,6 +1,6 @@
 """Pods in the mesh that no Service selects, such as those of most Jobs: they get a synthetic Service. Pure."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 
 from kubernetes_controller.annotations import PREFIX, STATUS, PodSettings
 from kubernetes_controller.informer import Key
@@ -15,6 +15,7 @@ from kubernetes_controller.objects import (
     ServiceSpec,
 )
 
+_Words = tuple[str, ...]
 _KEY_MARK = "/"
 """Begins the names of such Services, which no object of Kubernetes can have."""
 
@@ -29,23 +30,46 @@ def pod_of(key: Key) -> Key | None:
     return (key[0], key[1][1:]) if key[1].startswith(_KEY_MARK) else None
 
 
-def needs_synthetic_service(pod: Pod, services: Iterable[Service]) -> bool:
-    """Return whether a Pod has a proxy and no Service."""
-    if pod.metadata.annotations.get(STATUS) != "injected" or pod.status.phase in ("Succeeded", "Failed"):
-        return False
-    return next(selecting_services(pod, services), None) is None
+def is_in_mesh(pod: Pod) -> bool:
+    """Return whether a Pod has a proxy and has not ended."""
+    return pod.metadata.annotations.get(STATUS) == "injected" and pod.status.phase not in ("Succeeded", "Failed")
 
 
-def selecting_services(pod: Pod, services: Iterable[Service]) -> Iterator[Service]:
-    """Yield the Services that select a Pod. Their slices may not list it yet."""
-    labels, namespace = pod.metadata.labels.items(), pod.metadata.namespace
-    for service in services:
-        if (
-            service.metadata.namespace == namespace
-            and service.spec.selector
-            and service.spec.selector.items() <= labels
-        ):
-            yield service
+class Selectors:
+    """An index of Services by their selectors."""
+
+    def __init__(self) -> None:
+        self._by_namespace: dict[str, dict[_Words, dict[_Words, set[str]]]] = {}
+        """Names by the keys of their selectors, of which a namespace has few combinations, and then by the values."""
+
+    def update(self, before: Service | None, after: Service | None) -> None:
+        """Follow the change of a Service."""
+        if before is not None and before.spec.selector:
+            (namespace, name), (keys, values) = before.metadata.key, _split(before.spec.selector)
+            by_keys = self._by_namespace.get(namespace, {})
+            by_values = by_keys.get(keys, {})
+            by_values.get(values, set()).discard(name)
+            if not by_values.get(values):
+                by_values.pop(values, None)
+            if not by_values:
+                by_keys.pop(keys, None)
+            if not by_keys:
+                self._by_namespace.pop(namespace, None)
+        if after is not None and after.spec.selector:
+            (namespace, name), (keys, values) = after.metadata.key, _split(after.spec.selector)
+            self._by_namespace.setdefault(namespace, {}).setdefault(keys, {}).setdefault(values, set()).add(name)
+
+    def selecting(self, pod: Pod) -> Iterator[str]:
+        """Yield the names of the Services that select a Pod. Their slices may not list it yet."""
+        labels = pod.metadata.labels
+        for keys, by_values in self._by_namespace.get(pod.metadata.namespace, {}).items():
+            if all(key in labels for key in keys):
+                yield from by_values.get(tuple(labels[key] for key in keys), ())
+
+
+def _split(selector: dict[str, str]) -> tuple[_Words, _Words]:
+    keys = tuple(sorted(selector))
+    return keys, tuple(selector[key] for key in keys)
 
 
 def synthetic_service(pod: Pod, settings: PodSettings) -> tuple[Service, EndpointSlice]:

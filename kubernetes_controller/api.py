@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import random
+import re
 import ssl
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
@@ -22,7 +23,7 @@ T = TypeVar("T")
 
 MERGE = "application/merge-patch+json"
 APPLY = "application/apply-patch+yaml"
-PAGE_SIZE = 500
+PAGE_SIZE = 200
 """Objects in one page of a list."""
 REQUEST_TIMEOUT = 30.0
 """Seconds for a response, or for the start of a watch."""
@@ -35,6 +36,9 @@ MIN_PAUSE, MAX_PAUSE = 0.2, 10.0
 """Seconds before a watch begins again after a failure: the first time, and at most."""
 MAX_EVENT_BYTES = 1 << 24
 """Bytes of one event; etcd takes no object above 1.5 MB."""
+MAX_NESTING = 200
+"""Levels of JSON that are kept of an object that Python cannot decode; the API server takes 10,000."""
+_STRING_OR_BRACKET = re.compile(rb'"(?:[^"\\]++|\\.)*+"|[\[\]{}]')
 
 
 class KubernetesError(Exception):
@@ -187,7 +191,7 @@ class KubernetesApi:
         while True:
             query = {"limit": str(PAGE_SIZE), **({"continue": continue_token} if continue_token else {}), **options}
             try:
-                listed = page.decode(await self.call("GET", f"{path}?{urlencode(query)}"))
+                listed = await _decode(page, await self.call("GET", f"{path}?{urlencode(query)}"))
             except KubernetesError as error:
                 if error.status == 410:
                     raise _Expired from None
@@ -220,7 +224,7 @@ class KubernetesApi:
                     line = await anext(lines, None)
                 if line is None:
                     return
-                event = decoders.event.decode(line)
+                event = await _decode(decoders.event, line)
                 if event.type == "ERROR":
                     status = msgspec.json.decode(event.object, type=Status)
                     raise (
@@ -229,7 +233,7 @@ class KubernetesApi:
                 if event.type == "BOOKMARK":
                     yield None, msgspec.json.decode(event.object, type=_Bookmark).metadata.resource_version
                     continue
-                value = decoders.value.decode(event.object)
+                value = await _decode(decoders.value, event.object)
                 yield WatchEvent(event.type, value), value.metadata.resource_version
 
 
@@ -247,6 +251,29 @@ class _Decoders(NamedTuple):
 def _decoders(kind: type[Any]) -> _Decoders:
     page = msgspec.defstruct("Page", [("items", list[kind]), ("metadata", ListMeta)])  # type: ignore[valid-type]
     return _Decoders(msgspec.json.Decoder(page), msgspec.json.Decoder(_Event), msgspec.json.Decoder(kind))
+
+
+async def _decode(decoder: msgspec.json.Decoder[T], data: bytes | msgspec.Raw) -> T:
+    """Decode a page or an event. One object that is nested too deeply must not end the watch of all others."""
+    try:
+        return decoder.decode(data)
+    except RecursionError:
+        return decoder.decode(await asyncio.to_thread(_cut_nesting, bytes(data)))
+
+
+def _cut_nesting(data: bytes) -> bytes:
+    """Return JSON with null in the place of all that is deeper than MAX_NESTING."""
+    kept, start, depth = [], 0, 0
+    for token in _STRING_OR_BRACKET.finditer(data):
+        if token[0] in (b"[", b"{"):
+            depth += 1
+            if depth == MAX_NESTING + 1:
+                kept.append(data[start : token.start()])
+        elif token[0] in (b"]", b"}"):
+            depth -= 1
+            if depth == MAX_NESTING:
+                start = token.end()
+    return b"null".join((*kept, data[start:]))
 
 
 def _decode_object(body: bytes) -> dict[str, Any]:

@@ -8,13 +8,13 @@ deleting one never waits for us.
 
 import asyncio
 import contextlib
-import hashlib
 import logging
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
+from eventloop.fairness import checkpoint
 from kubernetes_controller.api import KubernetesError
 from kubernetes_controller.cluster import ClusterApi, ClusterError
 from kubernetes_controller.cluster_names import (
@@ -27,17 +27,18 @@ from kubernetes_controller.cluster_names import (
 from kubernetes_controller.definitions import PEERING_KINDS
 from kubernetes_controller.documents import Documents, may_take_over, synced_status
 from kubernetes_controller.events import EventRecorder
-from kubernetes_controller.gateways.gateways import Destinations, GatewayController
+from kubernetes_controller.gateways.gateways import Binding, Destinations, GatewayController
 from kubernetes_controller.gateways.service_ports import service_documents
 from kubernetes_controller.informer import Informer
 from kubernetes_controller.mesh_services import MeshServices
 from kubernetes_controller.objects import Resource, Service
+from kubernetes_controller.submission import Submission, encode_submission
 from mesh.api_gateway_rules import BOUND
 from mesh.documents.consul import GROUP
 from mesh.documents.document import Problem, Reference
 from mesh.documents.names import Names
 from mesh.documents.recorded_names import RecordingNames
-from mesh.documents.translation import SourceDocument, Translation, read_reference, translate_all
+from mesh.documents.translation import SourceDocument, translate_all
 from mesh.entry_plan import Key, key_of
 from model.config_entry_input import parse_entry
 
@@ -87,8 +88,10 @@ class ConfigEntrySync:
         self._changed = asyncio.Event()
         self._last_sync: tuple[object, float] = None, 0.0
         """The entries as they were at last, and when everything was looked at."""
-        self._submitted: tuple[bytes, list[Problem]] = b"", []
+        self._submitted: tuple[object, list[Problem]] = None, []
         """A digest of the documents and the entries as they were at last, and what was wrong with the documents."""
+        self._entries: dict[tuple[str, str, int], Any] = {}
+        """The entries as they were at last, by kind, name and index."""
         self._deleted: dict[tuple[str, str], tuple[float, Service]] = {}
         """Services by namespace and name, and when they were deleted."""
         self._addresses: dict[str, str] = {}
@@ -134,8 +137,14 @@ class ConfigEntrySync:
                     await asyncio.sleep(DEBOUNCE)
 
     async def _read_entries(self) -> dict[Key, Any]:
-        entries = [parse_entry(raw) for raw in await self._cluster.get("/v1/config/") or ()]
-        return {key_of(entry): entry for entry in entries}
+        """Read all entries; those that have not changed are not parsed again."""
+        entries = {}
+        for raw in await self._cluster.get("/v1/config/") or ():
+            await checkpoint()
+            version = raw["Kind"], raw.get("Name", ""), raw["ModifyIndex"]
+            entries[version] = self._entries.get(version) or parse_entry(raw)
+        self._entries = entries
+        return {key_of(entry): entry for entry in entries.values()}
 
     async def _sync(self, has_changed: bool) -> bool:
         """Compare everything once; returns whether nothing has to be retried. Without `has_changed`, it stops
@@ -149,57 +158,23 @@ class ConfigEntrySync:
         now = asyncio.get_running_loop().time()
         if not has_changed and versions == self._last_sync[0] and now < self._last_sync[1] + RESYNC_INTERVAL:
             return False
-        resources = {
-            _reference_to(resource): (path, resource)
-            for path, resource in self._documents
-            if _is_mesh_document(resource)
-        }
-        ordered = sorted(
-            resources.values(), key=lambda item: (item[1].metadata.creation_timestamp, item[1].metadata.key)
-        )
-        documents = [
-            msgspec.to_builtins(resource) for _, resource in ordered if resource.metadata.deletion_timestamp is None
-        ]
-        destinations = binding = None
-        live_documents = self._live_documents()
-        if self._gateways is not None:
-            is_experimental = self._documents.annotations(f"httproutes.{GATEWAY_API}").get(CHANNEL) == "experimental"
-            binding = await asyncio.to_thread(self._gateways.bind, live_documents, is_experimental)
-            destinations = Destinations(self._services, self._gateways.backends, binding.istio)
-            documents += binding.documents
-        self._deleted = {
-            key: resource for key, resource in self._deleted.items() if now < resource[0] + DELETED_GRACE_PERIOD
-        }
-        deleted = [resource for _, resource in self._deleted.values()]
-        names = ClusterNames(self._services, entries, self._owner_of, self._mesh_services, destinations, deleted)
-        subset_services = await asyncio.to_thread(lambda: list(names.parts()))
-        documents += service_documents(subset_services, live_documents, self._services.get)
-        written = _to_written(documents, names)
-        translation = await asyncio.to_thread(translate_all, written)
-        owner_of = (
-            with_documented_services(translation, self._services, self._owner_of, self._home)
-            if self._home
-            else self._owner_of
-        )
-        foreign = find_foreign_documents(translation, owner_of)
-        if foreign or any(
-            owner_of(resource.metadata.name, resource.metadata.namespace) for resource in subset_services
-        ):
-            remaining = [resource for position, resource in enumerate(documents) if position not in foreign]
-            # Nor may a gateway's route take another namespace's service for the Service that is called like it.
-            names = ClusterNames(self._services, entries, owner_of, self._mesh_services, destinations, deleted)
-            written = _to_written(remaining, names)
-            translation = await asyncio.to_thread(translate_all, written)
-        migrated = frozenset(reference for reference, (_, resource) in resources.items() if may_take_over(resource))
+        self._deleted = {key: item for key, item in self._deleted.items() if now < item[0] + DELETED_GRACE_PERIOD}
+        deleted = [service for _, service in self._deleted.values()]
+        draft = await asyncio.to_thread(self._translate, list(self._documents), entries, deleted)
+        resources, binding, destinations = draft.resources, draft.binding, draft.destinations
         if self._gateways is not None and destinations is not None:
             await self._gateways.backends.require_ports(destinations.ports)
-        problems = await self._submit(written, migrated, versions)
-        is_refused = any(resource.refused for resource in problems)
-        await self._assign_addresses(translation)
-        problems = [*problems, *foreign.values(), *(binding.problems if binding is not None else ())]
+        problems = await self._submit(draft, versions)
+        is_refused = any(problem.refused for problem in problems)
+        await self._assign_addresses(draft.addresses)
+        problems = [*problems, *draft.foreign, *(binding.problems if binding is not None else ())]
         self._observed = {key: number for key, number in self._observed.items() if key in resources}
+        by_document: dict[Reference, list[Problem]] = {}
+        for problem in problems:
+            by_document.setdefault(problem.document, []).append(problem)
         for reference, (path, resource) in resources.items():
-            await self._report(path, resource, [problem for problem in problems if problem.document == reference])
+            await checkpoint()
+            await self._report(path, resource, by_document.get(reference, []))
         for problem in problems:
             target = problem.document
             subset_service = (
@@ -213,73 +188,73 @@ class ConfigEntrySync:
         self._last_sync = versions, now
         return not is_refused
 
-    def _live_documents(self) -> list[Resource]:
-        """Return all documents, the oldest first."""
-        resources = [resource for _, resource in self._documents if resource.metadata.deletion_timestamp is None]
-        return sorted(resources, key=lambda resource: (resource.metadata.creation_timestamp, resource.metadata.key))
+    def _translate(
+        self, present: list[tuple[str, Resource]], entries: dict[Key, Any], deleted: list[Service]
+    ) -> "_Draft":
+        """Translate all documents, the oldest first. That takes long: call it in a thread."""
+        present.sort(key=lambda item: (item[1].metadata.creation_timestamp, item[1].metadata.key))
+        resources = {
+            _reference_to(resource): (path, resource) for path, resource in present if _is_mesh_document(resource)
+        }
+        documents = [_content(item) for _, item in resources.values() if item.metadata.deletion_timestamp is None]
+        destinations = binding = None
+        live_documents = [item for _, item in present if item.metadata.deletion_timestamp is None]
+        if self._gateways is not None:
+            is_experimental = self._documents.annotations(f"httproutes.{GATEWAY_API}").get(CHANNEL) == "experimental"
+            binding = self._gateways.bind(live_documents, is_experimental)
+            destinations = Destinations(self._services, self._gateways.backends, binding.istio)
+            documents += binding.documents
+        names = ClusterNames(self._services, entries, self._owner_of, self._mesh_services, destinations, deleted)
+        subset_services = list(names.parts())
+        documents += service_documents(subset_services, live_documents, self._services.get)
+        written = _to_written(documents, names)
+        translation = translate_all(written)
+        owner_of = self._owner_of
+        if self._home:
+            owner_of = with_documented_services(translation, self._services, self._owner_of, self._home)
+        foreign = find_foreign_documents(translation, owner_of)
+        if foreign or any(owner_of(service.metadata.name, service.metadata.namespace) for service in subset_services):
+            remaining = [document for position, document in enumerate(documents) if position not in foreign]
+            # Nor may a gateway's route take another namespace's service for the Service that is called like it.
+            names = ClusterNames(self._services, entries, owner_of, self._mesh_services, destinations, deleted)
+            written = _to_written(remaining, names)
+            translation = translate_all(written)
+        migrated = {reference for reference, (_, resource) in resources.items() if may_take_over(resource)}
+        submission = encode_submission(f"kubernetes/{self._kubernetes}", written, migrated)
+        addresses = routed_addresses(translation, self._services, self._mesh_services)
+        return _Draft(resources, submission, list(foreign.values()), addresses, binding, destinations)
 
     def trigger(self) -> None:
         """Sync again: something that documents depend on has changed."""
         self._changed.set()
 
-    async def _submit(
-        self, written: Sequence[SourceDocument], migrated: frozenset[Reference], versions: object
-    ) -> list[Problem]:
+    async def _submit(self, draft: "_Draft", versions: object) -> list[Problem]:
         """Send the documents to the servers, unless they and the entries' `versions` are as before; returns the
         documents' problems.
         """
-
-        def encoded() -> tuple[bytes, bytes]:
-            body = {
-                "Source": f"kubernetes/{self._kubernetes}",
-                "Prune": True,
-                "Documents": [
-                    {
-                        "Document": written_document.value,
-                        "Names": written_document.names.results,
-                        "Migrate": read_reference(written_document.value) in migrated,
-                    }
-                    for written_document in written
-                    if isinstance(written_document.names, RecordingNames)
-                ],
-            }
-            raw = msgspec.json.encode(body)
-            return raw, hashlib.blake2b(raw).digest()
-
-        raw, digest = await asyncio.to_thread(encoded)
-        digest += repr(versions).encode()
+        submission = draft.submission
+        digest = submission.digest, versions
         if self._submitted[0] == digest:
             return self._submitted[1]
-        reply = await self._cluster.put("/v1/config-documents", msgspec.Raw(raw))
+        reply = await self._cluster.put("/v1/config-documents", msgspec.Raw(submission.body))
         if "Changes" not in reply:
             raise ClusterError(
                 400,
-                "; ".join(written_document["Reason"] for written_document in reply["Problems"][:MAX_LOGGED_REASONS]),
+                "; ".join(problem["Reason"] for problem in reply["Problems"][:MAX_LOGGED_REASONS]),
             )
         for change in reply["Changes"]:
+            await checkpoint()
             verb = "deleted" if change["After"] is None else "wrote"
             log.info("%s a configuration entry: %s/%s", verb, change["Kind"], change["Name"])
-        references = [read_reference(written_document.value) or _NO_REFERENCE for written_document in written]
-        problems = [
-            Problem(
-                references[written_document["Position"]],
-                written_document["Field"],
-                written_document["Reason"],
-                written_document["Refused"],
-                code=written_document["Code"],
-            )
-            for written_document in reply["Problems"]
-            if written_document["Position"] >= 0
-        ]
+        problems = submission.problems(reply["Problems"])
         if reply["Changes"]:
             self.trigger()  # What services speak decides where routes of others may lead.
         else:
             self._submitted = digest, problems
         return problems
 
-    async def _assign_addresses(self, translation: Translation) -> None:
+    async def _assign_addresses(self, addresses: dict[str, str]) -> None:
         """Assign the cluster IPs of Services without Pods to their mesh services, for transparent proxies."""
-        addresses = routed_addresses(translation, self._services, self._mesh_services)
         self._addresses = {name: address for name, address in self._addresses.items() if addresses.get(name) == address}
         for name in addresses.keys() - self._addresses.keys():
             body = {"Service": name, "ManualVIPs": [addresses[name]]}
@@ -301,6 +276,7 @@ class ConfigEntrySync:
     async def _report(self, path: str, resource: Resource, problems: list[Problem]) -> None:
         """Report the result in a document's status, or by an event."""
         text = "; ".join(f"{problem.field} {problem.reason}".strip() for problem in problems)
+        text = f"spec {resource.defect}" if resource.defect else text
         if not path.startswith(f"/apis/{GROUP}/"):
             if text:
                 await self._events.warn(resource.kind, resource.api_version, resource.metadata, "NotTranslated", text)
@@ -317,7 +293,24 @@ class ConfigEntrySync:
             self._observed[reference] = resource.metadata.generation
 
 
-_NO_REFERENCE = Reference("", "", "", "")
+class _Draft(NamedTuple):
+    """The result of a translation, before the servers have it."""
+
+    resources: dict[Reference, tuple[str, Resource]]
+    """The documents that are about the mesh, with the paths of their kinds."""
+    submission: Submission
+    foreign: list[Problem]
+    addresses: dict[str, str]
+    binding: Binding | None
+    destinations: Destinations | None
+
+
+def _content(resource: Resource) -> dict[str, Any]:
+    """Return what the servers keep of a document: nothing else that changes makes them compile all again."""
+    metadata = resource.metadata
+    about = {"name": metadata.name, "namespace": metadata.namespace, "creationTimestamp": metadata.creation_timestamp}
+    spec = {"spec": resource.defect or resource.spec} if resource.defect or resource.spec else {}
+    return {"metadata": about, "kind": resource.kind, "apiVersion": resource.api_version, **spec}
 
 
 def _to_written(documents: Sequence[Any], names: Names) -> list[SourceDocument]:

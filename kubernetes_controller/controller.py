@@ -12,7 +12,9 @@ from typing import TypeVar
 
 import msgspec
 
+from eventloop import memory
 from eventloop.tasks import Tasks
+from eventloop.watchdog import WATCHDOG
 from kubernetes_controller.access_control import Reviewer, allow_logins, is_acl_enabled
 from kubernetes_controller.api import KubernetesApi, KubernetesError
 from kubernetes_controller.cluster import ClusterApi, ClusterError
@@ -109,7 +111,10 @@ class Controller:
     async def run(self) -> None:
         """Run until cancelled."""
         namespace = self._api.access.namespace
+        memory.freeze_startup_objects()
+        WATCHDOG.start()
         try:
+            self._tasks.keep("collecting old garbage", memory.keep_collecting)
             for informer in (
                 self._namespaces,
                 self._accounts,
@@ -140,6 +145,7 @@ class Controller:
             identity = os.environ.get("POD_NAME") or f"{os.uname().nodename}-{os.getpid()}"
             await LeaderElector(self._api, namespace, NAME, identity).run(self._run_as_leader)
         finally:
+            WATCHDOG.stop()
             await self._tasks.close()
             await self._webhook.stop()
             await self._cluster.close()

@@ -5,6 +5,7 @@ import contextlib
 from collections.abc import Callable, Iterator
 from typing import Generic, Protocol, TypeVar
 
+from eventloop.fairness import checkpoint
 from kubernetes_controller.api import KubernetesApi, KubernetesError
 from kubernetes_controller.objects import Metadata
 
@@ -60,24 +61,33 @@ class Informer(Generic[T]):
         return False
 
     @contextlib.contextmanager
-    def subscribe(self, handler: "Handler[T]") -> Iterator[None]:
-        """Call a handler for every present object, and for every change while the block lasts."""
+    def subscribe(self, handler: "Handler[T]", present: bool = True) -> Iterator[None]:
+        """Call a handler for every change while the block lasts, and first for every `present` object."""
         self._handlers.append(handler)
         try:
-            for item in self:
+            for item in self if present else ():
                 handler(None, item)
             yield
         finally:
             self._handlers.remove(handler)
 
+    async def replay(self, handler: "Handler[T]") -> None:
+        """Call a handler for every present object, without holding the event loop; changes go on meanwhile."""
+        for key in list(self._objects):
+            await checkpoint()
+            if (item := self._objects.get(key)) is not None:
+                handler(None, item)
+
     async def run(self) -> None:
         """Watch until cancelled."""
         listed_keys: set[Key] | None = None
         async for change in self._api.watch(self.path, self._kind, **self._options):
+            await checkpoint()
             if change.kind == "LISTING":
                 listed_keys = set()
             elif change.kind == "SYNCED":
                 for key in self._objects.keys() - (listed_keys or set()):
+                    await checkpoint()
                     self._store(key, None)
                 listed_keys = None
                 self.synced.set()

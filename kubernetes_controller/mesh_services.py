@@ -43,6 +43,8 @@ class MeshServices:
             after = min(proxy["DestinationServiceName"] for proxy in proxies), frozenset(port["Name"] for port in ports)
         if after != before:
             self._names[key], self._ports[key] = after
+            if not registrations:
+                del self._names[key], self._ports[key]
             self._on_change()
 
     def name(self, key: Key) -> str:

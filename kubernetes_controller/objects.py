@@ -4,6 +4,11 @@ import datetime
 from typing import Any
 
 import msgspec
+from msgspec.structs import force_setattr
+
+from model.codec import MAX_DEPTH, is_nested_deeper
+
+_LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration"
 
 
 def timestamp() -> str:
@@ -28,6 +33,9 @@ class Metadata(_Read, frozen=True):
     labels: dict[str, str] = {}
     annotations: dict[str, str] = {}
     finalizers: list[str] = []
+
+    def __post_init__(self) -> None:
+        self.annotations.pop(_LAST_APPLIED, None)  # A second copy of the whole object.
 
     @property
     def key(self) -> tuple[str, str]:
@@ -220,10 +228,29 @@ class ServiceAccount(_Read, frozen=True):
 
 
 class Resource(_Read, frozen=True):
-    """An object of a kind that is translated as a whole."""
+    """An object of a kind that is translated as a whole.
+
+    A definition without a schema admits anything, and one object that cannot be decoded would end the watch of all.
+    So `spec` and `status` are always made dicts, and `defect` says why the spec is empty.
+    """
 
     metadata: Metadata
     kind: str = ""
     api_version: str = ""
-    spec: dict[str, Any] = {}
-    status: dict[str, Any] = {}
+    spec: Any = {}
+    status: Any = {}
+    defect: Any = msgspec.field(default="", name="lictor.io/defect")
+
+    def __post_init__(self) -> None:
+        defect = "" if self.spec is None else _defect(self.spec)
+        force_setattr(self, "defect", defect)
+        if defect or self.spec is None:
+            force_setattr(self, "spec", {})
+        if _defect(self.status):
+            force_setattr(self, "status", {})
+
+
+def _defect(value: Any) -> str:
+    if not isinstance(value, dict):
+        return "must be an object"
+    return "is nested too deeply" if is_nested_deeper(value, MAX_DEPTH - 1) else ""

@@ -71,6 +71,11 @@ def node_name(node: str) -> str:
     return f"{node}-virtual"
 
 
+def instance_id(pod: Pod, service: str) -> ID:
+    """Return where the catalog has a Pod as a service in the mesh."""
+    return node_name(pod.spec.node_name), f"{pod.metadata.name}-{service}"
+
+
 def compose_registrations(
     service: Service,
     slices: Iterable[EndpointSlice],
@@ -131,7 +136,7 @@ def _mesh_registrations(
     labels = [(key, value) for key, value in pod.metadata.labels.items() if METADATA_KEY.fullmatch(key)]
     fixed_meta = {**settings.meta, **origin_metadata(service, pod)}
     meta = {**dict(labels[: MAX_PAIRS - len(fixed_meta)]), **fixed_meta}
-    service_id, proxy_name = f"{pod.metadata.name}-{name}", f"{name}-sidecar-proxy"
+    service_id, proxy_name = instance_id(pod, name)[1], f"{name}-sidecar-proxy"
     common: dict[str, Any] = {"Address": address, "Meta": meta, "Tags": list(settings.tags)}
     proxy: dict[str, Any] = {
         "DestinationServiceName": name,

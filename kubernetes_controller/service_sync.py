@@ -5,24 +5,26 @@ compared: registrations that others deleted are restored, and stale ones of ours
 """
 
 import asyncio
+import contextlib
 import hashlib
 import itertools
 import json
 import logging
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any
 from urllib.parse import quote
 
 import msgspec
 
+from eventloop.fairness import checkpoint
 from kubernetes_controller import alone
 from kubernetes_controller.annotations import SERVICE, Defaults, PodSettings, parse_annotations
 from kubernetes_controller.cluster import ClusterApi, ClusterError
 from kubernetes_controller.events import EventRecorder
 from kubernetes_controller.gateways.backends import Backends
 from kubernetes_controller.identities import ServiceOwners
-from kubernetes_controller.informer import Informer, Key
+from kubernetes_controller.informer import Handler, Informer, Key
 from kubernetes_controller.installed_gateways import InstalledGateways
 from kubernetes_controller.mesh_services import MeshServices
 from kubernetes_controller.objects import EndpointSlice, Metadata, Pod, Service
@@ -34,6 +36,7 @@ from kubernetes_controller.registrations import (
     Problem,
     Registrations,
     compose_registrations,
+    instance_id,
 )
 from kubernetes_controller.transparency import describe_exception
 from kubernetes_controller.work_queue import WorkQueue
@@ -43,6 +46,8 @@ log = logging.getLogger("lictor.kubernetes")
 COMPARE_INTERVAL = 60.0
 MAX_CONCURRENT_WRITES = 32
 """Registrations of one Service that are written concurrently."""
+PIECE = 50
+"""Endpoints whose registrations are composed in one turn of the event loop."""
 NOTE_PREFIX = "lictor"
 """How the notes of our checks begin; the Kubernetes cluster and a digest of what was registered follow."""
 _LEGACY_NOTE = re.compile(f"{NOTE_PREFIX} [0-9a-f]{{16}}")
@@ -93,6 +98,7 @@ class ServiceSync:
         """Slices by Service."""
         self._services_of_pod: dict[Key, set[Key]] = {}
         """Services by Pod."""
+        self._selectors = alone.Selectors()
         self._desired: dict[Key, Registrations] = {}
         self._owners: dict[ID, Key] = {}
         """Which Service a registration comes from."""
@@ -114,25 +120,29 @@ class ServiceSync:
     def _service_changed(self, before: Service | None, after: Service | None) -> None:
         service = after or before
         assert service is not None
+        self._selectors.update(before, after)
         self._queue.add(service.metadata.key)
 
     def _slice_changed(self, before: EndpointSlice | None, after: EndpointSlice | None) -> None:
-        for endpoint_slice in (before, after):
-            if endpoint_slice is not None:
-                key = endpoint_slice.service
-                slices = self._slices.setdefault(key, {})
-                slices.pop(endpoint_slice.metadata.key, None)
-                if endpoint_slice is after:
-                    slices[endpoint_slice.metadata.key] = endpoint_slice
-                    for endpoint in endpoint_slice.endpoints or ():
-                        if endpoint.target_ref is not None:
-                            pod = endpoint.target_ref.namespace, endpoint.target_ref.name
-                            self._services_of_pod.setdefault(pod, set()).add(key)
-                            if alone.key_of(pod) in self._desired:
-                                self._queue.add(alone.key_of(pod))
-                elif not slices:
-                    del self._slices[key]
-                self._queue.add(key)
+        if before is not None:
+            slices = self._slices.get(before.service, {})
+            slices.pop(before.metadata.key, None)
+            if not slices:
+                self._slices.pop(before.service, None)
+            for pod in _pods_of(before):
+                # A slice may still list a Pod after its end.
+                if self._informers.pods.get(pod) is None and pod in self._services_of_pod:
+                    self._services_of_pod[pod].discard(before.service)
+                    if not self._services_of_pod[pod]:
+                        del self._services_of_pod[pod]
+            self._queue.add(before.service)
+        if after is not None:
+            self._slices.setdefault(after.service, {})[after.metadata.key] = after
+            for pod in _pods_of(after):
+                self._services_of_pod.setdefault(pod, set()).add(after.service)
+                if alone.key_of(pod) in self._desired:
+                    self._queue.add(alone.key_of(pod))
+            self._queue.add(after.service)
 
     def _pod_changed(self, before: Pod | None, after: Pod | None) -> None:
         pod = after or before
@@ -147,9 +157,8 @@ class ServiceSync:
     def _needs_synthetic_service(self, pod: Pod) -> bool:
         """Return whether a Pod is in the mesh without a Service."""
         services = self._services_of_pod.get(pod.metadata.key, ())
-        return not any(key in self._slices for key in services) and alone.needs_synthetic_service(
-            pod, self._informers.services
-        )
+        is_listed = any(key in self._slices for key in services)
+        return not is_listed and alone.is_in_mesh(pod) and not any(self._selectors.selecting(pod))
 
     # Registering
 
@@ -159,14 +168,16 @@ class ServiceSync:
         await informers.wait_until_synced()
         for service in sorted(informers.services, key=lambda item: item.metadata.creation_timestamp):
             self._queue.add(service.metadata.key)  # In this order: of several with one name, the oldest gets it.
-        for pod in informers.pods:
-            if self._needs_synthetic_service(pod):
-                self._queue.add(alone.key_of(pod.metadata.key))
-        with (
-            informers.slices.subscribe(self._slice_changed),
-            informers.services.subscribe(self._service_changed),
-            informers.pods.subscribe(self._pod_changed),
-        ):
+        self._slices, self._selectors = {}, alone.Selectors()  # After a failure, changes have been missed.
+        with contextlib.ExitStack() as stack:
+            handlers: Iterable[tuple[Informer[Any], Handler[Any]]] = (
+                (informers.services, self._service_changed),
+                (informers.slices, self._slice_changed),
+                (informers.pods, self._pod_changed),
+            )
+            for informer, handler in handlers:
+                stack.enter_context(informer.subscribe(handler, present=False))
+                await informer.replay(handler)
             await self._read_catalog()
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._queue.run())
@@ -183,16 +194,22 @@ class ServiceSync:
             slices = [synthetic_slice]
         desired: Registrations = {}
         problems: list[Problem] = []
-        pods: list[tuple[Pod, PodSettings]] = []
+        pods: list[tuple[Pod, tuple[str, ...]]] = []
 
         def wanted_of(pod: Pod) -> PodSettings:
-            pods.append((pod, parse_annotations(pod, self._defaults)))
-            return pods[-1][1]
+            settings = parse_annotations(pod, self._defaults)
+            pods.append((pod, settings.problems))
+            return settings
 
         if service is not None:
-            desired, problems = compose_registrations(
-                service, slices, self._informers.pods.get, wanted_of, self._options, self._identities
-            )
+            for piece in _pieces(slices):
+                await checkpoint()
+                registrations, obstacles = compose_registrations(
+                    service, piece, self._informers.pods.get, wanted_of, self._options, self._identities
+                )
+                for service_id, body in registrations.items():
+                    desired.setdefault(service_id, body)
+                problems += obstacles
             await self._identities.write_grants()
             if standalone_pod is None:
                 self._mesh_services.update(key, desired)
@@ -224,9 +241,11 @@ class ServiceSync:
                 if service_id in other_registrations:  # Two Services have the same Pods under one name.
                     self._queue.add(other_key)
         for problem in problems:
+            await checkpoint()
             await self._report(problem)
-        for pod, settings in pods:
-            for text in settings.problems:
+        for pod, texts in pods:
+            await checkpoint()
+            for text in texts:
                 await self._events.warn("Pod", "v1", pod.metadata, "IgnoredAnnotation", text)
             if text := describe_exception(pod.metadata.annotations):
                 await self._events.warn("Pod", "v1", pod.metadata, "NotTransparent", text)
@@ -300,23 +319,21 @@ class ServiceSync:
         if service == account:
             return False
         names = {name for _, name in self._services_of_pod.get(pod.metadata.key, ())}
-        names.update(candidate.metadata.name for candidate in alone.selecting_services(pod, self._informers.services))
+        names.update(self._selectors.selecting(pod))
         return account in names or any(self._identities.is_granted(pod, name) for name in names)
 
     def registration_obstacle(self, pod: Pod) -> str:
         """Return why a Pod is not in the catalog; "" if it is, as far as is known here."""
         services = self._services_of_pod.get(pod.metadata.key, set())
-        chosen = parse_annotations(pod, self._defaults).kubernetes_service
+        settings = parse_annotations(pod, self._defaults)
+        chosen = settings.kubernetes_service
         if chosen and chosen not in {name for _, name in services}:
             return f"no Service {chosen!r}, which its annotation kubernetes-service names, leads to it"
         keys = [*services, alone.key_of(pod.metadata.key)]
         if error := next(filter(None, map(self._queue.error, keys)), ""):
             return f"the servers do not register it: {error}"
-        registered = any(
-            body["Service"]["Meta"].get("pod-uid") == pod.metadata.uid
-            for key in keys
-            for body in self._desired.get(key, {}).values()
-        )
+        names = {settings.service, pod.spec.service_account_name, *(name for _, name in services)}
+        registered = any(instance_id(pod, name) in self._desired.get(key, ()) for key in keys for name in names)
         return "" if registered else "it is not in the catalog, and the event NotRegistered says why"
 
     # Comparing
@@ -366,7 +383,8 @@ class ServiceSync:
                             service_id[0],
                         )
                         await self._remove(service_id)
-                for key, desired in self._desired.items():
+                for key, desired in list(self._desired.items()):
+                    await checkpoint()
                     if key in self._rejected or any(
                         self._written_digests.get(service_id) != self._desired_digests.get(service_id)
                         for service_id in desired
@@ -387,6 +405,7 @@ class ServiceSync:
         in_use: set[tuple[str, ...]] = set()
         tokens = await self._cluster.get("/v1/acl/tokens", authmethod=self._identities.method) or ()
         for token in sorted(tokens, key=lambda service_identity: int(service_identity["CreateIndex"]), reverse=True):
+            await checkpoint()
             metadata = _parse_proxy_metadata(token.get("Description", ""))
             pod = _pod_metadata(metadata)
             if pod is None:
@@ -408,6 +427,22 @@ class ServiceSync:
             if is_gone or is_foreign or proxy in in_use:
                 await self._cluster.call("DELETE", f"/v1/acl/token/{token['AccessorID']}")
             in_use.add(proxy)
+
+
+def _pods_of(endpoint_slice: EndpointSlice) -> Iterator[Key]:
+    targets = (endpoint.target_ref for endpoint in endpoint_slice.endpoints or ())
+    return ((target.namespace, target.name) for target in targets if target is not None)
+
+
+def _pieces(slices: list[EndpointSlice]) -> list[list[EndpointSlice]]:
+    """Return the endpoints of a Service in lists of one small slice; one empty list if it has none."""
+    pieces = [
+        [msgspec.structs.replace(whole, endpoints=whole.endpoints[start : start + PIECE])]
+        for whole in slices
+        if whole.endpoints
+        for start in range(0, len(whole.endpoints), PIECE)
+    ]
+    return pieces or [[]]
 
 
 def _parse_proxy_metadata(description: str) -> dict[str, Any]:

@@ -4,6 +4,7 @@ import asyncio
 import time
 from collections.abc import Callable
 
+from eventloop.fairness import checkpoint
 from kubernetes_controller.annotations import TRANSPARENT_STATUS
 from kubernetes_controller.events import EventRecorder
 from kubernetes_controller.informer import Informer
@@ -49,6 +50,7 @@ class StartupMonitor:
         waiting = {pod.metadata.uid: pod for pod in self._pods if waiting_container(pod)}
         self._waiting_since = {uid: self._waiting_since.get(uid, now) for uid in waiting}
         for uid, pod in waiting.items():
+            await checkpoint()
             if now - self._waiting_since[uid] >= self._patience:
                 await self._events.warn("Pod", "v1", pod.metadata, REASON, self._describe(pod))
 

@@ -6,6 +6,8 @@ import random
 from collections.abc import Awaitable, Callable, Hashable
 from typing import Generic, TypeVar
 
+from eventloop.fairness import checkpoint
+
 log = logging.getLogger("lictor.kubernetes")
 
 K = TypeVar("K", bound=Hashable)
@@ -63,6 +65,7 @@ class WorkQueue(Generic[K]):
 
     async def _run_worker(self) -> None:
         while True:
+            await checkpoint()
             key = next((pending for pending in self._pending if pending not in self._running), None)
             if key is None:
                 self._wakeup.clear()

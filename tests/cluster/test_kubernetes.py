@@ -559,6 +559,25 @@ def test_documents_are_judged_as_entries_are(kubernetes: ControlPlane) -> None:
     kubernetes.kubectl("delete", "servicesplitter,servicedefaults", "--all")
 
 
+def test_bad_documents_stop_no_others(kubernetes: ControlPlane) -> None:
+    """Also not after a controller has listed them anew."""
+    head = '{"apiVersion": "networking.istio.io/v1", "kind": "VirtualService", "metadata": {"name": "%s"}, %s}'
+    bad = {
+        "word": ('"spec": "word", "status": 7', "spec must be an object"),
+        "deep": ('"spec": ' + '{"a":' * 5000 + "1" + "}" * 5000, "spec is nested too deeply"),
+        "large": (f'"spec": {{"hosts": ["large"], "comment": "{"x" * 1_000_000}"}}', "and may have 524288"),
+    }
+    for name, (content, _) in bad.items():
+        path = "/apis/networking.istio.io/v1/namespaces/default/virtualservices"
+        kubernetes.kubectl("create", "--raw", path, "-f", "-", text=head % (name, content))
+    for _, reason in bad.values():
+        kubernetes.until(lambda reason=reason: reason in events(kubernetes, "NotTranslated"), f"an event: {reason}")
+    kubernetes.kubectl("delete", "pods", "-n", "lictor", "-l", "app.kubernetes.io/component=controller")
+    kubernetes.apply(entry("ServiceDefaults", "good", {"protocol": "http"}))
+    kubernetes.until(lambda: condition(kubernetes, "servicedefaults", "good")["status"] == "True", "it is written")
+    kubernetes.kubectl("delete", "virtualservices,servicedefaults", "--all", "--wait=false")
+
+
 def test_deleting_the_manifests_leaves_nothing(kubernetes: ControlPlane) -> None:
     kubernetes.kubectl("delete", "deployment", "--all")
     kubernetes.kubectl("delete", "--ignore-not-found", "-f", "-", text=manifests())  # Nobody remembers the flags.
