@@ -30,6 +30,7 @@ from kubernetes_controller.installed_gateways import InstalledGateways
 from kubernetes_controller.leader_election import LeaderElector
 from kubernetes_controller.mesh_services import MeshServices
 from kubernetes_controller.objects import EndpointSlice, Namespace, Pod, Service, ServiceAccount
+from kubernetes_controller.ownership import Ownership, owned_by
 from kubernetes_controller.peering.sync import PeeringSync
 from kubernetes_controller.registrations import Options
 from kubernetes_controller.secrets import ensure_secret
@@ -143,7 +144,8 @@ class Controller:
             log.info("serving the webhook: port=%d transparent=%s", port, str(is_transparent).lower())
             self._tasks.keep("telling the API server of the webhooks", lambda: self._publish_webhooks(authority))
             identity = os.environ.get("POD_NAME") or f"{os.uname().nodename}-{os.getpid()}"
-            await LeaderElector(self._api, namespace, NAME, identity).run(self._run_as_leader)
+            owners = owned_by(self._accounts.get((namespace, NAME)))
+            await LeaderElector(self._api, namespace, NAME, identity, owners).run(self._run_as_leader)
         finally:
             WATCHDOG.stop()
             await self._tasks.close()
@@ -225,6 +227,8 @@ class Controller:
             tasks.keep("keeping the permissions of gateways up to date", lambda: installed.run(meshed.synced))
         peerings = PeeringSync(self._api, self._cluster, documents, kubernetes, self._settings.peering)
         tasks.keep("keeping peerings up to date", peerings.run)
+        ownership = Ownership(self._api, services, self._accounts, NAME, self._settings.show_in)
+        tasks.keep("giving owners to what is created", ownership.run)
         if self._settings.show_in:
             importer = ServiceImporter(
                 self._api, self._cluster, self._sources.services, self._settings.show_in, options.tag

@@ -4,7 +4,7 @@ import asyncio
 import datetime
 import logging
 import random
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
 from kubernetes_controller.api import KubernetesApi, KubernetesError
@@ -22,11 +22,14 @@ RETRY_PERIOD = 2.0
 class LeaderElector:
     """Competes for one lease; `identity` is the candidate's name."""
 
-    def __init__(self, api: KubernetesApi, namespace: str, name: str, identity: str) -> None:
+    def __init__(
+        self, api: KubernetesApi, namespace: str, name: str, identity: str, owners: Sequence[Any] = ()
+    ) -> None:
         self._api = api
         self._collection = f"/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases"
         self._name = name
         self._identity = identity
+        self._owners = {"ownerReferences": owners} if owners else {}
         self._observed: tuple[Any, float] = (None, 0.0)
         """The lease's last spec, and since when it has been the same, by our own clock."""
 
@@ -98,7 +101,7 @@ class LeaderElector:
         return {
             "apiVersion": "coordination.k8s.io/v1",
             "kind": "Lease",
-            "metadata": metadata,
+            "metadata": metadata | self._owners,
             "spec": {
                 "holderIdentity": self._identity,
                 "leaseDurationSeconds": LEASE_DURATION,

@@ -20,6 +20,10 @@ class _Read(msgspec.Struct, rename="camel", frozen=True, omit_defaults=True):
     """Base of what is read. Kubernetes leaves out what is empty."""
 
 
+class OwnerReference(_Read, frozen=True, gc=False):
+    """The owner of an object; only that there is one is read."""
+
+
 class Metadata(_Read, frozen=True):
     """The metadata of an object."""
 
@@ -33,6 +37,7 @@ class Metadata(_Read, frozen=True):
     labels: dict[str, str] = {}
     annotations: dict[str, str] = {}
     finalizers: list[str] = []
+    owner_references: tuple[OwnerReference, ...] = ()
 
     def __post_init__(self) -> None:
         self.annotations.pop(_LAST_APPLIED, None)  # A second copy of the whole object.

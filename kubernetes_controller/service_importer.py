@@ -21,6 +21,8 @@ log = logging.getLogger("lictor.kubernetes")
 
 LABEL = "consul"
 """Of the Services that were made here; consul-k8s has the same, so they can be taken over."""
+ROLE = "lictor-services"
+"""The Role and RoleBinding by which they are written."""
 _NAME = re.compile(r"[a-z]([a-z0-9-]{0,61}[a-z0-9])?")
 BLOCKING_WAIT = "55s"
 RETRY_INTERVAL = 3.0

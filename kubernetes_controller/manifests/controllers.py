@@ -10,9 +10,9 @@ from kubernetes_controller.manifests import gateways, parts
 from kubernetes_controller.manifests.resources import PLURALS
 from kubernetes_controller.manifests.values import SECRET, TemplateValues
 from kubernetes_controller.manifests.yaml_text import Conditional, document, documents_if
+from kubernetes_controller.service_importer import ROLE as IMPORTER_ROLE
 from mesh.documents.consul import GROUP
 
-IMPORTER_ROLE = "lictor-services"
 PEERING_ROLE = "lictor-peering"
 REVIEWER = "lictor-token-review"
 SYSTEM = ("kube-system", "kube-public", "kube-node-lease")
@@ -47,7 +47,12 @@ def documents(values: TemplateValues) -> Iterator[str]:
         ],
         namespace,
     )
-    shown = [parts.rule("Shows the catalog's other services to Pods.", "core", "services", "create patch delete")]
+    shown = [
+        parts.rule("Shows the catalog's other services to Pods.", "core", "services", "create patch delete"),
+        parts.rule(
+            "Lets this right go with the installation.", parts.RBAC, "roles rolebindings", "patch", [IMPORTER_ROLE]
+        ),
+    ]
     yield from documents_if(
         values.shows, [parts.rights("", IMPORTER_ROLE, namespace, shown, values.show_in, account=NAME)]
     )
@@ -87,6 +92,7 @@ def _cluster_rules(values: TemplateValues) -> Iterator[Any]:
     yield rule("Documents that make configuration entries.", " ".join(api_groups()), "*", _READ)
     yield rule("What became of them.", GROUP, "*/status", "patch")
     yield rule("Removes the finalizers that consul-k8s has left.", GROUP, " ".join(PLURALS), "patch")
+    yield rule("The owner of what it creates in other namespaces.", parts.RBAC, "clusterroles", "get", [NAME])
     configurations = "mutatingwebhookconfigurations validatingwebhookconfigurations"
     needs = "Tells the API server by which authority it knows the webhooks."
     yield rule(needs, "admissionregistration.k8s.io", configurations, "get update", [NAME])

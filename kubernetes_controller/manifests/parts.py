@@ -7,7 +7,7 @@ from kubernetes_controller.manifests.values import SECRET
 from kubernetes_controller.manifests.yaml_text import Commented, Conditional, document
 
 NAME, COMPONENT = "app.kubernetes.io/name", "app.kubernetes.io/component"
-_RBAC = "rbac.authorization.k8s.io"
+RBAC = "rbac.authorization.k8s.io"
 
 
 def metadata(name: str, namespace: str = "", component: str = "") -> dict[str, Any]:
@@ -48,7 +48,7 @@ def rights(
     """
     kind = "Role" if namespace else "ClusterRole"
     object_metadata = metadata(name, namespace)
-    role = {"apiVersion": f"{_RBAC}/v1", "kind": kind, "metadata": object_metadata, "rules": rules}
+    role = {"apiVersion": f"{RBAC}/v1", "kind": kind, "metadata": object_metadata, "rules": rules}
     return document(comment, role) + binding("", kind, name, account or name, account_namespace, namespace)
 
 
@@ -58,10 +58,10 @@ def binding(comment: str, kind: str, role: str, account: str, account_namespace:
     return document(
         comment,
         {
-            "apiVersion": f"{_RBAC}/v1",
+            "apiVersion": f"{RBAC}/v1",
             "kind": f"{'Role' if namespace else 'ClusterRole'}Binding",
             "metadata": metadata(name, namespace),
-            "roleRef": {"apiGroup": _RBAC, "kind": kind, "name": role},
+            "roleRef": {"apiGroup": RBAC, "kind": kind, "name": role},
             "subjects": [{"kind": "ServiceAccount", "name": account, "namespace": account_namespace}],
         },
     )

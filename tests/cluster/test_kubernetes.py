@@ -165,15 +165,32 @@ def test_pods_call_each_other_through_the_mesh(kubernetes: ControlPlane) -> None
         assert kubernetes.until(lambda: ask(5000), "shop reaches web") == "hello from web"
 
 
-def test_a_pod_without_a_service_is_in_the_mesh(kubernetes: ControlPlane) -> None:
+JOB = """
+apiVersion: v1
+kind: ServiceAccount
+metadata: {name: batch}
+---
+apiVersion: batch/v1
+kind: Job
+metadata: {name: batch}
+spec:
+  template:
+    metadata: {annotations: {consul.hashicorp.com/connect-inject: "true"}}
+    spec:
+      serviceAccountName: batch
+      restartPolicy: OnFailure
+      containers: [{name: job, image: curl, command: [curl, --silent, --fail, "http://web"]}]
+"""
+
+
+def test_a_job_without_a_service_is_in_the_mesh_and_completes(kubernetes: ControlPlane) -> None:
+    need_program("curl")
     sources = [{"name": name, "action": "allow"} for name in ("batch", "shop")]
     kubernetes.apply(entry("ServiceIntentions", "web", {"destination": {"name": "web"}, "sources": [*sources, LEGACY]}))
-    account, _, deployment = workload("batch", "batch", connect_service_upstreams="web:5000").split("\n---\n")
-    kubernetes.apply(f"{account}\n---\n{deployment}")
-    rolled_out(kubernetes, "deployment", "batch-1")
-    with kubernetes.inside(pod_of(kubernetes, "batch")):
-        assert kubernetes.until(lambda: ask(5000), "it reaches web") == "hello from web"
-    kubernetes.kubectl("delete", "deployment", "batch-1", "--wait=false")
+    kubernetes.apply(JOB)
+    kubernetes.until(lambda: kubernetes.get("job", "batch")["status"]["succeeded"], "it completes")
+    assert kubernetes.pod_log("batch", "job") == "hello from web"
+    kubernetes.kubectl("delete", "job", "batch", "--wait=false")
 
 
 def secret(kubernetes: ControlPlane, name: str, key: str) -> str:
@@ -582,12 +599,21 @@ def test_deleting_the_manifests_leaves_nothing(kubernetes: ControlPlane) -> None
     kubernetes.kubectl("delete", "deployment", "--all")
     kubernetes.kubectl("delete", "--ignore-not-found", "-f", "-", text=manifests())  # Nobody remembers the flags.
     leaves_nothing(kubernetes)
+    assert "lictor" not in kubernetes.kubectl("get", "namespaces")
 
 
 def leaves_nothing(kubernetes: ControlPlane) -> None:
-    kinds = "ns,crd,clusterrole,clusterrolebinding,mutatingwebhookconfiguration,validatingwebhookconfiguration,pv"
-    names = kubernetes.kubectl("get", kinds, "-o", "name") + kubernetes.kubectl("get", "all,secret,pvc,lease", "-A")
-    assert "lictor" not in names and "consul.hashicorp.com" not in names
+    """Wait until nothing is left but what Kubernetes puts into every namespace."""
+    kinds = "crd,clusterrole,clusterrolebinding,mutatingwebhookconfiguration,validatingwebhookconfiguration,pv"
+    kinds += ",all,secret,pvc,lease,role,rolebinding"
+
+    def is_empty() -> bool:
+        columns = "custom-columns=:.kind,:.metadata.namespace,:.metadata.name,:.spec.externalName"
+        rows = kubernetes.kubectl("get", kinds, "-A", "-o", columns).splitlines()
+        assert not [row for row in rows if "lictor" in row or "consul" in row]
+        return True
+
+    kubernetes.until(is_empty, "nothing is left")
 
 
 def test_helm_installs_and_removes_the_same(kubernetes: ControlPlane, tmp_path: Path) -> None:
@@ -601,13 +627,18 @@ def test_helm_installs_and_removes_the_same(kubernetes: ControlPlane, tmp_path: 
         assert not done.returncode, done.stderr
         return done.stdout
 
-    chart = ["--set=server.replicas=1", "--create-namespace"]
+    chart = ["--set=server.replicas=1,connectInject.replicas=1", "--create-namespace"]
     run("install", *chart, "lictor", "./chart")
     assert kubernetes.get("statefulset", "lictor-server", "-n", "lictor")["spec"]["replicas"] == 1
-    run("upgrade", *chart, "--set=connectInject.replicas=1", "lictor", "./chart")
+    run("upgrade", *chart, "--set=apiGateway.enabled=true", "lictor", "./chart")
+    define(kubernetes)
+    kubernetes.apply(GATEWAY)
+    gateway = "-n", "lictor", "-l", "app.kubernetes.io/component=gateway"
+    kubernetes.until(lambda: kubernetes.get("services", *gateway)[0]["metadata"]["ownerReferences"], "a gateway runs")
     run("uninstall", "lictor")
-    kubernetes.kubectl("delete", "namespace", "lictor")
+    kubernetes.kubectl("delete", "gatewayclass", "lictor")
     leaves_nothing(kubernetes)
+    kubernetes.kubectl("delete", "-f", "-", text=GATEWAY)
 
 
 def test_servers_may_run_outside_the_cluster(kubernetes: ControlPlane, tmp_path: Path) -> None:
@@ -634,7 +665,7 @@ def test_servers_may_run_outside_the_cluster(kubernetes: ControlPlane, tmp_path:
             command = [*DYING, *LICTOR, "agent", f"-config-file={tmp_path}/server.json"]
             server = subprocess.Popen(command, stdout=log, stderr=log)
         try:
-            kubernetes.kubectl("create", "namespace", "lictor")
+            kubernetes.apply('{"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "lictor"}}')
             made = [f"--from-file=ca.crt={tmp_path}/consul-agent-ca.pem", f"--from-file={tmp_path}/token"]
             kubernetes.kubectl("-n", "lictor", "create", "secret", "generic", "lictor", *made)
             earlier = [f"--from-literal={key}={value}" for key, value in generate_authority().items()]

@@ -24,10 +24,12 @@ async def submit(cluster: Written, **contents: str) -> tuple[set[str], submissio
     return {change.key[1] for change in cluster.submit(parse_submission(sent.body).submission).changes}, sent
 
 
+def nested(depth: int) -> str:
+    return '"spec": {"a": ' + "[" * depth + r'"}]\""' + "]" * depth + "}"
+
+
 @pytest.mark.parametrize(
-    "content",
-    ['"spec": [], "status": "x"', *XX depth in (70, 9000))],
-    ids=["no object", "deep", "too deep for Python"],
+    "content", ['"spec": [], "status": "x"', nested(70), nested(9000)], ids=["no object", "deep", "too deep for Python"]
 )
 async def test_a_document_that_cannot_be_read(content: str) -> None:
     cluster = Written()
