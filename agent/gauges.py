@@ -65,7 +65,7 @@ def _update_leader_gauges(server: Server, metrics: Metrics) -> None:
     catalog = store.catalog
     for name, count in (
         ("nodes", len(catalog.nodes)),
-        ("services", len(catalog.service_names()[0])),
+        ("services", len(catalog.instances.index_values("name"))),
         ("service_instances", len(catalog.instances)),
         ("kv_entries", len(store.kv.entries)),
     ):

@@ -7,6 +7,7 @@ import msgspec
 from agent.http.described import CAS, DC, ROWS, Operation
 from agent.http.numbers import unsigned
 from agent.http.routing import ApiRequest, ApiResponse, HttpError, meta_headers, route
+from model.budget import charge
 from model.config_entry_input import parse_entry
 from model.gojson import JsonError, parse_json, to_json
 from model.structs.config_rpc import (
@@ -20,6 +21,9 @@ from model.structs.config_rpc import (
     kind_of,
 )
 from model.weak_decode import WeakError
+
+_ENTRY_COST = 80
+"""Of the event loop's budget, for each entry in a list."""
 
 
 def shown(entry: Any) -> Any:
@@ -67,7 +71,7 @@ async def read(request: ApiRequest) -> ApiResponse:
         return await request.answer(
             "ConfigEntry.ListAll",
             ConfigEntryListAllRequest(**request.query_options()),
-            lambda reply: request.json([shown(entry) for entry in reply.entries or []], reply),
+            lambda reply: request.json(_shown_list(reply.entries or []), reply),
         )
     if kind not in KINDS_TO_READ:
         raise HttpError(500, f"invalid config entry kind: {kind}")
@@ -76,7 +80,7 @@ async def read(request: ApiRequest) -> ApiResponse:
         return await request.answer(
             "ConfigEntry.List",
             ConfigEntryQuery(kind=kind, **options),
-            lambda reply: request.json([shown(entry) for entry in reply.entries or []], reply),
+            lambda reply: request.json(_shown_list(reply.entries or []), reply),
         )
 
     def respond(reply: ConfigEntryResponse) -> ApiResponse:
@@ -86,6 +90,11 @@ async def read(request: ApiRequest) -> ApiResponse:
         return request.json(shown(reply.entry), reply)
 
     return await request.answer("ConfigEntry.Get", ConfigEntryQuery(kind=kind, name=name, **options), respond)
+
+
+def _shown_list(entries: list[Any]) -> list[Any]:
+    charge(_ENTRY_COST * len(entries))
+    return [shown(entry) for entry in entries]
 
 
 @route(

@@ -51,6 +51,8 @@ MAX_ATTEMPTS = 10
 
 BATCH_SIZE = 100
 """Rows of metadata that are proposed concurrently."""
+_BYTES_PER_COST = 3
+"""Bytes of documents and records that are compiled for one unit of the event loop's budget."""
 
 
 class _ConcurrentChange(Exception):
@@ -75,7 +77,7 @@ async def apply_documents(context: Context, args: ConfigDocumentsRequest) -> Con
         for _ in range(MAX_ATTEMPTS):
             await context.raft.read_barrier()  # Apply everything that an earlier leader committed.
             try:
-                outcome, rows = await _compile(context, authz, submitted)
+                outcome, rows = await _compile(context, authz, submitted, len(args.body))
             except Rejected as rejected:
                 for key in rejected.concerned:
                     require_read(authz, *key)
@@ -126,9 +128,9 @@ Rows = Mapping[str, str | None]
 """Rows of metadata by their keys; None for one to delete."""
 
 
-async def _compile(context: Context, authz: Authorizer, submitted: ParsedSubmission) -> tuple[Outcome, Rows]:
-    """Compile all documents: return the changes, with the rows of documents and records. Raises Rejected,
-    RpcError.
+async def _compile(context: Context, authz: Authorizer, submitted: ParsedSubmission, size: int) -> tuple[Outcome, Rows]:
+    """Compile all documents: return the changes, with the rows of documents and records. `size` is that of the
+    request. Raises Rejected, RpcError.
     """
     store = context.fsm.store
 
@@ -150,8 +152,9 @@ async def _compile(context: Context, authz: Authorizer, submitted: ParsedSubmiss
         rows |= {record_key(key): encode_record(item) for key, item in outcome.records.items() if item is not None}
         return pickle.dumps((outcome, rows), pickle.HIGHEST_PROTOCOL)
 
+    size += sum(len(row.value) for row in store.metadata.rows.rows())
     try:
-        raw = await run_or_offload(compile_pickled)
+        raw = await run_or_offload(compile_pickled, size / _BYTES_PER_COST)
     except Unanswered as error:
         raise RpcError(f"the documents cannot be compiled: {error}") from None
     result: tuple[Outcome, Rows] = await asyncio.to_thread(pickle.loads, raw)

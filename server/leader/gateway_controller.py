@@ -5,6 +5,7 @@ import time
 
 from eventloop.offload import Unanswered, run_or_offload
 from mesh.gateway_binding import BOUND_KINDS, Changes, bind
+from model.budget import charge
 from model.errors import RpcError
 from model.gotime import GoTime
 from model.structs.api_gateway import BoundAPIGatewayConfigEntry
@@ -18,6 +19,9 @@ log = logging.getLogger("lictor.leader")
 
 PERIOD = 600.0
 RETRY = 1.0
+
+_ENTRY_COST = 20
+"""Of the event loop's budget, for each gateway, route and certificate."""
 
 
 class GatewayController:
@@ -51,6 +55,7 @@ class GatewayController:
         def compute_changes() -> tuple[Changes, frozenset[Topic]]:
             lookup_watch = Watch()
             rows = [row for kind in BOUND_KINDS for row in entries.list_kind(kind, lookup_watch)[0]]
+            charge(_ENTRY_COST * len(rows))
             return bind(rows, entries.lookup(lookup_watch), now), frozenset(lookup_watch.topics)
 
         concurrent_changes = ChangesDuringRead(store.watches)

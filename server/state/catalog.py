@@ -409,22 +409,7 @@ class Catalog(CatalogTables):
 
     def records(self) -> list[Record]:
         """Each node, followed by a record for each of its services and checks."""
-        return [
-            Record(
-                CommandType.REGISTER, RegisterRequest, lambda: list(self._registrations()), self._load, _to_registration
-            )
-        ]
-
-    def _registrations(self) -> Iterator[tuple[Node, NodeService | None, HealthCheck | None]]:
-        for _, catalog in sorted(self.imported.items()):
-            yield from catalog._registrations()
-        for node in self.nodes.rows():
-            key = node.node.lower()
-            yield node, None, None
-            for instance in self.instances.find_by("node", key):
-                yield node, instance.service, None
-            for check in self.checks.find_by("node", key):
-                yield node, None, check
+        return [Record(CommandType.REGISTER, RegisterRequest, lambda: _Captured(self), self._load, _to_registration)]
 
     def _load(self, request: RegisterRequest) -> None:
         if request.peer_name != self.peer:
@@ -470,6 +455,29 @@ def _to_node(request: RegisterRequest) -> Node:
 
 def _list_checks(request: RegisterRequest) -> list[HealthCheck]:
     return [*([request.check] if request.check else ()), *(request.checks or ())]
+
+
+class _Captured:
+    """The rows of a catalog and of its imports. They are put in order when they are read, which may be in a thread."""
+
+    def __init__(self, catalog: Catalog) -> None:
+        self._imported = [_Captured(imported) for _, imported in sorted(catalog.imported.items())]
+        self._nodes = catalog.nodes.snapshot()
+        self._instances = catalog.instances.snapshot()
+        self._checks = catalog.checks.snapshot()
+
+    def __iter__(self) -> Iterator[tuple[Node, NodeService | None, HealthCheck | None]]:
+        for imported in self._imported:
+            yield from imported
+        parts: dict[str, list[tuple[NodeService | None, HealthCheck | None]]] = {}
+        for instance in self._instances:
+            parts.setdefault(instance.node.lower(), []).append((instance.service, None))
+        for check in self._checks:
+            parts.setdefault(check.node.lower(), []).append((None, check))
+        for node in self._nodes:
+            yield node, None, None
+            for service, node_check in parts.pop(node.node.lower(), ()):
+                yield node, service, node_check
 
 
 def _to_registration(row: tuple[Node, NodeService | None, HealthCheck | None]) -> object:

@@ -94,6 +94,15 @@ def test_filters_over_all_rows(agent: Agent) -> None:
     assert not held(agent, begin)
 
 
+def test_a_thousand_documents(tmp_path: Path) -> None:
+    about = {"apiVersion": "consul.hashicorp.com/v1alpha1", "kind": "ServiceResolver", "spec": {"connectTimeout": "1s"}}
+    documents = [{"Document": {**about, "metadata": {"name": f"s{number}"}}} for number in range(1000)]
+    with dev_agent(tmp_path) as small:  # A large state sends all of this to a child anyway.
+        assert small.json("PUT", "/v1/config-documents", {"Documents": documents})["Written"]
+        assert small.json("PUT", "/v1/config-documents", {"Documents": documents[:1]})["Written"]
+        assert not held(small, 0)
+
+
 def test_every_route_that_takes_a_body(agent: Agent) -> None:
     begin = agent.log.stat().st_size
     size = 1 << 20
