@@ -254,22 +254,21 @@ class ConfigEntrySync:
         return problems
 
     async def _assign_addresses(self, addresses: dict[str, str]) -> None:
-        """Assign the cluster IPs of Services without Pods to their mesh services, for transparent proxies."""
-        self._addresses = {name: address for name, address in self._addresses.items() if addresses.get(name) == address}
-        for name in addresses.keys() - self._addresses.keys():
-            body = {"Service": name, "ManualVIPs": [addresses[name]]}
+        """Assign cluster IPs to services that may have no Pods, for transparent proxies. Those that are no longer
+        needed are taken back: Kubernetes gives them to other Services.
+        """
+        for name in {name for name, _ in addresses.items() ^ self._addresses.items()}:
+            body = {"Service": name, "ManualVIPs": [addresses[name]] if name in addresses else []}
             try:
-                if (await self._cluster.put("/v1/internal/service-virtual-ip", body))["Found"]:
-                    self._addresses[name] = addresses[name]
+                is_found = (await self._cluster.put("/v1/internal/service-virtual-ip", body))["Found"]
             except ClusterError as error:
                 if error.status == 0:
                     raise
-                log.warning(
-                    "cannot set the virtual address of a service: service=%s address=%s error=%s",
-                    name,
-                    addresses[name],
-                    error,
-                )
+                log.warning("cannot set the virtual address of a service: service=%s error=%s", name, error)
+                continue
+            self._addresses.pop(name, None)
+            if is_found and name in addresses:
+                self._addresses[name] = addresses[name]
 
     # Reporting
 

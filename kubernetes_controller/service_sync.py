@@ -203,13 +203,13 @@ class ServiceSync:
 
         if service is not None:
             for piece in _pieces(slices):
-                await checkpoint()
                 registrations, obstacles = compose_registrations(
                     service, piece, self._informers.pods.get, wanted_of, self._options, self._identities
                 )
                 for service_id, body in registrations.items():
                     desired.setdefault(service_id, body)
                 problems += obstacles
+                await checkpoint()  # Not before: names are claimed in the order of the queue.
             await self._identities.write_grants()
             if standalone_pod is None:
                 self._mesh_services.update(key, desired)

@@ -132,6 +132,8 @@ async def _compile(context: Context, authz: Authorizer, submitted: ParsedSubmiss
     """Compile all documents: return the changes, with the rows of documents and records. `size` is that of the
     request. Raises Rejected, RpcError.
     """
+    from mesh.documents.compiler import compile_entries  # Nobody else needs it; each child would import it anew.
+
     store = context.fsm.store
 
     def compile_pickled() -> bytes:
@@ -142,8 +144,6 @@ async def _compile(context: Context, authz: Authorizer, submitted: ParsedSubmiss
         entries, _ = store.config_entries.list_kind()
         present = {key_of(entry): entry for entry in entries if kind_of(entry) != BOUND}
         state = State(documents, records, present, context.acl.settings.allows_connections, context.datacenter)
-        from mesh.documents.compiler import compile_entries  # Nobody else needs it.
-
         outcome = compile_entries(state, submitted.submission, lambda entry: _may_write(authz, entry))
         rows = {
             document_key(item): None if document is None else encode_document(document)

@@ -186,3 +186,18 @@ async def test_a_policy_stays_while_its_service_is_replaced(monkeypatch: pytest.
         kubernetes.tell(POLICIES % "v1beta1", "ADDED", policy("c"))
         assert await servers.next() == ["a", "b", "c"]
         assert servers.selected == []
+
+
+async def test_addresses_are_assigned_once_and_taken_back() -> None:
+    sent = []
+
+    class Assigning:
+        async def put(self, path: str, body: Any) -> Any:
+            sent.append(body["ManualVIPs"])
+            return {"Found": True}
+
+    unused: Any = None
+    entries = ConfigEntrySync(unused, cast(ClusterApi, Assigning()), unused, unused, unused, "", unused, "")
+    for addresses in ({"web": "10.96.0.9"}, {"web": "10.96.0.9"}, {"web": "10.96.0.8"}, {}, {}):
+        await entries._assign_addresses(addresses)
+    assert sent == [["10.96.0.9"], ["10.96.0.8"], []]
