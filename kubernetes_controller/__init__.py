@@ -10,6 +10,7 @@
     documents                     the watches of all documents; config_entry_sync makes entries of them
     peering, gateways             PeeringAcceptors and PeeringDialers; the Gateway API
     installed_gateways            mesh, ingress and terminating gateways: their registrations and permissions
+    ownership                     owners for what is created here, so that uninstalling removes it
     cluster                       the servers' HTTP API
     manifests                     everything as YAML (pure)
     controller                    puts it all together

@@ -18,6 +18,7 @@ from urllib.parse import quote
 import msgspec
 
 from eventloop.fairness import checkpoint
+from eventloop.memory import release_gradually
 from kubernetes_controller import alone
 from kubernetes_controller.annotations import SERVICE, Defaults, PodSettings, parse_annotations
 from kubernetes_controller.cluster import ClusterApi, ClusterError
@@ -220,6 +221,7 @@ class ServiceSync:
                 key, service, slices, self._informers.pods.get
             )
             desired, problems = desired | gateways, problems + obstacles
+        await checkpoint()
         before = self._desired.pop(key, {})
         if service is not None:
             self._desired[key] = desired
@@ -230,9 +232,10 @@ class ServiceSync:
         removed = [service_id for service_id in before.keys() - desired.keys() if self._owners.get(service_id) == key]
         for service_id in removed:
             del self._owners[service_id]  # At once: what cannot be removed now is removed when the catalog is compared.
-        refused = await self._put_all(
-            [(service_id, body) for service_id, body in desired.items() if self._owners[service_id] == key]
-        )
+        owned = [(service_id, body) for service_id, body in desired.items() if self._owners[service_id] == key]
+        release_gradually(list(before.values()))
+        del before
+        refused = await self._put_all(owned)
         for service_id in removed:
             if service_id in self._owners:
                 continue  # Another Service has it now.

@@ -12,6 +12,7 @@ from typing import Any
 
 import msgspec
 
+from eventloop.memory import release_gradually
 from eventloop.offload import Unanswered, run_or_offload
 from mesh.api_gateway_rules import BOUND
 from mesh.documents.state import Outcome, Rejected, State, SubmissionProblem
@@ -95,7 +96,10 @@ async def apply_documents(context: Context, args: ConfigDocumentsRequest) -> Con
             changed = {change.key for change in written}
             unchanged = [key for key in outcome.unchanged if key not in changed]
             outcome = outcome._replace(changes=written, unchanged=unchanged)
-            return await _reply(submitted, outcome, [*outcome.problems, *rejections])
+            reply = await _reply(submitted, outcome, [*outcome.problems, *rejections])
+            parts = submitted.submission.documents, outcome.documents, outcome.records, outcome.concerned
+            release_gradually([*written, *(item for part in parts for item in part.values())])
+            return reply
     raise RpcError("others change the same configuration entries all the time; try again")
 
 
