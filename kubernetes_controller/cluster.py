@@ -50,6 +50,11 @@ class ClusterApi:
         """Return a path's JSON; None for 404. Raises ClusterError."""
         return await self.call("GET", path, **query)
 
+    async def get_items(self, path: str) -> list[msgspec.Raw]:
+        """Return the items of a long list, to be decoded one by one. Raises ClusterError."""
+        items: list[msgspec.Raw] | None = (await self._request("GET", path, None, {}, list[msgspec.Raw]))[0]
+        return items or []
+
     async def put(self, path: str, body: Any, **query: str) -> Any:
         """Send a PUT request. Raises ClusterError."""
         return await self.call("PUT", path, body, **query)
@@ -66,7 +71,7 @@ class ClusterApi:
         """Send a request and return its JSON. Raises ClusterError."""
         return (await self._request(method, path, body, query))[0]
 
-    async def _request(self, method: str, path: str, body: Any, query: Mapping[str, str]) -> _Result:
+    async def _request(self, method: str, path: str, body: Any, query: Mapping[str, str], kind: Any = Any) -> _Result:
         headers = [("X-Consul-Token", self._token)] if self._token else []
         data = b"" if body is None else msgspec.json.encode(body)
         target = f"{path}?{urlencode(query)}" if query else path
@@ -82,7 +87,7 @@ class ClusterApi:
                     if response.status >= 400:
                         text = content[:1000].decode(errors="replace").strip()
                         raise ClusterError(response.status, text or f"{path} answered with {response.status}")
-                    return msgspec.json.decode(content) if content.strip() else None, index
+                    return msgspec.json.decode(content, type=kind) if content.strip() else None, index
             except (ExchangeError, TimeoutError) as error:
                 problem = f"{address}: {str(error) or type(error).__name__}"
                 self._addresses.append(self._addresses.pop(0))  # The next question goes to the next one first.

@@ -8,6 +8,7 @@ deleting one never waits for us.
 
 import asyncio
 import contextlib
+import hashlib
 import logging
 from collections.abc import Sequence
 from typing import Any, NamedTuple
@@ -90,8 +91,8 @@ class ConfigEntrySync:
         """The entries as they were at last, and when everything was looked at."""
         self._submitted: tuple[object, list[Problem]] = None, []
         """A digest of the documents and the entries as they were at last, and what was wrong with the documents."""
-        self._entries: dict[tuple[str, str, int], Any] = {}
-        """The entries as they were at last, by kind, name and index."""
+        self._entries: dict[bytes, Any] = {}
+        """The entries as they were at last, by the digests of their JSON."""
         self._deleted: dict[tuple[str, str], tuple[float, Service]] = {}
         """Services by namespace and name, and when they were deleted."""
         self._addresses: dict[str, str] = {}
@@ -139,10 +140,10 @@ class ConfigEntrySync:
     async def _read_entries(self) -> dict[Key, Any]:
         """Read all entries; those that have not changed are not parsed again."""
         entries = {}
-        for raw in await self._cluster.get("/v1/config/") or ():
+        for raw in await self._cluster.get_items("/v1/config/"):
             await checkpoint()
-            version = raw["Kind"], raw.get("Name", ""), raw["ModifyIndex"]
-            entries[version] = self._entries.get(version) or parse_entry(raw)
+            digest = hashlib.blake2b(raw, digest_size=16).digest()
+            entries[digest] = self._entries.get(digest) or parse_entry(msgspec.json.decode(raw))
         self._entries = entries
         return {key_of(entry): entry for entry in entries.values()}
 

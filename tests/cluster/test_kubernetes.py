@@ -636,9 +636,9 @@ def test_helm_installs_and_removes_the_same(kubernetes: ControlPlane, tmp_path: 
     gateway = "-n", "lictor", "-l", "app.kubernetes.io/component=gateway"
     kubernetes.until(lambda: kubernetes.get("services", *gateway)[0]["metadata"]["ownerReferences"], "a gateway runs")
     run("uninstall", "lictor")
-    kubernetes.kubectl("delete", "gatewayclass", "lictor")
+    kubernetes.until(lambda: not kubernetes.get("services,deployments", *gateway), "the gateway has gone with it")
+    kubernetes.kubectl("delete", "-f", "-", text=GATEWAY)  # The alias in its namespace is the Gateway's own.
     leaves_nothing(kubernetes)
-    kubernetes.kubectl("delete", "-f", "-", text=GATEWAY)
 
 
 def test_servers_may_run_outside_the_cluster(kubernetes: ControlPlane, tmp_path: Path) -> None:

@@ -73,7 +73,7 @@ class Servers:
         self.may_answer = asyncio.Event()
         self.may_answer.set()
 
-    async def get(self, path: str, **query: str) -> Any:
+    async def get_items(self, path: str) -> Any:
         self.asked.set()
         await self.may_answer.wait()
         return []

@@ -112,9 +112,9 @@ class Synced:
         (about, *_) = status.get("parents") or status.get("ancestors") or [status]
         return {one["type"]: one["reason"] for one in about["conditions"]}
 
-    async def get(self, path: str) -> Any:
+    async def get_items(self, path: str) -> Any:
         """List the entries, as the servers do."""
-        return [to_json(one) for one in self._written.entries.values()]
+        return [msgspec.json.encode(to_json(one)) for one in self._written.entries.values()]
 
     async def put(self, path: str, body: Any) -> Any:
         """Take the documents, as the servers do."""
