@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 
 from model.codec import pack
 from model.methods import METHODS
+from model.structs.base import Empty
 from model.structs.catalog import CheckServiceNode, Node
 from model.structs.catalog_rpc import IndexedCheckServiceNodes
 from rpc.messages import OWN_CALL, OutOfData, ValueReader, encode_body, encode_reply, encode_request, is_urgent
@@ -48,7 +49,7 @@ def test_replies_with_the_same_instances_keep_their_own_metadata() -> None:
 
 def test_urgent_calls_and_replies_are_known_by_their_first_bytes() -> None:
     for name, method in METHODS.items():
-        for message in (encode_request(1 << 40, name, method.args(), OWN_CALL), encode_reply(7, name, "", True)):
+        for message in (encode_request(1 << 40, name, Empty(), OWN_CALL), encode_reply(7, name, "", True)):
             assert is_urgent(bytearray(message)) == (method.is_urgent and len(name) < 32), name
     assert METHODS["KVS.Apply"].is_urgent and METHODS["Session.Renew"].is_urgent and not METHODS["KVS.Get"].is_urgent
     assert not any(is_urgent(bytearray(data)) for data in (b"", b"\xadServiceMethod", b"\xadServiceMethod\xa9KVS"))
