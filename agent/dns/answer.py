@@ -411,7 +411,7 @@ class Resolver:
         if address is None:
             return False
         allow_stale, datacenter = self.config.dns.allow_stale, self.config.datacenter
-        nodes_reply = await self._caller.call(
+        nodes_reply = await self._read(
             "Catalog.ListNodes", DCSpecificRequest(datacenter=datacenter, allow_stale=allow_stale)
         )
         zone = self._domain
@@ -421,7 +421,7 @@ class Resolver:
                 return True
         args = ServiceSpecificRequest(service_address=address, datacenter=datacenter, allow_stale=allow_stale)
         try:
-            services_reply = await self._caller.call("Catalog.ServiceNodes", args)
+            services_reply = await self._read("Catalog.ServiceNodes", args)
         except RpcError:
             return False
         for row in services_reply.service_nodes or ():

@@ -12,6 +12,7 @@ from model.structs.operator import SnapshotRequest
 from rpc.snapshot_stream import RESTORE, SAVE
 from server.endpoints.snapshot import handle_snapshot
 from server.raft.driver import LEADER_WAIT
+from server.raft.engine import SERVER_TIMEOUT
 from server.raft.errors import CorruptLog, RaftError
 from tests.simulation import writes
 from tests.simulation.clients import Clients
@@ -179,11 +180,11 @@ class Faults:
             await self.crash(victim)
             await self._last(seconds=LEADER_WAIT + 0.7)
 
-    async def _stand_still(self, victim: Machine, count: int) -> None:
+    async def _stand_still(self, victim: Machine, count: int, seconds: float = 0.0) -> None:
         processes, since = victim.processes[:count], self._datacenter.loop.now
         for process in processes:
             process.pause()
-        await self._last(victim)
+        await self._last(victim, seconds)
         self._send_burst()
         await asyncio.sleep(0.005)
         self._network.note_delay(since)
@@ -196,8 +197,8 @@ class Faults:
         await self._stand_still(victim, 2)
 
     async def hang(self, victim: Machine) -> None:
-        """An agent stands still, while its Raft engine goes on."""
-        await self._stand_still(victim, 1)
+        """An agent stands still, while its Raft engine goes on; sometimes until that one hands leadership over."""
+        await self._stand_still(victim, 1, SERVER_TIMEOUT + 1.5 if self._dice.random() < 0.05 else 0.0)
 
     async def wake_alone(self, victim: Machine) -> None:
         """A server goes on after a pause, and cannot hear that there is another leader."""

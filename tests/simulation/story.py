@@ -59,6 +59,7 @@ class Story:
             snapshot_interval=0,
             trailing_logs=dice.choice((0, 5)),
             trailing_bytes=0,
+            lease_reads=dice.random() < 0.15,
         )
         self.datacenter = Datacenter(self.loop, dice, raft, dice.choice(DNS_SETTINGS))
         self._clients = Clients(self.datacenter)
