@@ -13,7 +13,7 @@ TAKEOVER = 3.0
 class Judge:
     """Judges a history. No response may be from before the position `floor`, which all servers had reached.
 
-    `slack`: seconds by which a follower may mistake its age. `skew`: by how many seconds wall clocks ever differed.
+    `slack`: seconds by which a follower may mistake its age. `skew`: by how many seconds a wall clock was ever ahead.
     """
 
     def __init__(self, history: History, floor: int, slack: float, skew: float) -> None:
@@ -78,11 +78,10 @@ class Judge:
         history = self._history
         for position, name in history.expiries:
             session, ended = history.states[position - 1].sessions.get(name), history.states[position].now
-            for operation in history.operations if session is not None else ():
+            ttl = session.ttl if session is not None else 0.0
+            for operation in history.operations:
                 is_renewal = operation.outcome is True and operation.write.request.target.endswith(f"renew/{name}")
-                if (
-                    is_renewal or operation.outcome == name
-                ) and operation.began < ended < operation.began + session.ttl:  # type: ignore[union-attr]
+                if (is_renewal or operation.outcome == name) and operation.began < ended < operation.began + ttl:
                     raise Wrong("session TTL", f"the session expired at {ended:.3f}, after {operation}")
 
     def _check_key_ttls(self) -> None:
