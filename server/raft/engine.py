@@ -151,7 +151,8 @@ class Engine:
             self._disk,
         )
         self.core.commit = max(self.core.commit, snapshot.index)
-        self.core.now = clock()
+        # Whatever a leader tells from now on is no older than this, even if it waited during a pause.
+        self.core.now = self.core.leader_commit.told_at = clock()
         self._transport.find_address = self.find_address
         self._transport.accepts_peer = self.accepts_peer
         self._transport.on_message = self._on_peer_message

@@ -84,7 +84,7 @@ class SnapshotExchange:
             return
         self._host.note_leader_contact()
         # A long transfer must not look like silence.
-        core.step(m.Heartbeat(self._host.id, chunk.sender, chunk.term, 0, 0))
+        core.step(m.Heartbeat(self._host.id, chunk.sender, chunk.term, 0, 0, 0))
         self._host.wake()
         if self._storing or self._installing:
             return  # One at a time: the one before is being written or installed. The leader tries again.
