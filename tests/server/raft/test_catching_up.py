@@ -37,11 +37,16 @@ class SlowStorage(MemoryStorage):
         self.may_finish.wait(60)
 
 
-async def test_entries_do_not_overtake_a_snapshot_that_waits_for_the_disk() -> None:
-    storage, events = SlowStorage(), list[Any]()
+async def start_engine(storage: MemoryStorage, events: list[Any]) -> Engine:
     transport: Any = SimpleNamespace(send=lambda message: None, dialer=None, close=lambda: asyncio.sleep(0))
     engine = Engine("c", "", storage, MemorySnapshots(), transport, RaftConfig(), lambda n: 0, events.append)
     await engine.start()
+    return engine
+
+
+async def test_entries_do_not_overtake_a_snapshot_that_waits_for_the_disk() -> None:
+    storage, events = SlowStorage(), list[Any]()
+    engine = await start_engine(storage, events)
     try:
         engine.receive(m.AppendEntries("c", "a", 1, 0, 0, entries(1, 3), 0))
         engine.turn()
@@ -94,6 +99,17 @@ def test_heartbeats_that_waited_during_a_short_pause_are_not_taken_for_new() -> 
     for number, follower.now in enumerate((10.0, 10.125, 10.625, 10.625)):
         follower.step(m.Heartbeat("c", "a", 1, 5, number, 5))
     assert follower.leader_commit.told_at == 10.125
+
+
+async def test_the_first_heartbeat_is_only_known_to_be_newer_than_the_start(monkeypatch: pytest.MonkeyPatch) -> None:
+    now, events = 100.0, list[Any]()
+    monkeypatch.setattr("server.raft.engine.clock", lambda: now)
+    engine = await start_engine(MemoryStorage(), events)
+    now += 60.0
+    engine.receive(m.Heartbeat("c", "a", 1, 0, 1, 5))
+    await until(lambda: any(isinstance(event, link.EngineStats) for event in events))
+    await engine.stop()
+    assert next(event for event in events if isinstance(event, link.EngineStats)).leader_commit_at == 100.0
 
 
 async def test_a_state_ages_from_when_it_was_last_known_to_be_current(monkeypatch: pytest.MonkeyPatch) -> None:
