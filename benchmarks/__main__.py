@@ -8,10 +8,10 @@ import time
 
 import uvloop
 
-from benchmarks.measure import print_table
+from benchmarks.measure import LOST, print_table
 
 NAMES = (
-    *("answers", "consensus", "datacenter", "dns", "envoys", "failover", "gossip", "http", "pages", "pods"),
+    *("consensus", "datacenter", "dns", "envoys", "failover", "gossip", "http", "pages", "pods", "quick", "rest"),
     *("sidecars", "storage", "trouble", "watchers"),
 )
 """Modules of this package with a coroutine `run(full: bool) -> list[Figure]`."""
@@ -27,12 +27,17 @@ def main() -> None:
         parser.error(f"unknown benchmark {unknown[0]}; there are {', '.join(NAMES)}")
     # Ended from outside, it still ends the processes that it started.
     signal.signal(signal.SIGTERM, lambda number, frame: sys.exit(128 + number))
+    losses: list[str] = []
     for name in chosen.names or NAMES:
         module = importlib.import_module(f"benchmarks.{name}")
         print(f"{name}: {(module.__doc__ or '').partition(chr(10))[0]}", flush=True)
         begin = time.monotonic()
-        print_table(uvloop.run(module.run(chosen.full)))
+        figures = uvloop.run(module.run(chosen.full))
+        print_table(figures)
+        losses += [figure.name for figure in figures if figure.goal == LOST]
         print(f"({time.monotonic() - begin:.0f} s)\n", flush=True)
+    if losses:
+        sys.exit(f"worse than the last release: {'; '.join(losses)}")
 
 
 if __name__ == "__main__":

@@ -1,26 +1,29 @@
-"""Clusters of real processes on loopback: lictor's servers and etcd's, under one face.
+"""Clusters of real processes on loopback: lictor's, Consul's and etcd's, under one face.
 
 What is started here is ended here, by its process ID; the data lies in one temporary folder that goes with it.
 """
 
 import base64
 import contextlib
+import functools
 import http.client
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 from benchmarks.measure import free_ports
 
 START_SECONDS = 60.0
+C = TypeVar("C", bound="Cluster")
 
 
 def request(port: int, method: str, path: str, body: bytes | None = None, seconds: float = 30.0) -> tuple[int, bytes]:
@@ -45,6 +48,13 @@ def eventually(condition: Callable[[], Any], what: str, seconds: float = START_S
     raise RuntimeError(f"waited {seconds:.0f} s for {what}")
 
 
+@functools.cache
+def version_of(*command: str) -> str:
+    """Return the first version number that a command prints."""
+    match = re.search(r"\d+\.\d+\.\d+", subprocess.run(command, capture_output=True, text=True, check=True).stdout)
+    return match[0] if match else "?"
+
+
 class Cluster:
     """Members that are processes; `http[i]` is the port on which member i answers clients."""
 
@@ -54,6 +64,11 @@ class Cluster:
         self.folder = Path(tempfile.mkdtemp(prefix=f"lictor-bench-{self.name}-"))
         self.processes: list[subprocess.Popen[bytes] | None] = [None] * members
         self.http: list[int] = free_ports(members)
+
+    @property
+    def label(self) -> str:
+        """Its name in a table."""
+        return self.name
 
     def command(self, member: int) -> list[str]:
         """The words that start a member."""
@@ -119,18 +134,24 @@ class Cluster:
 
 
 class LictorCluster(Cluster):
-    """Servers of lictor; `settings` go into every member's configuration. Envoys are served at the ports `grpc`."""
+    """Servers of lictor, and behind them client agents; `settings` go into every member's configuration.
+
+    Envoys are served at the ports `grpc`. `program` runs another lictor than this tree's.
+    """
 
     name = "lictor"
+    closed_ports: tuple[str, ...] = ("grpc_tls", "https", "serf_wan")
 
-    def __init__(self, members: int = 3, **settings: Any) -> None:
+    def __init__(self, servers: int = 3, clients: int = 0, program: Sequence[str] = (), **settings: Any) -> None:
+        members = servers + clients
         super().__init__(members)
-        self.serf, self.server, dns, self.grpc = (free_ports(members) for _ in range(4))
+        self.program = tuple(program) or self.program
+        self.serf, self.server, self.dns, self.grpc = (free_ports(members) for _ in range(4))
+        bootstrap = {"bootstrap": True} if servers == 1 else {"bootstrap_expect": servers}
         for member in range(members):
             config = {
                 "node_name": f"s{member}",
                 "bind_addr": "127.0.0.1",
-                "server": True,
                 "data_dir": str(self.folder / f"data{member}"),
                 "log_level": "warn",
                 "retry_join": [f"127.0.0.1:{port}" for port in self.serf],
@@ -139,11 +160,11 @@ class LictorCluster(Cluster):
                     "http": self.http[member],
                     "serf_lan": self.serf[member],
                     "server": self.server[member],
-                    "dns": dns[member],
+                    "dns": self.dns[member],
                     "grpc": self.grpc[member],
-                    **dict.fromkeys(("grpc_tls", "https", "serf_wan"), -1),
+                    **dict.fromkeys(self.closed_ports, -1),
                 },
-                **({"bootstrap": True} if members == 1 else {"bootstrap_expect": members}),
+                **({"server": True, **bootstrap} if member < servers else {}),
                 **settings,
             }
             (self.folder / f"{member}.json").write_text(json.dumps(config))
@@ -212,27 +233,44 @@ class ConsulCluster(LictorCluster):
         """Whether Consul is there."""
         return bool(cls.program[0])
 
+    def __init__(self, servers: int = 3, clients: int = 0, **settings: Any) -> None:
+        self.version = version_of(*self.program, "version")
+        if tuple(map(int, self.version.split("."))) < (1, 14):
+            self.closed_ports = ("https", "serf_wan")
+        super().__init__(servers, clients, disable_update_check=True, **settings)
+
+    @property
+    def label(self) -> str:
+        """Its name and version."""
+        return f"Consul {self.version}"
+
 
 class EtcdCluster(Cluster):
-    """etcd with its defaults, written to through its JSON gateway."""
+    """etcd with its defaults, where ETCD names its program or the PATH has it."""
 
     name = "etcd"
+    program = os.environ.get("ETCD") or shutil.which("etcd") or ""
 
     def __init__(self, members: int = 3) -> None:
         super().__init__(members)
         self.peers = free_ports(members)
 
-    @staticmethod
-    def installed() -> bool:
-        """Whether etcd is there (Debian: apt install etcd-server)."""
-        return shutil.which("etcd") is not None
+    @classmethod
+    def installed(cls) -> bool:
+        """Whether etcd is there."""
+        return bool(cls.program)
+
+    @property
+    def label(self) -> str:
+        """Its name and version."""
+        return f"etcd {version_of(self.program, '--version')}"
 
     def command(self, member: int) -> list[str]:
         """The words of a static cluster."""
         client, peer = (f"http://127.0.0.1:{port}" for port in (self.http[member], self.peers[member]))
         cluster = ",".join(f"s{number}=http://127.0.0.1:{port}" for number, port in enumerate(self.peers))
         return [
-            *("etcd", "--name", f"s{member}", "--data-dir", str(self.folder / f"data{member}")),
+            *(self.program, "--name", f"s{member}", "--data-dir", str(self.folder / f"data{member}")),
             *("--listen-client-urls", client, "--advertise-client-urls", client),
             *("--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer),
             *("--initial-cluster", cluster, "--initial-cluster-state", "new", "--logger", "zap"),
@@ -240,7 +278,7 @@ class EtcdCluster(Cluster):
         ]
 
     def put(self, key: str, value: bytes) -> bytes:
-        """`POST /v3/kv/put`."""
+        """`POST /v3/kv/put`, at its JSON gateway."""
         pair = {"key": base64.b64encode(key.encode()).decode(), "value": base64.b64encode(value).decode()}
         body = json.dumps(pair).encode()
         return b"POST /v3/kv/put HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s" % (len(body), body)
@@ -268,7 +306,7 @@ class EtcdCluster(Cluster):
 
 
 @contextlib.contextmanager
-def running(cluster: Cluster) -> Iterator[Cluster]:
+def running(cluster: C) -> Iterator[C]:
     """A cluster that is up; it ends with the block."""
     try:
         for member in range(len(cluster.processes)):

@@ -1,22 +1,27 @@
 """What a committed write costs three servers together, at one client and at many, beside etcd in the same run.
 
-CPU time is that of all three server processes (user and system, from /proc), the load generator not counted. Both write
-values of 100 bytes to 10,000 keys in turn, with their data on the same disk and their default durability. Turns of the
-two alternate, so that what else the machine does meanwhile falls on both.
+CPU time is that of all processes of the three servers, the load generator not counted. All write values of 100 bytes to
+10,000 keys in turn, with their data on the same disk and their default durability. etcd is written to through gRPC, as
+its own clients do, and through its JSON gateway.
 """
 
+import contextlib
+import functools
 import itertools
+import statistics
+from collections.abc import Callable
 from typing import NamedTuple
 
 from benchmarks.clusters import Cluster, EtcdCluster, LictorCluster, running, value_of
-from benchmarks.http_load import load
-from benchmarks.measure import Figure, cpu_seconds, percentile
+from benchmarks.grpc_load import PutClient, put_request
+from benchmarks.http_load import Client, load
+from benchmarks.measure import Figure, alternate, percentile, precise_cpu_seconds
 
 KEYS = 10_000
 MANY = 64
 
 
-class _Cost(NamedTuple):
+class Cost(NamedTuple):
     """Of one write: CPU microseconds and flushes of all members; writes per second; the 99th percentile in ms."""
 
     cpu: float
@@ -25,77 +30,72 @@ class _Cost(NamedTuple):
     p99: float
 
 
-class _Writer:
-    """Makes writes to one cluster."""
+class Writer:
+    """Makes writes to one cluster; with `by_grpc` to etcd's own API."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster, by_grpc: bool = False) -> None:
         self.cluster = cluster
+        self.label = f"{cluster.label}, {'gRPC' if by_grpc else 'JSON'}"
+        self._put: Callable[[str, bytes], bytes] = put_request if by_grpc else cluster.put
+        self._protocol = PutClient if by_grpc else Client
         self._numbers = itertools.count()
 
-    def next_request(self) -> bytes:
+    def _next_request(self) -> bytes:
         number = next(self._numbers)
-        return self.cluster.put(f"bench/{number % KEYS}", value_of(number))
+        return self._put(f"bench/{number % KEYS}", value_of(number))
 
-    async def measure(self, total: int, clients: int, spread: bool) -> _Cost:
+    async def measure(self, total: int, clients: int, spread: bool = False) -> Cost:
+        """Make so many writes on the leader, or `spread` over all members."""
         cluster = self.cluster
         ports = cluster.http if spread else [cluster.http[cluster.leader()]]
         members = range(len(cluster.processes))
-        flushes = sum(cluster.flushes(member) for member in members)
-        before = cpu_seconds(cluster.pids)
-        result = await load(ports, self.next_request, total, clients)
-        cpu = cpu_seconds(cluster.pids) - before
-        flushes = sum(cluster.flushes(member) for member in members) - flushes
-        return _Cost(
-            cpu / total * 1e6, total / result.seconds, flushes / total, percentile(result.latencies, 0.99) * 1e3
-        )
-
-
-async def _rounds(writers: list[_Writer], total: int, clients: int, spread: bool, rounds: int) -> list[_Cost]:
-    """The middle of several turns for each writer, figure by figure."""
-    turns: list[list[_Cost]] = [[] for _ in writers]
-    for _ in range(rounds):
-        for number, writer in enumerate(writers):
-            turns[number].append(await writer.measure(total, clients, spread))
-    return [_Cost(*(percentile(column, 0.5) for column in zip(*costs, strict=True))) for costs in turns]
+        flushes = sum(map(cluster.flushes, members))
+        before = sum(map(precise_cpu_seconds, cluster.pids))
+        result = await load(ports, self._next_request, total, clients, self._protocol)
+        cpu = sum(map(precise_cpu_seconds, cluster.pids)) - before
+        flushes = sum(map(cluster.flushes, members)) - flushes
+        p99 = percentile(result.latencies, 0.99) * 1e3
+        return Cost(cpu / total * 1e6, total / result.seconds, flushes / total, p99)
 
 
 async def run(full: bool) -> list[Figure]:
     """Start the clusters, write, and tell what it cost."""
-    rounds, scale = (5, 4) if full else (3, 1)
+    return await (table(5, 24_000) if full else table(3, 6000))
+
+
+async def table(turns: int, writes: int) -> list[Figure]:
+    """Return the medians of some turns, of so many writes each where there are many clients."""
     figures: list[Figure] = []
-    etcd = EtcdCluster() if EtcdCluster.installed() else None
-    if etcd is None:
-        print("etcd is not installed (Debian: apt install etcd-server): lictor alone is measured")
-    with running(LictorCluster()) as lictor:
-        writers = [_Writer(lictor)]
-        try:
-            if etcd is not None:
-                for member in range(3):
-                    etcd.start(member)
-                writers.append(_Writer(etcd))
-            for writer in writers:
-                await writer.measure(2000, MANY, spread=True)  # Warm up.
-            for clients, total, spread in ((1, 300, False), (MANY, 6000, False), (MANY, 6000, True)):
-                costs = await _rounds(writers, total * scale, clients, spread, rounds)
-                figures += _figures(costs, clients, spread)
-        finally:
-            if etcd is not None:
-                etcd.close()
+    with contextlib.ExitStack() as stack:
+        writers = [Writer(stack.enter_context(running(LictorCluster())))]
+        if EtcdCluster.installed():
+            etcd = stack.enter_context(running(EtcdCluster()))
+            writers += [Writer(etcd, by_grpc=True), Writer(etcd)]
+        else:
+            print("etcd is not installed, and ETCD does not name it: lictor alone is measured")
+        for writer in writers:
+            await writer.measure(writes // 3, MANY, spread=True)  # Warm up.
+        for clients, total, spread in ((1, writes // 20, False), (MANY, writes, False), (MANY, writes, True)):
+            measures = [functools.partial(writer.measure, total, clients, spread) for writer in writers]
+            ours, *theirs = (
+                Cost(*map(statistics.median, zip(*costs, strict=True))) for costs in await alternate(measures, turns)
+            )
+            others = {writer.label: cost for writer, cost in zip(writers[1:], theirs, strict=True)}
+            figures += _figures(ours, others, clients, spread)
     return figures
 
 
-def _figures(costs: list[_Cost], clients: int, spread: bool) -> list[Figure]:
-    ours, theirs = costs[0], costs[1] if len(costs) > 1 else None
-    where = "on all members" if spread else "on the leader"
-    who = f"{clients} client{'s' if clients > 1 else ''} {where}"
-    goal = clients == MANY and not spread
+def _figures(ours: Cost, others: dict[str, Cost], clients: int, spread: bool) -> list[Figure]:
+    who = f"{clients} client{'s' if clients > 1 else ''} {'on all members' if spread else 'on the leader'}"
+    is_main = clients == MANY and not spread
     rows = (
-        ("CPU per write", "cpu", "us", "no more than etcd" if goal else ""),
-        ("writes per second", "rate", "/s", "no fewer than etcd" if goal else ""),
+        ("CPU per write", "cpu", "us", f"at most {0.8 if is_main else 0.9}"),
+        ("writes per second", "rate", "/s", "at least 1" if is_main else ""),
         ("log flushes per write, all members", "flushes", "", ""),
         ("99th percentile of a write", "p99", "ms", ""),
     )
     return [
-        Figure(f"{name}, {who}", getattr(ours, field), unit, getattr(theirs, field) if theirs else None, "etcd", target)
-        for name, field, unit, target in rows
+        Figure(f"{name}, {who}", getattr(ours, field), unit, getattr(cost, field, None), label, goal)
+        for name, field, unit, goal in rows
+        for label, cost in (others or {"": None}).items()
     ]

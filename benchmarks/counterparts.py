@@ -1,8 +1,8 @@
 """What any HTTP server in Python has to do, to measure beside: `python -m benchmarks.counterparts KIND PORT`.
 
-`bare` is the least there is, httptools' parser in a protocol on uvloop; `aiohttp` an application of one handler. Both
-answer `GET /N` with a constant body of N bytes and a few headers, and any other request with `true`. The bare one holds
-`GET /hold` until there is a `PUT /wake`, and tells at `GET /held` how many it holds. `echo` sends back every datagram.
+`bare` is the least there is, httptools' parser in a protocol on uvloop. It answers `GET /N` with a constant body of N
+bytes and a few headers, and any other request with `true`; it holds `GET /hold` until there is a `PUT /wake`, and tells
+at `GET /held` how many it holds. `echo` sends back every datagram.
 """
 
 import argparse
@@ -11,7 +11,6 @@ from typing import cast
 
 import httptools
 import uvloop
-from aiohttp import web
 
 HEADERS = {"X-Consul-Index": "12345", "X-Consul-KnownLeader": "true", "X-Consul-LastContact": "0"}
 _SHOWN = "".join(f"{name}: {value}\r\n" for name, value in HEADERS.items())
@@ -66,20 +65,6 @@ async def _serve_bare(port: int) -> None:
     await server.serve_forever()
 
 
-async def _handle(request: web.Request) -> web.Response:
-    await request.read()
-    return web.Response(body=body_of(request.path), content_type="application/json", headers=HEADERS)
-
-
-async def _serve_aiohttp(port: int) -> None:
-    application = web.Application(client_max_size=1 << 30)
-    application.router.add_route("*", "/{path:.*}", _handle)
-    runner = web.AppRunner(application, access_log=None)
-    await runner.setup()
-    await web.TCPSite(runner, "127.0.0.1", port, backlog=1024).start()
-    await asyncio.Event().wait()
-
-
 class _Echo(asyncio.DatagramProtocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.DatagramTransport, transport)
@@ -96,10 +81,10 @@ async def _serve_echo(port: int) -> None:
 def main() -> None:
     """Serve until killed."""
     parser = argparse.ArgumentParser()
-    parser.add_argument("kind", choices=("bare", "aiohttp", "echo"))
+    parser.add_argument("kind", choices=("bare", "echo"))
     parser.add_argument("port", type=int)
     chosen = parser.parse_args()
-    serve = {"bare": _serve_bare, "aiohttp": _serve_aiohttp, "echo": _serve_echo}[chosen.kind]
+    serve = {"bare": _serve_bare, "echo": _serve_echo}[chosen.kind]
     uvloop.run(serve(chosen.port))
 
 

@@ -7,7 +7,7 @@ loses its leader several times; the killed member comes back before the next rou
 import asyncio
 import time
 
-from benchmarks.clusters import Cluster, EtcdCluster, LictorCluster, running, value_of
+from benchmarks.clusters import Cluster, EtcdCluster, LictorCluster, running, value_of, version_of
 from benchmarks.measure import Figure, percentile
 
 RETRY_SECONDS = 0.01
@@ -59,6 +59,7 @@ async def run(full: bool) -> list[Figure]:
     """Kill leaders of clusters with the default settings, with the fastest ones, and of etcd."""
     rounds = 20 if full else 5
     theirs = await _outages(EtcdCluster(), rounds) if EtcdCluster.installed() else None
+    etcd = f"etcd {version_of(EtcdCluster.program, '--version')}" if theirs else ""
     figures = []
     for multiplier, goal in ((5, 2000), (1, 500)):
         times = await _outages(LictorCluster(performance={"raft_multiplier": multiplier}), rounds)
@@ -70,7 +71,7 @@ async def run(full: bool) -> list[Figure]:
                     percentile(times, share) * 1e3,
                     "ms",
                     percentile(theirs, share) * 1e3 if theirs else None,
-                    "etcd",
+                    etcd,
                     f"less than {goal} ms",
                 )
             )

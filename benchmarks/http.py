@@ -1,11 +1,11 @@
 """What an HTTP request costs one server that keeps its data on disk: CPU time, and memory.
 
-Each row is the middle of some turns, in which lictor and a bare HTTP server take turns; that one answers the same
-number of bytes and does nothing else, so it shows what the machine and the event loop cost by themselves. Consul's
-figures were measured elsewhere.
+Each row is the median of some turns beside a bare HTTP server, which answers the same number of bytes and does nothing
+else, so it shows what the machine and the event loop cost by themselves; and beside Consul, if that is there.
 """
 
 import contextlib
+import functools
 import json
 import statistics
 import subprocess
@@ -13,8 +13,8 @@ import sys
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from benchmarks.clusters import Cluster, LictorCluster, eventually, request, running
-from benchmarks.measure import Figure, cpu_seconds, free_ports, resident_bytes
+from benchmarks.clusters import Cluster, ConsulCluster, LictorCluster, eventually, request, running
+from benchmarks.measure import Figure, alternate, free_ports, precise_cpu_seconds, resident_bytes
 from benchmarks.workload import Workload, drive, has_wrk
 
 HALF = "half of Consul's"
@@ -25,34 +25,31 @@ LIMITS = {"limits": {"http_max_conns_per_client": 1_000_000}}
 
 
 class Row(NamedTuple):
-    """One kind of request; `consul` in CPU microseconds, None where there is no figure."""
+    """One kind of request."""
 
     name: str
     work: Workload
     clients: int
-    consul: float | None
-    goal: str
+    goal: str = ""
 
 
 READS = (
-    Row("KV get, 64 connections", Workload(path="/v1/kv/bench"), 64, 54, HALF),
-    Row("KV get, 1 connection", Workload(path="/v1/kv/bench"), 1, 89, HALF),
-    Row("KV get, 1,000 keys in turn, 64 connections", Workload(path="/v1/kv/list/k%d", modulus=1000), 64, 54, HALF),
-    Row("KV get, ?consistent (never kept), 64 connections", Workload(path="/v1/kv/bench?consistent"), 64, 54, ""),
-    Row("KV list of 1,000 keys", Workload(path="/v1/kv/list/?recurse"), 16, 690, TENTH),
-    Row(
-        "KV list of 1,000 keys, made anew (?consistent)", Workload(path="/v1/kv/list/?recurse&consistent"), 16, 690, ""
-    ),
-    Row("health of 100 instances", Workload(path="/v1/health/service/web"), 16, 1170, TENTH),
-    Row("health of 100, made anew (?consistent)", Workload(path="/v1/health/service/web?consistent"), 16, 1170, ""),
-    Row("health of 10 instances", Workload(path="/v1/health/service/api"), 16, 195, TENTH),
-    Row("catalog/services", Workload(path="/v1/catalog/services"), 16, 74, TENTH),
+    Row("KV get, 64 connections", Workload(path="/v1/kv/bench"), 64, HALF),
+    Row("KV get, 1 connection", Workload(path="/v1/kv/bench"), 1, HALF),
+    Row("KV get, 1,000 keys in turn, 64 connections", Workload(path="/v1/kv/list/k%d", modulus=1000), 64, HALF),
+    Row("KV get, ?consistent, 64 connections", Workload(path="/v1/kv/bench?consistent"), 64, HALF),
+    Row("KV list of 1,000 keys", Workload(path="/v1/kv/list/?recurse"), 16, TENTH),
+    Row("KV list of 1,000 keys, uncached", Workload(path="/v1/kv/list/?recurse&n=%n"), 16),
+    Row("health of 100 instances", Workload(path="/v1/health/service/web"), 16, TENTH),
+    Row("health of 100 instances, uncached", Workload(path="/v1/health/service/web?n=%n"), 16),
+    Row("health of 10 instances", Workload(path="/v1/health/service/api"), 16, TENTH),
+    Row("catalog/services", Workload(path="/v1/catalog/services"), 16, TENTH),
 )
-NODES = Row("catalog/nodes of 5,000", Workload(path="/v1/catalog/nodes"), 16, 3030, TENTH)
+NODES = Row("catalog/nodes of 5,000", Workload(path="/v1/catalog/nodes"), 16, TENTH)
 PUT = Workload("PUT", "/v1/kv/bench", "x" * 90 + "%n")
 WRITES = (
-    Row("KV put, 64 connections", PUT, 64, 112, BELOW),
-    Row("KV put, 1 connection", PUT, 1, 525, BELOW),
+    Row("KV put, 64 connections", PUT, 64, "70"),
+    Row("KV put, 1 connection", PUT, 1, "250"),
 )
 REGISTER = Row(
     "register a service with a check at the agent",
@@ -63,8 +60,7 @@ REGISTER = Row(
         modulus=200,
     ),
     16,
-    754,
-    BELOW,
+    "500",
 )
 
 
@@ -83,28 +79,36 @@ def counterpart(kind: str) -> Iterator[tuple[int, int]]:
 
 async def cost(pid: int, port: int, work: Workload, clients: int, seconds: float) -> float:
     """CPU microseconds of a process for each request of a load."""
-    before = cpu_seconds([pid])
+    before = precise_cpu_seconds(pid)
     answered = await drive(port, work, clients, seconds)
-    return (cpu_seconds([pid]) - before) / answered * 1e6
+    return (precise_cpu_seconds(pid) - before) / answered * 1e6
 
 
-async def measure(row: Row, server: Cluster, bare: tuple[int, int], turns: int, seconds: float) -> Figure:
-    """A row's figure: the middle of some turns, beside the bare server's."""
-    port = server.http[0]
+async def measure(
+    row: Row, servers: Sequence[Cluster], bare: tuple[int, int], turns: int, seconds: float
+) -> list[Figure]:
+    """Return a row of the first server beside each other one, and beside the bare one."""
+    same = row.work
     if row.work.method == "GET":
-        status, body = request(port, "GET", row.work.path.replace("%d", "1"))
+        status, body = request(servers[0].http[0], "GET", row.work.request(1).split()[1].decode())
         if status != 200:
             raise RuntimeError(f"{row.work.path}: {status} {body[:200]!r}")
         same = Workload(path=f"/{len(body)}")
-    else:
-        same = row.work
-    ours, theirs = [], []
-    await cost(server.pid(0), port, row.work, row.clients, 1)
-    for _ in range(turns):
-        ours.append(await cost(server.pid(0), port, row.work, row.clients, seconds))
-        theirs.append(await cost(*bare, same, row.clients, seconds))
-    mine, bare_cost = statistics.median(ours), statistics.median(theirs)
-    return Figure(row.name, mine, "us", bare_cost, "bare server", row.goal, row.consul)
+    targets = [*((server.pid(0), server.http[0], row.work) for server in servers), (*bare, same)]
+    await cost(*targets[0], row.clients, 1)
+    measures = [functools.partial(cost, *target, row.clients, seconds) for target in targets]
+    ours, *theirs, floor = map(statistics.median, await alternate(measures, turns))
+    beside = zip(theirs, servers[1:], strict=True)
+    figures = [Figure(row.name, ours, "us", other, server.label, row.goal) for other, server in beside]
+    return [*figures, Figure(row.name, ours, "us", floor, "bare server")]
+
+
+@contextlib.contextmanager
+def single_servers() -> Iterator[list[LictorCluster]]:
+    """Run a server of lictor, and one of Consul if that is there."""
+    kinds = [LictorCluster, ConsulCluster] if ConsulCluster.installed() else [LictorCluster]
+    with contextlib.ExitStack() as stack:
+        yield [stack.enter_context(running(kind(1, **LIMITS))) for kind in kinds]
 
 
 def put(port: int, path: str, body: object) -> None:
@@ -141,7 +145,7 @@ def fill(port: int, keys: int = 1000, web: int = 100, api: int = 10) -> None:
 
 async def run(full: bool) -> list[Figure]:
     """The table; with `full` more and longer turns."""
-    return await table(5 if full else 3, 4 if full else 2, INSTANCES)
+    return await table(5 if full else 3, 4 if full else 1, INSTANCES)
 
 
 async def table(
@@ -151,22 +155,16 @@ async def table(
     if not has_wrk():
         print("wrk is not installed (Debian: apt install wrk): our own client makes the load, and takes a core")
     figures = []
-    with running(LictorCluster(1, **LIMITS)) as server, counterpart("bare") as bare, counterpart("aiohttp") as aiohttp:
-        port = server.http[0]
-        empty = resident_bytes(server.pid(0)) / 1e6
-        fill(port)
+    with single_servers() as servers, counterpart("bare") as bare:
+        for server in servers:
+            fill(server.http[0])
         for row in rows:
-            figures.append(await measure(row, server, bare, turns, seconds))
-        small = Workload(path="/200")
-        application = [await cost(*aiohttp, small, 64, seconds) for _ in range(turns)]
-        bare_costs = [await cost(*bare, small, 64, seconds) for _ in range(turns)]
-        name = "(an aiohttp application, 200 bytes, 64 connections)"
-        figures.append(Figure(name, statistics.median(application), "us", statistics.median(bare_costs), "bare server"))
-    with running(LictorCluster(1, **LIMITS)) as server, counterpart("bare") as bare:
-        for number in range(instances):
-            register(server.http[0], f"s{number % 100}-", number, f"node{number}")
-        loaded = resident_bytes(server.pid(0)) / 1e6
-        figures.append(await measure(NODES, server, bare, turns, seconds))
-    figures.append(Figure("memory, empty", empty, "MB", goal=BELOW, elsewhere=82))
-    figures.append(Figure(f"memory, {instances:,} instances on as many nodes", loaded, "MB", goal=BELOW, elsewhere=157))
-    return figures
+            figures += await measure(row, servers, bare, turns, seconds)
+    with single_servers() as servers, counterpart("bare") as bare:
+        for server in servers:
+            for number in range(instances):
+                register(server.http[0], f"s{number % 100}-", number, f"node{number}")
+        ours, *theirs = (resident_bytes(server.pid(0)) / 1e6 for server in servers)
+        figures += await measure(NODES, servers, bare, turns, seconds)
+    beside = (theirs[0], servers[1].label) if theirs else (None, "")
+    return [*figures, Figure(f"memory, {instances:,} instances on as many nodes", ours, "MB", *beside, BELOW)]

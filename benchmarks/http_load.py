@@ -22,43 +22,57 @@ class Load(NamedTuple):
     latencies: list[float]
 
 
-class _Client(asyncio.Protocol):
-    def __init__(self, state: "_State") -> None:
-        self._state = state
-        self._buffer = b""
+class Client(asyncio.Protocol):
+    """One connection that speaks HTTP/1.1."""
+
+    def __init__(self, state: "LoadState") -> None:
+        self.state = state
+        self.buffer = b""
+        self.transport: asyncio.Transport
         self._sent = 0.0
-        self._transport: asyncio.Transport | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast(asyncio.Transport, transport)
-        self._send()
+        """Send the first request."""
+        self.transport = cast(asyncio.Transport, transport)
+        self._send_next()
 
-    def _send(self) -> None:
-        assert self._transport is not None
-        if self._state.left <= 0:
-            self._transport.close()
+    def _send_next(self) -> None:
+        if self.state.left <= 0:
+            self.transport.close()
             return
-        self._state.left -= 1
+        self.state.left -= 1
         self._sent = time.perf_counter()
-        self._transport.write(self._state.next_request())
+        self.send(self.state.next_request())
+
+    def send(self, request: bytes) -> None:
+        """Send a request."""
+        self.transport.write(request)
 
     def data_received(self, data: bytes) -> None:
-        self._buffer += data
-        end = answer_end(self._buffer)
+        """Go on when a response is whole."""
+        self.buffer += data
+        end = answer_end(self.buffer)
         if end is None:
             return
-        if not self._buffer.startswith(b"HTTP/1.1 200"):
-            self._state.fail(RuntimeError(f"refused: {self._buffer[:300]!r}"))
+        if not self.buffer.startswith(b"HTTP/1.1 200"):
+            self.state.fail(RuntimeError(f"refused: {self.buffer[:300]!r}"))
             return
-        self._buffer = self._buffer[end:]
-        self._state.latencies.append(time.perf_counter() - self._sent)
-        self._send()
+        self.buffer = self.buffer[end:]
+        self.count_response()
+
+    def count_response(self) -> None:
+        """Note how long the request took, and send the next."""
+        self.state.latencies.append(time.perf_counter() - self._sent)
+        self._send_next()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._state.lost(exc)
+        """Report the end."""
+        self.state.lost(exc)
 
 
-class _State:
+class LoadState:
+    """What the connections of a load share."""
+
     def __init__(self, total: int, clients: int, next_request: NextRequest) -> None:
         self.left = total
         self.next_request = next_request
@@ -95,16 +109,18 @@ def answer_end(buffer: bytes) -> int | None:
     return head + 4
 
 
-async def load(ports: list[int], next_request: NextRequest, total: int, clients: int) -> Load:
+async def load(
+    ports: list[int], next_request: NextRequest, total: int, clients: int, protocol: type[Client] = Client
+) -> Load:
     """Make `total` requests over `clients` connections, dealt out over the ports of 127.0.0.1.
 
     Raises RuntimeError for an answer other than 200, OSError when a connection breaks, TimeoutError when answers stop.
     """
-    state = _State(total, clients, next_request)
+    state = LoadState(total, clients, next_request)
     loop = asyncio.get_running_loop()
     begin = time.perf_counter()
     for number in range(clients):
-        await loop.create_connection(lambda: _Client(state), "127.0.0.1", ports[number % len(ports)])
+        await loop.create_connection(lambda: protocol(state), "127.0.0.1", ports[number % len(ports)])
     while not state.done.done():
         answered = len(state.latencies)
         await asyncio.wait((state.done,), timeout=ANSWER_SECONDS)

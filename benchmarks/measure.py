@@ -3,11 +3,14 @@
 import os
 import random
 import socket
-from collections.abc import Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 TICKS = os.sysconf("SC_CLK_TCK")
+T = TypeVar("T")
+LOST = "LOST"
+"""In place of a figure's goal: it is worse than the last release's, and the run ends with exit code 1."""
 
 
 class Figure(NamedTuple):
@@ -67,6 +70,17 @@ def memory_together(pids: Iterable[int]) -> int:
         alone += sizes["Private_Clean"] + sizes["Private_Dirty"]
         shared = max(shared, sizes["Shared_Clean"] + sizes["Shared_Dirty"])
     return alone + shared
+
+
+async def alternate(measures: Sequence[Callable[[], Awaitable[T]]], turns: int) -> list[list[T]]:
+    """Return the results of each measure. They take turns, forth and back, so that other work falls on all alike."""
+    results: list[list[T]] = [[] for _ in measures]
+    order = list(range(len(measures)))
+    for _ in range(turns):
+        for number in order:
+            results[number].append(await measures[number]())
+        order.reverse()
+    return results
 
 
 def percentile(values: Sequence[float], share: float) -> float:

@@ -1,8 +1,8 @@
 """Blocking queries by the thousand: what waking and holding them costs, and what it does to other clients.
 
 The watchers' connections are held by this process; a probe in another one asks for a key all the time, and its slowest
-answer is how long the server's event loop (or the machine) kept anybody waiting. The counterpart is a bare HTTP server
-that holds as many requests and answers them all at once.
+answer is how long the server's event loop (or the machine) kept anybody waiting. The counterparts are a bare HTTP
+server that holds as many requests and answers them all at once, and Consul, if that is there.
 """
 
 import asyncio
@@ -15,11 +15,11 @@ import statistics
 import subprocess
 import sys
 import time
-from collections.abc import AsyncIterator
-from typing import cast
+from collections.abc import AsyncIterator, Sequence
+from typing import NamedTuple, cast
 
-from benchmarks.clusters import Cluster, LictorCluster, request, running, value_of
-from benchmarks.http import BELOW, LIMITS, PUT, TENTH, cost, counterpart, put
+from benchmarks.clusters import Cluster, ConsulCluster, LictorCluster, request, running, value_of
+from benchmarks.http import BELOW, LIMITS, PUT, cost, counterpart, put, single_servers
 from benchmarks.measure import Figure, precise_cpu_seconds, resident_bytes
 
 KEY = "/v1/kv/watched"
@@ -137,16 +137,14 @@ def blocking(port: int, path: str) -> bytes:
 
 async def held(server: Cluster, count: int) -> None:
     """Wait until the server says that it holds so many. Raises TimeoutError."""
+    if isinstance(server, ConsulCluster):  # Its gauge is as old as ten seconds.
+        await asyncio.sleep(1.0)
+        return
     async with asyncio.timeout(WAIT_SECONDS):
         while True:
             _, body = await asyncio.to_thread(request, server.http[0], "GET", "/v1/agent/metrics")
-            gauges = {one["Name"]: one["Value"] for one in json.loads(body)["Gauges"]}
-            if (
-                next(
-                    (value for name, value in gauges.items() if name.replace("_", ".").endswith("queries.blocking")), 0
-                )
-                >= count
-            ):
+            gauges = json.loads(body)["Gauges"]
+            if any(gauge["Name"].endswith("queries_blocking") and gauge["Value"] >= count for gauge in gauges):
                 return
             await asyncio.sleep(0.05)
 
@@ -159,47 +157,51 @@ async def _change(port: int) -> None:
     await asyncio.to_thread(put, port, KEY, value_of(next(_values)))
 
 
-async def fan_out(server: Cluster, count: int, rounds: int) -> list[Figure]:
-    """Watchers of one key, which changes again and again."""
+class Wave(NamedTuple):
+    """CPU seconds of a server for waking all watchers, and seconds from the write to the last answer."""
+
+    waking: float
+    wall: float
+
+
+async def wake_once(server: Cluster, watchers: Watchers) -> Wave:
+    """Let all watchers ask, and wake them with a write."""
     port, pid = server.http[0], server.pid(0)
-    wall, waking, asking = [], [], []
+    await _change(port)
+    await watchers.ask(blocking(port, KEY))
+    await held(server, len(watchers.connections))
+    before, begin = precise_cpu_seconds(pid), time.perf_counter()
+    await _change(port)
+    await watchers.all_answered()
+    return Wave(precise_cpu_seconds(pid) - before, time.perf_counter() - begin)
+
+
+async def _measure_waves(server: Cluster, count: int, rounds: int) -> tuple[float, ...]:
+    """Return the medians of a `Wave`, and the CPU microseconds of a write beside sleeping watchers."""
+    port = server.http[0]
     async with watching(port, count) as watchers:
-        for number in range(rounds + 1):
-            question = blocking(port, KEY)
-            before = precise_cpu_seconds(pid)
-            await watchers.ask(question)
-            await held(server, count)
-            asked = precise_cpu_seconds(pid)
-            begin = time.perf_counter()
-            await _change(port)
-            await watchers.all_answered()
-            if number:  # The first round warms up.
-                wall.append(time.perf_counter() - begin)
-                waking.append(precise_cpu_seconds(pid) - asked)
-                asking.append(asked - before)
-        question = blocking(port, KEY)
-        await watchers.ask(question)
+        waves = [await wake_once(server, watchers) for _ in range(rounds + 1)][1:]  # The first round warms up.
+        await watchers.ask(blocking(port, KEY))
         await held(server, count)
-        beside = [await cost(pid, port, PUT, 1, 2) for _ in range(3)]
-    bare_waking, bare_wall = await _bare_fan_out(count, rounds)
-    each = 1e6 / count
-    name = f"{count:,} watchers of one key"
-    bare = "bare server"
+        writes = [await cost(server.pid(0), port, PUT, 1, 1) for _ in range(3)]
+    return tuple(map(statistics.median, (*zip(*waves, strict=True), writes)))
+
+
+async def fan_out(servers: Sequence[Cluster], count: int, rounds: int) -> list[Figure]:
+    """Watchers of one key, which changes again and again; the first server beside the others and a bare one."""
+    ours = await _measure_waves(servers[0], count, rounds)
+    others = {server.label: await _measure_waves(server, count, rounds) for server in servers[1:]}
+    others["bare server"] = await _bare_fan_out(count, rounds)
+    rows = (
+        (f"{count:,} watchers of one key woken, CPU for each", 1e6 / count, "us", "10"),
+        (f"{count:,} watchers of one key: from the write to the last answer", 1e3, "ms", ""),
+        (f"KV put beside {count:,} sleeping watchers", 1, "us", BELOW),
+    )
     return [
-        Figure(
-            f"{name} woken, CPU for each", statistics.median(waking) * each, "us", bare_waking * each, bare, TENTH, 104
-        ),
-        Figure(
-            f"{name}: from the write to the last answer",
-            statistics.median(wall) * 1e3,
-            "ms",
-            bare_wall * 1e3,
-            bare,
-            "",
-            94,
-        ),
-        Figure(f"{name}: to ask again, CPU for each", statistics.median(asking) * each, "us"),
-        Figure(f"KV put beside {count:,} sleeping watchers", statistics.median(beside), "us", None, "", BELOW, 600),
+        Figure(name, ours[row] * scale, unit, theirs[row] * scale, label, goal)
+        for row, (name, scale, unit, goal) in enumerate(rows)
+        for label, theirs in others.items()
+        if row < len(theirs)
     ]
 
 
@@ -266,7 +268,7 @@ async def holding(server: Cluster, count: int) -> list[Figure]:
     return [
         Figure(f"{name}: memory for each, its connection included", memory / count, "bytes"),
         Figure(f"{name}: to connect and ask, CPU for each", cpu / count * 1e6, "us"),
-        Figure(f"{name}: all woken by one write, CPU for each", woken / count * 1e6, "us", goal="a tenth of 104"),
+        Figure(f"{name}: all woken by one write, CPU for each", woken / count * 1e6, "us", goal="10"),
         Figure(f"{name}: from the write to the last answer", wall * 1e3, "ms"),
         Figure(f"{name}: slowest answer to another client while they came", calm["longest"] * 1e3, "ms"),
         Figure(f"{name}: slowest answer to another client while they were woken", stalled["longest"] * 1e3, "ms"),
@@ -290,11 +292,9 @@ async def run(full: bool) -> list[Figure]:
 
 async def table(watchers: int, rounds: int, held_at_once: tuple[int, ...]) -> list[Figure]:
     """All rows."""
-    figures = []
-    with running(LictorCluster(1, **LIMITS)) as server:
-        await _change(server.http[0])
-        most(0)
-        figures += await fan_out(server, watchers, rounds)
+    most(0)
+    with single_servers() as servers:
+        figures = await fan_out(servers, watchers, rounds)
     for count in held_at_once:
         with running(LictorCluster(1, **LIMITS)) as server:
             figures += await holding(server, most(count))

@@ -30,19 +30,12 @@ async def test_requests_are_counted_with_wrk_and_without(monkeypatch: pytest.Mon
         assert await workload.drive(port, Workload("PUT", "/a%d", "x%d"), 4, 1) > 10
 
 
-async def test_the_table_of_http_has_a_counterpart_and_consuls_figure_in_each_row(
-    capsys: pytest.CaptureFixture[str],
-) -> None:
+async def test_the_table_of_http_has_a_counterpart_in_each_row(capsys: pytest.CaptureFixture[str]) -> None:
     figures = await http.table(1, 1, 20, (http.READS[0], http.WRITES[0], http.REGISTER))
     print_table(figures)
-    measured = {figure.name: figure for figure in figures}
-    for row in (http.READS[0], http.WRITES[0], http.REGISTER, http.NODES):
-        figure = measured[row.name]
-        # The system counts CPU time in hundredths of a second: on a busy machine, a server may have had less.
-        assert figure.other is not None and figure.counterpart and figure.elsewhere == row.consul
-    output = capsys.readouterr().out
-    assert re.search(r"figure +lictor +Consul, elsewhere +ratio +counterpart +ratio +goal", output)
-    assert re.search(r"memory, empty +[0-9.]+ MB +82\.0 ", output)
+    beside_bare = {figure.name for figure in figures if figure.counterpart == "bare server" and figure.other}
+    assert beside_bare == {row.name for row in (http.READS[0], http.WRITES[0], http.REGISTER, http.NODES)}
+    assert re.search(r"memory, 20 instances on as many nodes +[0-9.]+ MB", capsys.readouterr().out)
 
 
 async def test_watchers_are_held_and_woken() -> None:
@@ -52,11 +45,11 @@ async def test_watchers_are_held_and_woken() -> None:
     assert units["slowest answer to another client while they were woken"] == "ms"
     assert all(figure.value >= 0 for figure in figures)
     woken = next(figure for figure in figures if "woken, CPU for each" in figure.name)
-    assert woken.other is not None and woken.elsewhere == 104
+    assert woken.other is not None
 
 
-def test_a_table_without_figures_of_consul_has_no_column_for_them(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_table_has_the_ratio_of_each_row(capsys: pytest.CaptureFixture[str]) -> None:
     print_table([Figure("a", 2.0, "us", 4.0, "etcd", "less")])
-    first, second = capsys.readouterr().out.splitlines()
-    assert "Consul" not in first and second.split() == ["a", "2.00", "us", "4.00", "etcd", "0.50", "less"]
+    _, second = capsys.readouterr().out.splitlines()
+    assert second.split() == ["a", "2.00", "us", "4.00", "etcd", "0.50", "less"]
     assert answer_end(b"HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\n") is None

@@ -1,0 +1,119 @@
+"""This tree beside the last release: CPU time and memory; exit code 1 where a row has lost more than 10 %.
+
+Both run in this environment and take many short turns. A row's ratio is the median of the turns' ratios, so that other
+work on the machine falls on both; a row that seems lost gets more turns before it counts. Meanwhile two more clusters
+rest.
+"""
+
+import asyncio
+import contextlib
+import itertools
+import socket
+import statistics
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+
+from dnslib import DNSRecord
+
+from benchmarks import http, rest, watchers
+from benchmarks.clusters import LictorCluster, eventually, running
+from benchmarks.consensus import MANY, Writer
+from benchmarks.http_load import load
+from benchmarks.measure import LOST, Figure, alternate, precise_cpu_seconds
+from benchmarks.workload import Workload
+from tests.upgrade.releases import RELEASES, checkout, program
+
+MAX_RATIO = 1.1
+Measure = Callable[[], Awaitable[float]]
+"""Makes one turn, and returns the CPU microseconds of an operation."""
+_numbers = itertools.count()
+
+
+async def _write(writer: Writer, total: int, clients: int, spread: bool = False) -> float:
+    return (await writer.measure(total, clients, spread)).cpu
+
+
+async def _request(server: LictorCluster, work: Workload, total: int) -> float:
+    before = precise_cpu_seconds(server.pid(0))
+    await load(server.http, lambda: work.request(next(_numbers)), total, 16)
+    return (precise_cpu_seconds(server.pid(0)) - before) / total * 1e6
+
+
+async def _resolve(server: LictorCluster, total: int) -> float:
+    packet, loop = bytes(DNSRecord.question("api.service.consul").pack()), asyncio.get_running_loop()
+    before = precise_cpu_seconds(server.pid(0))
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as client:
+        client.setblocking(False)
+        client.connect(("127.0.0.1", server.dns[0]))
+        async with asyncio.timeout(60):
+            for _ in range(total // 16):
+                for _ in range(16):
+                    client.send(packet)
+                for _ in range(16):
+                    await loop.sock_recv(client, 4096)
+    return (precise_cpu_seconds(server.pid(0)) - before) / total * 1e6
+
+
+async def _wake(server: LictorCluster, count: int) -> float:
+    async with watchers.watching(server.http[0], count) as connections:
+        return (await watchers.wake_once(server, connections)).waking / count * 1e6
+
+
+def _list_measures(one: LictorCluster, three: LictorCluster) -> dict[str, Measure]:
+    """Return the rows for a single server and for three. Registrations are last: their sync goes on afterwards."""
+    http.fill(one.http[0], keys=100)
+    alone, together = Writer(one), Writer(three)
+    return {
+        "KV get": partial(_request, one, Workload(path="/v1/kv/list/k%d", modulus=100), 3000),
+        "KV get, ?consistent": partial(_request, one, Workload(path="/v1/kv/bench?consistent"), 1000),
+        "health of 100 instances, uncached": partial(
+            _request, one, Workload(path="/v1/health/service/web?consistent&filter=Service.Port!=%n"), 64
+        ),
+        "DNS, A of 10 instances": partial(_resolve, one, 1600),
+        "waking 500 watchers, each": partial(_wake, one, 500),
+        "write, one server, 1 client": partial(_write, alone, 150, 1),
+        "write, one server, 64 clients": partial(_write, alone, 1500, MANY),
+        "write, three servers, 1 client": partial(_write, together, 80, 1),
+        "write, three servers, 64 clients": partial(_write, together, 1500, MANY),
+        "write, three servers, 64 clients on all": partial(_write, together, 1000, MANY, spread=True),
+        "registering a service with a check": partial(_request, one, http.REGISTER.work, 200),
+    }
+
+
+def judge(name: str, ours: float, theirs: float, unit: str, release: str) -> Figure:
+    """Return a row, marked if it has lost."""
+    return Figure(name, ours, unit, theirs, release, LOST if ours > MAX_RATIO * theirs else "")
+
+
+async def compare(name: str, measures: Sequence[Measure], turns: int, release: str) -> Figure:
+    """Return the row of this tree's measure and the release's."""
+    await alternate(measures, 1)  # Warm up.
+    pairs: list[tuple[float, float]] = []
+    for _ in range(3):
+        pairs += zip(*await alternate(measures, turns), strict=True)
+        ratio = statistics.median(ours / theirs for ours, theirs in pairs)
+        if ratio <= MAX_RATIO:
+            break
+    theirs = statistics.median(theirs for _, theirs in pairs)
+    return judge(name, theirs * ratio, theirs, "us", release)
+
+
+async def run(full: bool) -> list[Figure]:
+    """The table; `full` takes three times as many turns."""
+    commit, release = list(RELEASES.items())[-1]
+    programs = (LictorCluster.program, program(checkout(commit)))
+    with contextlib.ExitStack() as stack:
+
+        def start(servers: int, clients: int, command: Sequence[str]) -> LictorCluster:
+            return stack.enter_context(running(LictorCluster(servers, clients, command, **http.LIMITS)))
+
+        _, port = stack.enter_context(http.counterpart("bare"))
+        resting = [rest.Rest(start(1, 1, command), port) for command in programs]
+        ours, theirs = (_list_measures(start(1, 0, command), start(3, 0, command)) for command in programs)
+        for cluster in resting:
+            eventually(cluster.is_healthy, "passing checks")
+        for cluster in resting:
+            cluster.begin()
+        figures = [await compare(name, (ours[name], theirs[name]), 30 if full else 10, release) for name in ours]
+        rows = zip(rest.ROWS, *(cluster.end() for cluster in resting), strict=True)
+        return figures + [judge(name, new, old, unit, release) for (name, unit, _), new, old in rows]
