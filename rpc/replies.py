@@ -32,6 +32,8 @@ class CachedReply(Protocol):
     """A reply that may be used again while it is valid; its users set `used`, which keeps it in the cache."""
 
     value: Any
+    encoded: dict[Any, Any]
+    """What was made of the value, and goes with it."""
     used: bool
 
     @property
@@ -104,7 +106,10 @@ def bare_query(args: Query) -> Query:
 
 def key_of(method: str, bare: Query) -> bytes:
     """Return the cache key of a call."""
-    return method.encode() + b"\0" + pack(bare)
+    try:
+        return method.encode() + b"\0" + msgspec.msgpack.encode(bare)
+    except (UnicodeEncodeError, OverflowError):  # A name that is not UTF-8, or a number that is refused here.
+        return method.encode() + b"\1" + pack(bare)
 
 
 @functools.cache

@@ -73,15 +73,18 @@ class CacheResult(NamedTuple):
     reply: Any
     hit: bool
     age: float
+    followed: "FollowedReply | None" = None
+    """The rows of a reply that is kept fresh, for as long as they stay the same."""
 
 
 class FollowedReply:
     """A reply that is valid until the servers send another one, or cannot be reached."""
 
-    __slots__ = ("is_valid", "used", "value")
+    __slots__ = ("encoded", "is_valid", "used", "value")
 
     def __init__(self, value: Any, is_valid: bool = False) -> None:
         self.value = value
+        self.encoded: dict[Any, Any] = {}
         self.is_valid = is_valid
         self.used = False
 
@@ -221,7 +224,8 @@ class Cache:
             entry.used = self._clock()
         elif args.min_query_index:
             hit = False
-        return CacheResult(entry.reply, hit, self._clock() - entry.lost if entry.lost is not None else 0.0)
+        age = self._clock() - entry.lost if entry.lost is not None else 0.0
+        return CacheResult(entry.reply, hit, age, entry.followed)
 
     # For frequent reads: see `rpc.replies.ReplyCache`
 

@@ -9,7 +9,6 @@ from typing import Any
 
 import msgspec
 
-from model.codec import Wire
 from model.structs.catalog import CheckServiceNode, Node, NodeService, NodeServices, ServiceAddress, ServiceNode
 from model.structs.catalog_rpc import (
     IndexedCheckServiceNodes,
@@ -18,7 +17,6 @@ from model.structs.catalog_rpc import (
     IndexedServiceNodes,
 )
 from model.structs.queries import PreparedQueryExecuteResponse
-from rpc.caller import Caller
 
 replace = msgspec.structs.replace
 
@@ -91,15 +89,3 @@ def translated(reply: Any, own: str, for_dns: bool = False) -> Any:
     if isinstance(reply, IndexedCheckServiceNodes | PreparedQueryExecuteResponse):
         return replace(reply, nodes=[_translate_instance(row, own, for_dns) for row in reply.nodes or ()])
     return reply
-
-
-class TranslatingCaller:
-    """A caller that translates the replies for DNS."""
-
-    def __init__(self, caller: Caller, own: str) -> None:
-        self._caller = caller
-        self._own = own
-
-    async def call(self, method: str, args: Wire) -> Any:
-        """Make a call and translate its reply."""
-        return translated(await self._caller.call(method, args), self._own, for_dns=True)

@@ -4,7 +4,6 @@ server        UDP and TCP
 packet_cache  responses that are given again while the replies that they were made of are valid
 answer        one question from its bytes to its response
 names         a question's name -> what is asked, pure
-records       instances -> resource records, pure
-sizes         what fits, pure
-wire          bytes -> question, response -> bytes, pure
+records       instances -> their order and their resource records
+wire          bytes -> question, response -> the bytes that fit, pure
 """

@@ -1,20 +1,22 @@
 """Resolve one DNS question, from the bytes of its packet to those of the response."""
 
 import asyncio
+import functools
 import ipaddress
 import logging
 import random
 import time
-from typing import Any
+from collections.abc import Iterable
+from typing import Any, NamedTuple
 
 import msgspec
-from dnslib import QTYPE, RCODE, RR
 
-from agent.cluster.cache import Cache, CacheControl
+from agent.cluster.cache import Cache, CacheControl, FollowedReply
 from agent.cluster.wan_addresses import translated
 from agent.config.settings import Config, DnsConfig
-from agent.dns import names, records, recursors, sizes, wire
-from agent.dns.wire import Labels, Question, Reply, labels_of, text_of
+from agent.dns import names, records, recursors, wire
+from agent.dns.records import Rotation, valid_ttl
+from agent.dns.wire import AAAA, ANY, CNAME, SRV, TXT, A, Labels, Question, Record, Reply, labels_of, text_of
 from model.durations import SECOND, DurationError, parse_duration
 from model.errors import NO_PATH_TO_DATACENTER, PERMISSION_DENIED, QUERY_NOT_FOUND, RpcError
 from model.ip import is_same_ip
@@ -23,51 +25,69 @@ from model.structs.catalog import CheckServiceNode
 from model.structs.catalog_rpc import DCSpecificRequest, NodeSpecificRequest, QuerySource, ServiceSpecificRequest
 from model.structs.queries import PreparedQueryExecuteRequest
 from rpc.caller import Caller
+from rpc.replies import CachedReply, ReplyCache
 
 log = logging.getLogger("lictor.agent.dns")
 
 MAX_ALIASES = 3
 """How many names are followed from one to the next."""
-MANY = 200
-"""Records that are made or written at a time, in 10 ms or so: with EDNS and over TCP there may be thousands."""
+MANY = 500
+"""Records that are made or written at a time, in 5 ms or so: with EDNS and over TCP there may be thousands."""
 _ANY_AGE = DnsConfig().max_stale
-_ADDRESS_TYPES = (QTYPE.A, QTYPE.AAAA, QTYPE.CNAME)
 
 
 class _CacheReadError(RpcError):
     """A failed read through the agent's cache. The response is then the same whatever the cause."""
 
 
-class _Lookup:
+class _Lookup(NamedTuple):
     """A name to look up in a zone, and the options of the look-up."""
 
-    __slots__ = ("aliases", "client", "kind", "name", "size", "udp", "zone")
+    name: Labels
+    kind: int
+    zone: Labels
+    """The zone in the letters of the question: targets under it are written so."""
+    size: int
+    """Bytes that the response may have."""
+    client: str
+    aliases: int = MAX_ALIASES
+    """How many names may still be followed."""
 
-    def __init__(self, name: Labels, kind: str, zone: Labels, udp: bool, size: int, client: str) -> None:
-        self.name, self.kind, self.udp, self.size, self.client = name, kind, udp, size, client
-        self.zone = zone
-        """The zone in the letters of the question: targets under it are written so."""
-        self.aliases = MAX_ALIASES
-        """How many names may still be followed."""
 
-    def of(self, name: Labels, zone: Labels) -> "_Lookup":
-        """Return the look-up of a name that this one leads to, for records of any type."""
-        lookup = _Lookup(name, "ANY", zone, self.udp, self.size, self.client)
-        lookup.aliases = self.aliases - 1
-        return lookup
+@functools.lru_cache(4)
+def _zones(*domains: str) -> list[Labels]:
+    """Return the zones of some domains, the longest first: one may be in the other."""
+    return sorted(filter(None, map(labels_of, domains)), key=len, reverse=True)
 
 
 class Resolver:
-    """Answers one question: itself for the agent's domain, through the recursors for others."""
+    """Answers one question: itself for the agent's domain, through the recursors for others.
 
-    def __init__(self, caller: Caller, config: Config, cache: Cache | None = None) -> None:
+    It reads with `token`, from `replies` where they have what it needs, else through `caller`. `cache` is for
+    `dns_config.use_cache`. `turn` decides the order of instances; without it, chance does.
+    """
+
+    def __init__(
+        self,
+        caller: Caller,
+        config: Config,
+        cache: Cache | None = None,
+        replies: ReplyCache | None = None,
+        token: str = "",
+        turn: int | None = None,
+    ) -> None:
         self._caller = caller
-        self._cache = cache
+        self._cache = cache if config.dns.use_cache else None
+        self._replies = replies
+        self._token = token
         self.config = config
+        self.turn = random.getrandbits(30) if turn is None else turn
+        self.turns = 1
+        """After how many turns the response is the same again."""
+        self.used: dict[CachedReply, None] = {}
+        """The cached replies that the response was made of."""
         self.lasts = True
-        """Whether the response follows from the configuration and from what `caller` said, and from nothing else."""
-        self.shuffled = False
-        """Whether it shows instances in an order, or a choice, that chance has made."""
+        """Whether the response follows from those and from the configuration, and from nothing else."""
         self.second = 0
         """The time of day that it tells, in seconds since the epoch; 0 when it tells none."""
 
@@ -77,11 +97,11 @@ class Resolver:
             return None
         opcode = packet[2] >> 3 & 15
         if opcode not in (0, 4):
-            return wire.echo_error(packet, RCODE.NOTIMP)
+            return wire.echo_error(packet, wire.NOTIMP)
         try:
             question = wire.parse(packet)
         except wire.Malformed:
-            return wire.echo_error(packet, RCODE.FORMERR)
+            return wire.echo_error(packet, wire.FORMERR)
         reply = Reply()
         reply.recursion_available = bool(self.config.recursors)
         try:
@@ -92,53 +112,38 @@ class Resolver:
             forwarded = None
             no_such_datacenter = error.contains(NO_PATH_TO_DATACENTER) and not isinstance(error, _CacheReadError)
             reply.answers, reply.additional, reply.authority = [], [], []
-            reply.rcode = RCODE.NXDOMAIN if no_such_datacenter else RCODE.SERVFAIL
+            reply.rcode = wire.NXDOMAIN if no_such_datacenter else wire.SERVFAIL
             if no_such_datacenter:
                 reply.authority.append(self._soa_record(self._find_zone(question.name)))
         if forwarded is not None:
             return forwarded
-        try:
-            return await self._pack_or_offload(question, reply, udp)
-        except Exception:
-            log.exception("dropped invalid records from a DNS response: name=%s", question.text)
-            for section in (reply.answers, reply.additional, reply.authority):
-                section[:] = filter(wire.is_writable, section)
-            return await self._pack_or_offload(question, reply, udp)
-
-    async def _pack_or_offload(self, question: Question, reply: Reply, udp: bool) -> bytes:
-        if len(reply.answers) + len(reply.additional) > MANY:
-            return await asyncio.to_thread(self._pack, question, reply, udp)
-        return self._pack(question, reply, udp)
-
-    def _pack(self, question: Question, reply: Reply, udp: bool) -> bytes:
         dns = self.config.dns
-        compress = not dns.disable_compression
-        cut = sizes.cut_to_fit(question, reply, udp, dns.udp_answer_limit, compress)
-        reply.truncated = cut and dns.enable_truncate
-        return wire.pack(question, reply, compress)
+        options = wire.room(question, udp), dns.udp_answer_limit, not dns.disable_compression, dns.enable_truncate
+        if len(reply.answers) + len(reply.additional) > MANY:
+            return await asyncio.to_thread(wire.pack, question, reply, *options)
+        return wire.pack(question, reply, *options)
 
     async def _fill(self, reply: Reply, question: Question, packet: bytes, udp: bool, client: str) -> bytes | None:
         """Fill in `reply`, or return the whole response when a recursor gave it."""
-        name, kind = question.name, wire.kind_name(question.kind)
-        lower = tuple(label.lower() for label in name)
-        if lower[-2:] in ((b"in-addr", b"arpa"), (b"ip6", b"arpa")):
+        name, kind = question.name, question.kind
+        if len(name) > 1 and name[-1].lower() == b"arpa" and name[-2].lower() in (b"in-addr", b"ip6"):
             if await self._resolve_reverse(reply, name):
                 return None
-            return await self._recurse(reply, packet, udp, RCODE.SERVFAIL)
+            return await self._recurse(reply, packet, udp, wire.SERVFAIL)
         zone = self._find_zone(name)
         if not zone:
-            return await self._recurse(reply, packet, udp, RCODE.REFUSED)
-        if kind == "AXFR":
-            reply.rcode = RCODE.NOTIMP
-        elif kind == "SOA":
+            return await self._recurse(reply, packet, udp, wire.REFUSED)
+        if kind == wire.AXFR:
+            reply.rcode = wire.NOTIMP
+        elif kind == wire.SOA:
             reply.answers.append(self._soa_record(self._domain))
             await self._add_name_servers(reply, zone, reply.authority)
-        elif kind == "NS":
+        elif kind == wire.NS:
             await self._add_name_servers(reply, zone, reply.answers)
         else:
             source = question.subnet.ip if question.subnet is not None else ""
-            size = sizes.room(question, udp)
-            await self._resolve_name(reply, _Lookup(name, kind, name[-len(zone) :], udp, size, source or client))
+            size = wire.room(question, udp)
+            await self._resolve_name(reply, _Lookup(name, kind, name[-len(zone) :], size, source or client))
         return None
 
     # Zones
@@ -149,31 +154,30 @@ class Resolver:
 
     def _find_zone(self, name: Labels) -> Labels:
         """Return the zone that a name is in, in lower case; empty when it is in none of the agent's."""
-        zones = map(labels_of, (self.config.domain, self.config.alt_domain))
-        for zone in sorted(zones, key=len, reverse=True):  # One may be in the other.
-            if zone and tuple(label.lower() for label in name[-len(zone) :]) == zone:
+        for zone in _zones(self.config.domain, self.config.alt_domain):
+            if tuple(map(bytes.lower, name[-len(zone) :])) == zone:
                 return zone
         return ()
 
-    def _soa_record(self, zone: Labels) -> RR:
+    def _soa_record(self, zone: Labels) -> Record:
         soa = self.config.dns.soa
         self.second = self.second or int(time.time())
         return records.soa_record(zone or self._domain, self.second, soa.refresh, soa.retry, soa.expire, soa.min_ttl)
 
     def _add_negative_answer(self, reply: Reply, zone: Labels, exists: bool = False) -> None:
         if not exists:
-            reply.rcode = RCODE.NXDOMAIN
-        reply.authority.append(self._soa_record(tuple(label.lower() for label in zone)))
+            reply.rcode = wire.NXDOMAIN
+        reply.authority.append(self._soa_record(tuple(map(bytes.lower, zone))))
 
-    async def _add_name_servers(self, reply: Reply, zone: Labels, section: list[RR]) -> None:
-        ttl = int(self.config.dns.node_ttl)
-        instances = await self._read_instances("consul", "", self.config.datacenter)
-        for instance in instances[:3]:
+    async def _add_name_servers(self, reply: Reply, zone: Labels, section: list[Record]) -> None:
+        ttl = valid_ttl(self.config.dns.node_ttl)
+        servers = await self._read_service(names.Asked("service", "consul", "", self.config.datacenter))
+        for instance in self._select_instances(servers)[:3]:
             assert instance.node is not None
             target = records.node_name(instance.node, zone)
             if not target:
                 continue
-            section.append(records.ns_record(zone, target, ttl))
+            section.append(Record(zone, wire.NS, ttl, targets=(target,)))
             address = records.address_record(target, instance.node.address, ttl)
             reply.additional.extend([address] if address is not None else [])
 
@@ -186,15 +190,16 @@ class Resolver:
             await self._resolve_node(reply, ask, asked)
         elif asked.kind in ("service", "connect", "ingress", "api-gateway"):
             if not asked.name:
-                reply.rcode = RCODE.SERVFAIL
+                reply.rcode = wire.SERVFAIL
                 return
-            instances = await self._read_instances(asked.name, asked.tag, asked.datacenter, asked.kind, asked.peer)
-            if asked.port:
-                instances = records.at_port(instances, asked.port)
-                if not instances and asked.instead:
-                    instances = await self._read_instances(asked.name, asked.instead, asked.datacenter, peer=asked.peer)
-            random.shuffle(instances)
-            await self._add_instances(reply, ask, instances, self._service_ttl(asked.name))
+            rotation = self._find_rotation(await self._read_service(asked), ask.kind, asked.port)
+            if not rotation.exists and asked.instead:
+                rotation = self._find_rotation(await self._read_service(asked._replace(tag=asked.instead)), ask.kind)
+            if rotation.exists:
+                self.turns = max(self.turns, rotation.turns)
+                await self._add_instances(reply, ask, rotation.order(self.turn), self._service_ttl(asked.name))
+            else:
+                self._add_negative_answer(reply, ask.zone)
         elif asked.kind == "query":
             await self._resolve_prepared_query(reply, ask, asked)
         elif asked.kind == "addr":
@@ -206,7 +211,7 @@ class Resolver:
         elif asked.kind != "empty":
             self._add_negative_answer(reply, ask.zone)
 
-    async def _follow(self, host: Labels, ask: _Lookup) -> list[RR]:
+    async def _follow(self, host: Labels, ask: _Lookup) -> list[Record]:
         """Return the records of a host name that is registered in place of an address."""
         if ask.aliases <= 0:
             return []
@@ -214,9 +219,9 @@ class Resolver:
         if not zone:
             self.lasts = False
             return await recursors.addresses(host, ask.kind, self.config)
-        reply = Reply()
+        reply, alias = Reply(), _Lookup(host, ANY, host[-len(zone) :], ask.size, ask.client, ask.aliases - 1)
         try:
-            await self._resolve_name(reply, ask.of(host, host[-len(zone) :]))
+            await self._resolve_name(reply, alias)
         except RpcError as error:
             self.lasts = False
             log.warning("cannot follow %s: %s", text_of(host), error.text)
@@ -227,35 +232,35 @@ class Resolver:
         args = NodeSpecificRequest(
             node=asked.name.lower(), datacenter=asked.datacenter, allow_stale=dns.allow_stale, peer_name=asked.peer
         )
-        rpc_reply = await self._read("Catalog.NodeServices", args)
+        rpc_reply = self._value_of(await self._read("Catalog.NodeServices", args))
         if rpc_reply.node_services is None or rpc_reply.node_services.node is None:
             self._add_negative_answer(reply, ask.zone)
             return
         node = rpc_reply.node_services.node
-        ttl = int(dns.node_ttl)
+        ttl = valid_ttl(dns.node_ttl)
         record = records.address_record(ask.name, records.node_address(node, kind), ttl)
-        if record is not None and kind in ("A", "AAAA", "ANY"):
-            alias = record.rtype == QTYPE.CNAME
-            if alias or kind in ("ANY", QTYPE.get(record.rtype)):
+        if record is not None and kind in (A, AAAA, ANY):
+            alias = record.kind == CNAME
+            if alias or kind in (ANY, record.kind):
                 reply.answers.append(record)
             if alias:
-                reply.answers.extend(await self._follow(record.rdata.label.label, ask))
+                reply.answers.extend(await self._follow(record.targets[0], ask))
         meta = records.meta_records(ask.name, node, ttl)
-        if kind in ("ANY", "TXT"):
+        if kind in (ANY, TXT):
             reply.answers.extend(meta)
-        elif kind in ("A", "AAAA") and dns.enable_additional_node_meta_txt:
+        elif kind in (A, AAAA) and dns.enable_additional_node_meta_txt:
             reply.additional.extend(meta)
 
     def _resolve_hex_address(self, reply: Reply, ask: _Lookup, text: str) -> None:
         if len(text) // 2 not in (4, 16):
             return  # There is no such address, but Consul does not say so.
         try:
-            address = ipaddress.ip_address(bytes.fromhex(text))
+            address = ipaddress.ip_address(bytes.fromhex(text)).packed
         except ValueError:
             self._add_negative_answer(reply, ask.zone)
             return
-        record = records.ip_record(ask.name, address, int(self.config.dns.node_ttl))
-        section = reply.answers if ask.kind in ("ANY", QTYPE.get(record.rtype)) else reply.additional
+        record = records.ip_record(ask.name, address, valid_ttl(self.config.dns.node_ttl))
+        section = reply.answers if ask.kind in (ANY, record.kind) else reply.additional
         section.append(record)
 
     async def _resolve_virtual_ip(self, reply: Reply, ask: _Lookup, asked: names.Asked) -> None:
@@ -265,59 +270,39 @@ class Resolver:
             allow_stale=self.config.dns.allow_stale,
             peer_name=asked.peer,
         )
-        address = await self._caller.call("Catalog.VirtualIPForService", args)
+        address = (await self._call("Catalog.VirtualIPForService", args)).value
         record = records.address_record(ask.name, address, 0) if address else None
         if record is not None:
             reply.answers.append(record)
 
-    # Services
+    # Reading
 
-    async def _read_instances(
-        self, name: str, tag: str, datacenter: str, served_by: str = "service", peer: str = ""
-    ) -> list[CheckServiceNode]:
-        """Return the healthy instances of a service, or of its "connect" proxies, "ingress" or "api-gateway"s."""
-        dns = self.config.dns
-        args = ServiceSpecificRequest(
-            # The catalog ignores case, so all spellings of a name are one read. ACL rules for mesh services do not.
-            service_name=name.lower() if served_by == "service" else name,
-            connect=served_by == "connect",
-            # Servers of earlier releases ignore the kind, and know of no API gateways.
-            ingress=served_by in ("ingress", "api-gateway"),
-            service_kind=served_by if served_by == "api-gateway" else "",
-            service_tags=[tag.lower()] if tag else None,
-            tag_filter=bool(tag),
-            datacenter=datacenter,
-            allow_stale=dns.allow_stale,
-            peer_name=peer,
-        )
-        if dns.use_cache and self._cache is not None:
-            cached_reply = await self._read_cache("Health.ServiceNodes", args)
-            return [row for row in cached_reply.nodes or () if self._is_healthy(row)]
-        reply = await self._read("Health.ServiceNodes", args)
-        if reply.refused:
-            raise RpcError(PERMISSION_DENIED)
-        return [row for row in reply.nodes or () if self._is_healthy(row)]
+    async def _call(self, method: str, args: Query) -> CachedReply:
+        """Read from the cache of replies, or make the call. Raises RpcError."""
+        if self._token:
+            args = msgspec.structs.replace(args, token=self._token)
+        reply = await self._replies.read(method, args) if self._replies is not None else None
+        if reply is None:
+            self.lasts = False
+            return FollowedReply(await self._caller.call(method, args))
+        self.used[reply] = None
+        return reply
 
-    async def _read(self, method: str, args: Query) -> Any:
+    async def _read(self, method: str, args: Query) -> CachedReply:
         """Read from any server if that is allowed; from the leader if the reply may be older than `max_stale`."""
         max_stale = self.config.dns.max_stale
         try:
-            reply = await self._caller.call(method, args)
-            if not args.allow_stale or reply.last_contact <= max_stale * SECOND:
+            reply = await self._call(method, args)
+            if not args.allow_stale or reply.value.last_contact <= max_stale * SECOND:
                 return reply
         except RpcError as error:  # It does not tell its age.
             if not (args.allow_stale and error.contains(QUERY_NOT_FOUND) and max_stale < _ANY_AGE):
                 raise
-        return await self._caller.call(method, msgspec.structs.replace(args, allow_stale=False))
+        return await self._call(method, msgspec.structs.replace(args, allow_stale=False))
 
-    def _is_healthy(self, instance: CheckServiceNode) -> bool:
-        statuses = {check.status for check in instance.checks or ()}
-        return "critical" not in statuses and not (self.config.dns.only_passing and statuses - {"passing"})
-
-    async def _read_cache(self, method: str, args: ServiceSpecificRequest | PreparedQueryExecuteRequest) -> Any:
+    async def _read_cache(self, method: str, args: ServiceSpecificRequest | PreparedQueryExecuteRequest) -> CachedReply:
         """Read through the agent's cache. Raises _CacheReadError when that has no reply and cannot get one."""
         assert self._cache is not None
-        self.lasts = False
         config = self.config
         try:
             if isinstance(args, ServiceSpecificRequest):
@@ -326,17 +311,60 @@ class Resolver:
                 result = await self._cache.plain(method, args, CacheControl(config.dns.cache_max_age or None))
         except RpcError as error:
             raise _CacheReadError(error.text) from None
-        if config.translate_wan_addrs:
-            return translated(result.reply, config.datacenter, for_dns=True)
-        return result.reply
+        reply = result.followed or FollowedReply(result.reply)
+        self.used[reply] = None
+        return reply
+
+    def _value_of(self, reply: CachedReply) -> Any:
+        """Return the value of a reply, with WAN addresses if they are to be translated."""
+        config = self.config
+        return translated(reply.value, config.datacenter, for_dns=True) if config.translate_wan_addrs else reply.value
+
+    # Services
+
+    async def _read_service(self, asked: names.Asked) -> CachedReply:
+        """Read the instances of a service, or of its "connect" proxies, "ingress" or "api-gateway"s."""
+        served_by, name = asked.kind, asked.name
+        args = ServiceSpecificRequest(
+            # The catalog ignores case, so all spellings of a name are one read. ACL rules for mesh services do not.
+            service_name=name.lower() if served_by == "service" else name,
+            connect=served_by == "connect",
+            # Servers of earlier releases ignore the kind, and know of no API gateways.
+            ingress=served_by in ("ingress", "api-gateway"),
+            service_kind=served_by if served_by == "api-gateway" else "",
+            service_tags=[asked.tag.lower()] if asked.tag else None,
+            tag_filter=bool(asked.tag),
+            datacenter=asked.datacenter,
+            allow_stale=self.config.dns.allow_stale,
+            peer_name=asked.peer,
+        )
+        return await (self._read if self._cache is None else self._read_cache)("Health.ServiceNodes", args)
+
+    def _select_instances(self, service: CachedReply) -> list[CheckServiceNode]:
+        """Return the healthy instances in a reply. Raises RpcError if the token may not read them."""
+        if self._cache is None and service.value.refused:
+            raise RpcError(PERMISSION_DENIED)
+        return records.healthy(self._value_of(service).nodes or (), self.config.dns.only_passing)
+
+    def _find_rotation(self, service: CachedReply, kind: int, port: str = "") -> Rotation:
+        """Return the instances that answer a type of question. They are chosen once for each reply."""
+        kind = kind if kind in (A, AAAA, SRV, ANY, TXT) else 0
+        key = kind, port, self.config.dns.only_passing, self.config.translate_wan_addrs
+        rotation: Rotation | None = service.encoded.get(key)
+        if rotation is None:
+            instances = self._select_instances(service)
+            rotation = Rotation(records.at_port(instances, port) if port else instances, kind)
+            if rotation.exists or not port:  # Anybody can invent names of ports.
+                service.encoded[key] = rotation
+        return rotation
 
     def _service_ttl(self, name: str) -> int:
         ttls = {key.lower(): ttl for key, ttl in self.config.dns.service_ttl.items()}
         name = name.lower()
         if name in ttls:
-            return int(ttls[name])
+            return valid_ttl(ttls[name])
         wildcards = [key for key in ttls if key.endswith("*") and name.startswith(key[:-1])]
-        return int(ttls[max(wildcards, key=len)]) if wildcards else 0
+        return valid_ttl(ttls[max(wildcards, key=len)]) if wildcards else 0
 
     async def _resolve_prepared_query(self, reply: Reply, ask: _Lookup, asked: names.Asked) -> None:
         config = self.config
@@ -349,10 +377,8 @@ class Resolver:
             source=QuerySource(ip=ask.client),
         )
         try:
-            if config.dns.use_cache and self._cache is not None:
-                rpc_reply = await self._read_cache("PreparedQuery.Execute", args)
-            else:
-                rpc_reply = await self._read("PreparedQuery.Execute", args)
+            read = self._read if self._cache is None else self._read_cache
+            rpc_reply = self._value_of(await read("PreparedQuery.Execute", args))
         except RpcError as error:
             if not error.contains(QUERY_NOT_FOUND):
                 raise
@@ -361,47 +387,54 @@ class Resolver:
         ttl = self._service_ttl(rpc_reply.service)
         if rpc_reply.dns.ttl:
             try:
-                ttl = parse_duration(rpc_reply.dns.ttl) // SECOND
+                ttl = valid_ttl(parse_duration(rpc_reply.dns.ttl) // SECOND)
             except DurationError:
                 log.warning("ignored the invalid TTL of a prepared query: query=%s", asked.name)
-        await self._add_instances(reply, ask, list(rpc_reply.nodes or ()), ttl)
-
-    async def _add_instances(self, reply: Reply, ask: _Lookup, found: list[CheckServiceNode], ttl: int) -> None:
-        """Answer with instances, in the given order."""
-        if not found:
+        if rpc_reply.nodes:
+            await self._add_instances(reply, ask, Rotation(rpc_reply.nodes, ask.kind).instances, ttl)
+        else:
             self._add_negative_answer(reply, ask.zone)
-            return
-        self.shuffled = len(found) > 1
-        dns = self.config.dns
-        limit = sizes.most_answers(ask.size, ask.udp, dns.udp_answer_limit) + 1  # One more shows that some were cut.
-        if ask.kind == "SRV":
-            for srv in records.srv_records(ask.name, found, ttl, ask.zone, limit):
-                reply.answers.append(srv.record)
-                if srv.address is not None:
-                    reply.additional.append(srv.address)
-                else:
-                    reply.additional.extend(await self._host_records(srv.target, ask, ttl))
-                if dns.enable_additional_node_meta_txt:
-                    name = records.node_name(srv.node, ask.zone)
-                    reply.additional.extend(records.meta_records(name, srv.node, ttl))
-                await _yield_periodically(reply)
-            return
-        limit = min(limit, dns.a_record_limit or limit)
-        for record in records.address_records(ask.name, found, ask.kind, ttl, limit):
-            reply.answers.append(record)
-            if record.rtype == QTYPE.CNAME:
-                reply.answers.extend(await self._host_records(record.rdata.label.label, ask, ttl))
-            await _yield_periodically(reply)
-        if not reply.answers:
-            self.shuffled = False
+
+    async def _add_instances(self, reply: Reply, ask: _Lookup, instances: Iterable[CheckServiceNode], ttl: int) -> None:
+        """Answer with instances in the given order, until there is one more than fits: that shows that some are cut."""
+        dns, answers = self.config.dns, reply.answers
+        limit = wire.most_answers(ask.size, dns.udp_answer_limit) + 1
+        if ask.kind != SRV:
+            limit = min(limit, dns.a_record_limit or limit)
+        room = ask.size
+        for instance in instances:
+            if ask.kind == SRV:
+                room -= await self._add_srv(reply, ask, instance, ttl)
+            elif record := records.address_record(ask.name, records.instance_address(instance, ask.kind), ttl):
+                answers.append(record)
+                if record.kind == CNAME:  # A name has one alias only.
+                    answers.extend(await self._host_records(record.targets[0], ask, ttl))
+                    break
+            if len(answers) >= limit or room < 0:
+                break
+            if len(answers) % MANY == MANY - 1:
+                await asyncio.sleep(0)
+        if not answers and ask.kind != SRV:
             self._add_negative_answer(reply, ask.zone, exists=True)
 
-    async def _host_records(self, host: Labels, ask: _Lookup, ttl: int) -> list[RR]:
+    async def _add_srv(self, reply: Reply, ask: _Lookup, instance: CheckServiceNode, ttl: int) -> int:
+        """Answer with the SRV record of an instance and what belongs to it; return the bytes that it takes at least."""
+        srv = records.srv_record(ask.name, instance, ttl, ask.zone)
+        if srv is None:
+            return 0
+        assert instance.node is not None
+        (target,) = srv.record.targets
+        reply.answers.append(srv.record)
+        reply.additional.extend([srv.address] if srv.address else await self._host_records(target, ask, ttl))
+        if instance.node.meta and self.config.dns.enable_additional_node_meta_txt:
+            reply.additional.extend(
+                records.meta_records(records.node_name(instance.node, ask.zone), instance.node, ttl)
+            )
+        return 18 + wire.name_size(target) + (16 if srv.address else 0)
+
+    async def _host_records(self, host: Labels, ask: _Lookup, ttl: int) -> list[Record]:
         """Return the address records of an instance's host name, with the TTL of the instance's own."""
-        host_records = [record for record in await self._follow(host, ask) if record.rtype in _ADDRESS_TYPES]
-        for record in host_records:
-            record.ttl = ttl
-        return host_records
+        return [record._replace(ttl=ttl) for record in await self._follow(host, ask) if record.kind in (A, AAAA, CNAME)]
 
     # Reverse look-ups and recursion
 
@@ -415,20 +448,20 @@ class Resolver:
             "Catalog.ListNodes", DCSpecificRequest(datacenter=datacenter, allow_stale=allow_stale)
         )
         zone = self._domain
-        for node in nodes_reply.nodes or ():
+        for node in nodes_reply.value.nodes or ():
             if is_same_ip(node.address, address) and (target := records.node_name(node, zone)):
-                reply.answers.append(records.ptr_record(name, target))
+                reply.answers.append(Record(name, wire.PTR, 0, targets=(target,)))
                 return True
         args = ServiceSpecificRequest(service_address=address, datacenter=datacenter, allow_stale=allow_stale)
         try:
             services_reply = await self._read("Catalog.ServiceNodes", args)
         except RpcError:
             return False
-        for row in services_reply.service_nodes or ():
+        for row in services_reply.value.service_nodes or ():
             if is_same_ip(row.service_address, address):
                 target = (*labels_of(row.service_name), b"service", *labels_of(datacenter), *zone)
                 if wire.fits(target):
-                    reply.answers.append(records.ptr_record(name, target))
+                    reply.answers.append(Record(name, wire.PTR, 0, targets=(target,)))
         return bool(reply.answers)
 
     async def _recurse(self, reply: Reply, packet: bytes, udp: bool, otherwise: int) -> bytes | None:
@@ -436,11 +469,11 @@ class Resolver:
         self.lasts = reply.authoritative = reply.edns = False
         if not self.config.recursors:
             reply.rcode = otherwise
-            reply.recursion_available = otherwise == RCODE.SERVFAIL
+            reply.recursion_available = otherwise == wire.SERVFAIL
             return None
         response = await recursors.pass_on(packet, self.config, udp)
         if response is None:
-            reply.rcode = RCODE.SERVFAIL
+            reply.rcode = wire.SERVFAIL
         return response
 
 
@@ -451,9 +484,3 @@ def _reverse_address(labels: list[str]) -> str | None:
         return str(ipaddress.IPv6Address(bytes.fromhex("".join(reversed(labels[:-2])))))
     except ValueError:
         return None
-
-
-async def _yield_periodically(reply: Reply) -> None:
-    """Yield to the event loop after every `MANY` answers."""
-    if len(reply.answers) % MANY == 0:
-        await asyncio.sleep(0)

@@ -4,7 +4,6 @@ from collections.abc import Callable
 
 from agent.config.settings import Config
 from agent.dns.answer import Resolver
-from agent.security.tokens import TokenCaller
 from model.protobuf import bytes_field
 from rpc.caller import Caller
 from rpc.grpc.server import Method
@@ -22,8 +21,7 @@ def dns_calls(caller: Caller, config: Callable[[], Config], default_token: Calla
         protocol, packet = request.number(2), request.data(1)
         if protocol not in (TCP, UDP):
             raise CallError(Code.INVALID_ARGUMENT, "error protocol type not set: PROTOCOL_UNSET_UNSPECIFIED")
-        token = request.token or default_token()
-        resolver = Resolver(TokenCaller(caller, lambda: token), config())
+        resolver = Resolver(caller, config(), token=request.token or default_token())
         response = await resolver.respond(packet, protocol == UDP, request.client)
         if response is None:
             raise CallError(Code.INTERNAL, "failure decoding dns request")

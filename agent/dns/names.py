@@ -9,13 +9,12 @@ After node, service, connect, ingress and api-gateway, a datacenter may be writt
 virtual, a peer <peer>.peer.
 """
 
-from dataclasses import dataclass, replace
+from typing import NamedTuple
 
 KINDS = ("service", "connect", "ingress", "api-gateway", "node", "query", "addr", "virtual")
 
 
-@dataclass(frozen=True)
-class Asked:
+class Asked(NamedTuple):
     """A parsed name. `kind` is one of KINDS, "apex" for the zone itself, "empty" for an existing name without records,
     or "" for one that does not exist.
     """
@@ -42,7 +41,7 @@ def parse(labels: list[str], own_datacenter: str) -> Asked:
             if qualifier == ["dc"] and lower[position] not in ("query", "virtual"):
                 scope = scope[:1]
             elif qualifier == ["peer"] and lower[position] in ("service", "node"):
-                return replace(_parse_kind(lower[position], labels[:position], own_datacenter), peer=scope[0])
+                return _parse_kind(lower[position], labels[:position], own_datacenter)._replace(peer=scope[0])
             elif qualifier == ["peer"] and lower[position] == "virtual":
                 scope = scope[:1]
             if len(scope) > 1:

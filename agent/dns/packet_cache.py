@@ -4,73 +4,51 @@ The key is the question's packet without its ID, so what a response repeats (let
 right by itself. A response is used while the replies that it was made of are valid (`rpc.replies`) and the
 configuration is the same; one with an SOA record, which tells the time, for the rest of the second.
 
-Instances are in a new order in each response. So a question about several has `VARIANTS` responses, of which one is
-picked at random, and after every `USES` of them the oldest is replaced: every instance gets its share.
+Instances are in another order in each response (`records.Rotation`). So a question about several has a response for
+each turn of their rotation, and these are given one after the other.
 """
 
-import random
 import time
 from collections.abc import Callable
-from typing import Any
-
-import msgspec
 
 from agent.cluster.cache import Cache
-from agent.cluster.wan_addresses import TranslatingCaller
 from agent.config.settings import Config
 from agent.dns.answer import Resolver
 from model.clock_cache import ClockCache
-from model.codec import Wire
-from model.structs.base import Query
 from rpc.caller import Caller
-from rpc.replies import CachedReply, ReplyCache
+from rpc.replies import ReplyCache
 
 MAX_BYTES = 16 << 20
 """Bytes of all responses that are kept."""
+MAX_ENTRY_BYTES = 2 << 20
+"""Bytes of the responses to one question; those of its other turns are made each time."""
 MAX_QUESTION = 512
 """Bytes of a question that is worth it."""
-VARIANTS = 16
-USES = 16
-
-
-class CatalogReader:
-    """Reads the catalog for one response, from the cache where allowed; `replies` are the cached ones that it used."""
-
-    def __init__(self, cache: ReplyCache | None, caller: Caller, token: str) -> None:
-        self._cache = cache
-        self._caller = caller
-        self._token = token
-        self.replies: dict[CachedReply, None] = {}
-        self.is_complete = True
-        """Whether all replies came from the cache, and are valid."""
-
-    async def call(self, method: str, args: Wire) -> Any:
-        """Read, from the cache if it has the reply. Raises RpcError."""
-        assert isinstance(args, Query)
-        if self._token:
-            args = msgspec.structs.replace(args, token=self._token)
-        reply = await self._cache.read(method, args) if self._cache is not None else None
-        if reply is None:
-            self.is_complete = False
-            return await self._caller.call(method, args)
-        self.replies[reply] = None
-        return reply.value
+_RESPONSE_OVERHEAD = 100
 
 
 class _CachedResponses:
     """The cached responses to one question."""
 
-    __slots__ = ("left", "replies", "responses", "second", "size", "used")
+    __slots__ = ("replies", "responses", "second", "size", "turn", "turns", "used")
 
-    def __init__(self, replies: tuple[CachedReply, ...], second: int) -> None:
+    def __init__(self, resolver: Resolver) -> None:
         self.size = 0
         self.used = False
-        self.replies = replies
-        self.second = second
+        self.replies = tuple(resolver.used)
+        self.second = resolver.second
         """The second of which a response tells; 0 when it tells none."""
-        self.responses: list[bytes] = []
-        self.left = -1
-        """How often these may still be used; less than 0: for ever."""
+        self.responses: dict[int, bytes] = {}
+        """By their turns, without their IDs."""
+        self.turns = resolver.turns
+        self.turn = (resolver.turn + 1) % self.turns
+        """That of the next response."""
+
+    def take_turn(self) -> int:
+        """Return the turn of the next response, and go on to the one after it."""
+        turn = self.turn
+        self.turn = (turn + 1) % self.turns
+        return turn
 
     def close(self) -> None:
         """Do nothing: dropped responses hold no resources."""
@@ -90,7 +68,8 @@ class _CachedResponses:
 class PacketCache:
     """Answers DNS questions, from memory where possible.
 
-    `caller` makes the calls for which `replies`, the agent's cache, has no reply; `token` returns that of DNS.
+    `caller` makes the calls for which `replies`, the agent's cache, has no reply; `token` returns that of DNS, and
+    `reload` must be called when it changes.
     """
 
     def __init__(
@@ -103,63 +82,60 @@ class PacketCache:
     ) -> None:
         self._replies = replies
         self._caller = caller
-        self._token = token
-        self._config = config
+        self._get_token = token
         self._cache = cache
         self.packets: ClockCache[_CachedResponses] = ClockCache(MAX_BYTES)
         self.made = 0
         """How many responses were made, rather than found."""
-
-    @property
-    def _may_use_replies(self) -> bool:
-        dns = self._config.dns
-        return self._replies.is_current(dns.max_stale if dns.allow_stale else -1.0)
+        self.reload(config)
 
     def reload(self, config: Config) -> None:
         """Clear the cache and apply these settings."""
         self._config = config
+        self._token = self._get_token()
+        self._max_stale = config.dns.max_stale if config.dns.allow_stale else -1.0
         self.packets.clear()
 
     def find(self, packet: bytes) -> bytes | None:
         """Return the cached response to a question that came over UDP, if there is one."""
         entry = self.packets.entries.get(packet[2:])
-        if entry is None or not self._may_use_replies or not entry.is_valid:
+        if entry is None or not entry.is_valid or not self._replies.is_current(self._max_stale):
             return None
-        if not entry.left:
-            if len(entry.responses) == VARIANTS:
-                entry.left = USES  # One response is replaced; meanwhile the others are used.
+        response = entry.responses.get(entry.turn)
+        if response is None:
             return None
-        entry.left -= 1
+        entry.take_turn()
         entry.used = True
-        responses = entry.responses
-        return packet[:2] + responses[int(random.random() * len(responses))]
+        return packet[:2] + response
 
     async def respond(self, packet: bytes, udp: bool, client: str) -> bytes | None:
         """Return the response to a packet, and cache it if that is worthwhile; None to drop the packet."""
-        config = self._config
-        reader = CatalogReader(self._replies if self._may_use_replies else None, self._caller, self._token())
-        caller = TranslatingCaller(reader, config.datacenter) if config.translate_wan_addrs else reader
-        resolver = Resolver(caller, config, self._cache)
+        config, token, key = self._config, self._token, packet[2:]
+        entry = self.packets.entries.get(key) if udp else None
+        replies = self._replies if self._replies.is_current(self._max_stale) else None
+        turn = entry.take_turn() if entry is not None and entry.is_valid else None
+        resolver = Resolver(self._caller, config, self._cache, replies, token, turn)
         response = await resolver.respond(packet, udp, client)
         self.made += 1
-        if response is not None and udp and resolver.lasts and reader.is_complete and config is self._config:
-            self._store_response(packet, response, resolver, tuple(reader.replies))
+        is_lasting = resolver.lasts and config is self._config and token == self._token
+        if response is not None and udp and is_lasting and len(packet) <= MAX_QUESTION:
+            self._store_response(key, response[2:], resolver)
         return response
 
-    def _store_response(
-        self, packet: bytes, response: bytes, resolver: Resolver, replies: tuple[CachedReply, ...]
-    ) -> None:
-        if len(packet) > MAX_QUESTION or not replies or not all(reply.is_valid for reply in replies):
-            return
-        key = packet[2:]
-        if not self.packets.is_worth_it(key):
+    def _store_response(self, key: bytes, response: bytes, resolver: Resolver) -> None:
+        used = resolver.used
+        if not used or not self.packets.is_worth_it(key) or not all(reply.is_valid for reply in used):
             return
         entry = self.packets.entries.get(key)
         if entry is None or not entry.is_valid or entry.second != resolver.second:
-            entry = _CachedResponses(replies, resolver.second)
-        elif entry.replies != replies:  # In another order, other host names may have been followed.
-            entry.replies = tuple(dict.fromkeys((*entry.replies, *replies)))
-        entry.responses = [*entry.responses[-VARIANTS + 1 :], response[2:]] if resolver.shuffled else [response[2:]]
-        if resolver.shuffled and len(entry.responses) < VARIANTS:
-            entry.left = 0
-        self.packets.put(key, entry, sum(map(len, entry.responses)))
+            entry = _CachedResponses(resolver)
+            if not self.packets.put(key, entry, 0):
+                return
+        elif resolver.turns > entry.turns or not used.keys() <= set(entry.replies):
+            # In another order, other host names were followed.
+            entry.replies = tuple(dict.fromkeys((*entry.replies, *used)))
+            entry.turns = max(entry.turns, resolver.turns)
+        turn = resolver.turn % entry.turns
+        if turn not in entry.responses and entry.size < MAX_ENTRY_BYTES:
+            entry.responses[turn] = response
+            self.packets.grow(entry, len(response) + _RESPONSE_OVERHEAD)

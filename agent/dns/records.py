@@ -1,75 +1,78 @@
-"""Build resource records of instances and nodes. Pure; callers choose the order."""
+"""Choose instances, and build the resource records of instances and nodes. Pure, but for the shuffling."""
 
-from collections.abc import Iterable, Mapping
+import random
+import socket
+import struct
+from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 import msgspec
-from dnslib import AAAA, CNAME, NS, PTR, QTYPE, RR, SOA, SRV, TXT, A
-from dnslib.label import DNSLabel
 
-from agent.dns.wire import Labels, fits, labels_of
+from agent.dns.wire import AAAA, ANY, CNAME, SOA, SRV, TXT, A, Labels, Record, fits, labels_of
 from mesh.service_ports import find_port_number
-from model.ip import Address, parse_ip
+from model.ip import parse_ip
 from model.structs.catalog import CheckServiceNode, Node
 
 MAX_TTL = (1 << 31) - 1
+MIN_TURNS = 32
+"""Responses after which the order of a few instances repeats itself, at least."""
+_MAX_TXT = 60_000
+"""Bytes of a TXT record that a response over TCP has room for."""
+_SRV_DATA = struct.Struct("!HHH")
+_SOA_TIMES = struct.Struct("!5I")
 
 
-def _make_record(name: Labels, kind: int, ttl: int, data: object) -> RR:
-    return RR(DNSLabel(name), kind, ttl=max(0, min(ttl, MAX_TTL)), rdata=data)
+def valid_ttl(seconds: float) -> int:
+    """Return the nearest TTL that a record can have."""
+    return max(0, min(int(seconds), MAX_TTL))
 
 
-def address_record(name: Labels, address: str, ttl: int) -> RR | None:
+def _pack_ip(address: str) -> bytes:
+    """Return the 4 or 16 bytes of an IP address; none for a host name."""
+    try:
+        return socket.inet_pton(socket.AF_INET, address)  # Ten times as fast as `ipaddress`.
+    except (OSError, ValueError):
+        ip = parse_ip(address)
+        return ip.packed if ip is not None else b""
+
+
+def address_record(name: Labels, address: str, ttl: int) -> Record | None:
     """Return an A or AAAA record for an address, a CNAME for a host name; None when that is not a valid name."""
-    ip = parse_ip(address)
-    if ip is None:
-        host = labels_of(address)
-        return _make_record(name, QTYPE.CNAME, ttl, CNAME(DNSLabel(host))) if host and fits(host) else None
-    return ip_record(name, ip, ttl)
+    if ip := _pack_ip(address):
+        return ip_record(name, ip, ttl)
+    host = labels_of(address)
+    return Record(name, CNAME, ttl, targets=(host,)) if host and fits(host) else None
 
 
-def ip_record(name: Labels, ip: Address, ttl: int) -> RR:
-    """Return an A or AAAA record, by the family of the address."""
-    if ip.version == 6:
-        return _make_record(name, QTYPE.AAAA, ttl, AAAA(tuple(ip.packed)))
-    return _make_record(name, QTYPE.A, ttl, A(tuple(ip.packed)))
+def ip_record(name: Labels, ip: bytes, ttl: int) -> Record:
+    """Return an A or AAAA record, by the length of the address."""
+    return Record(name, A if len(ip) == 4 else AAAA, ttl, ip)
 
 
-def ns_record(name: Labels, target: Labels, ttl: int) -> RR:
-    """Return an NS record: a name server of a zone."""
-    return _make_record(name, QTYPE.NS, ttl, NS(DNSLabel(target)))
-
-
-def ptr_record(name: Labels, target: Labels) -> RR:
-    """Return a PTR record: the name of an address."""
-    return _make_record(name, QTYPE.PTR, 0, PTR(DNSLabel(target)))
-
-
-def soa_record(zone: Labels, serial: int, refresh: int, retry: int, expire: int, minimum: int) -> RR:
+def soa_record(zone: Labels, serial: int, refresh: int, retry: int, expire: int, minimum: int) -> Record:
     """Return the SOA record of a zone."""
-    names = DNSLabel((b"ns", *zone)), DNSLabel((b"hostmaster", *zone))
-    return _make_record(zone, QTYPE.SOA, minimum, SOA(*names, (serial, refresh, retry, expire, minimum)))
+    names = (b"ns", *zone), (b"hostmaster", *zone)
+    return Record(zone, SOA, valid_ttl(minimum), b"", names, _SOA_TIMES.pack(serial, refresh, retry, expire, minimum))
 
 
 def node_name(node: Node, zone: Labels) -> Labels:
     """Return the full DNS name of a node; empty when it does not fit into a message."""
-    name = (*labels_of(node.node), b"node", *labels_of(node.datacenter), *zone)
+    name = labels_of(f"{node.node}.node.{node.datacenter}") + zone
     return name if fits(name) else ()
 
 
-def meta_records(name: Labels, node: Node, ttl: int) -> list[RR]:
+def meta_records(name: Labels, node: Node, ttl: int) -> list[Record]:
     """Return a TXT record for each pair of a node's meta; `rfc1035-` keys give the value alone.
 
     None under an empty name.
     """
-    records: list[RR] = []
-    if not name:
-        return records
-    for key in sorted(node.meta or {}):
-        value = (node.meta or {})[key]
-        text = value if key.lower().startswith("rfc1035-") else f"{_quote_attribute(key)}={value}"
-        records.append(_make_record(name, QTYPE.TXT, ttl, TXT(_chunks(text))))
-    return records
+    if not name or not node.meta:
+        return []
+    texts = (
+        _pack_text(value if key.lower().startswith("rfc1035-") else f"{_quote_attribute(key)}={value}")
+        for key, value in sorted(node.meta.items())
+    )
+    return [Record(name, TXT, ttl, text) for text in texts if len(text) <= _MAX_TXT]
 
 
 def _quote_attribute(name: str) -> str:
@@ -80,42 +83,40 @@ def _quote_attribute(name: str) -> str:
     return "` " * leading + inner + "` " * (len(quoted) - leading - len(inner))
 
 
-def _chunks(text: str) -> list[bytes]:
+def _pack_text(text: str) -> bytes:
     raw = text.encode("utf-8", "replace")
-    return [raw[start : start + 255] for start in range(0, len(raw), 255)] or [b""]
+    chunks = (raw[start : start + 255] for start in range(0, len(raw) or 1, 255))
+    return b"".join(bytes((len(chunk),)) + chunk for chunk in chunks)
 
 
-def fitting(address: str, tagged: Mapping[str, str], kind: str) -> str:
-    """Return the address for a record type: the one tagged with its family, or else `address`."""
-    if kind != "A" and tagged.get("lan_ipv6"):
-        return tagged["lan_ipv6"]
-    if kind != "AAAA" and tagged.get("lan_ipv4"):
-        return tagged["lan_ipv4"]
-    return address
+def _address_tags(kind: int) -> tuple[str, ...]:
+    """Return the tagged addresses that a record type prefers to the plain one, best first."""
+    return ("lan_ipv4",) if kind == A else ("lan_ipv6",) if kind == AAAA else ("lan_ipv6", "lan_ipv4")
 
 
-class Place(NamedTuple):
-    """The address of an instance; `own`: registered for the service itself, not taken from its node."""
-
-    address: str
-    own: bool
-
-
-def place_of(instance: CheckServiceNode, kind: str) -> Place:
-    """Return the address of an instance for a record type."""
-    assert instance.service is not None
-    assert instance.node is not None
-    service = instance.service
-    tagged = {name: tagged_address.address for name, tagged_address in (service.tagged_addresses or {}).items()}
-    address = fitting(service.address, tagged, kind)
-    if address:
-        return Place(address, True)
-    return Place(node_address(instance.node, kind), False)
-
-
-def node_address(node: Node, kind: str) -> str:
+def node_address(node: Node, kind: int) -> str:
     """Return the address of a node for a record type."""
-    return fitting(node.address, node.tagged_addresses or {}, kind)
+    if tagged := node.tagged_addresses:
+        for tag in _address_tags(kind):
+            if tagged.get(tag):
+                return tagged[tag]
+    return node.address
+
+
+def _service_address(instance: CheckServiceNode, kind: int) -> str:
+    """Return the address for a record type that is registered for the service itself; "": it has its node's."""
+    assert instance.service is not None
+    if tagged := instance.service.tagged_addresses:
+        for tag in _address_tags(kind):
+            if tag in tagged and tagged[tag].address:
+                return tagged[tag].address
+    return instance.service.address
+
+
+def instance_address(instance: CheckServiceNode, kind: int) -> str:
+    """Return the address of an instance for a record type."""
+    assert instance.node is not None
+    return _service_address(instance, kind) or node_address(instance.node, kind)
 
 
 def weight_of(instance: CheckServiceNode) -> int:
@@ -124,38 +125,25 @@ def weight_of(instance: CheckServiceNode) -> int:
     """
     assert instance.service is not None
     weights = instance.service.weights
-    if any(check.status == "critical" for check in instance.checks or ()):
+    statuses = [check.status for check in instance.checks or ()]
+    if "critical" in statuses:
         return 0
     if weights is None:
         return 1
-    warning = any(check.status == "warning" for check in instance.checks or ())
-    weight, minimum = (weights.warning, 0) if warning else (weights.passing, 1)
+    weight, minimum = (weights.warning, 0) if "warning" in statuses else (weights.passing, 1)
     return weight if minimum <= weight <= 65535 else 1
 
 
-def address_records(name: Labels, found: list[CheckServiceNode], kind: str, ttl: int, limit: int) -> list[RR]:
-    """Return up to `limit` address records of instances, without duplicates.
-
-    Instances with IP addresses displace those with host names, of which only one is answered, whatever the type.
-    """
-    host_records: list[RR] = []
-    by_address: dict[str, RR] = {}
-    has_ip_address = False
-    for instance in found:
-        address = place_of(instance, kind).address
-        if parse_ip(address) is None:
-            record = address_record(name, address, ttl) if not host_records else None
-            host_records.extend([record] if record is not None else [])
-            continue
-        has_ip_address = True
-        if len(by_address) >= limit:
-            break
-        if address in by_address:
-            continue
-        record = address_record(name, address, ttl)
-        if record is not None and (kind in ("ANY", "TXT") or QTYPE.get(record.rtype) == kind):
-            by_address[address] = record
-    return list(by_address.values()) if has_ip_address else host_records[:1]
+def healthy(instances: Iterable[CheckServiceNode], only_passing: bool) -> list[CheckServiceNode]:
+    """Return the instances without a critical check; with `only_passing`, those whose checks all pass."""
+    selected = []
+    for instance in instances:
+        for check in instance.checks or ():
+            if check.status == "critical" or (only_passing and check.status != "passing"):
+                break
+        else:
+            selected.append(instance)
+    return selected
 
 
 def at_port(found: Iterable[CheckServiceNode], name: str) -> list[CheckServiceNode]:
@@ -167,42 +155,80 @@ def at_port(found: Iterable[CheckServiceNode], name: str) -> list[CheckServiceNo
     ]
 
 
-class Srv(NamedTuple):
-    """An SRV record with what belongs in the additional section: the target's address, and the node for its meta."""
+class Rotation:
+    """The instances that answer a type of question, in another order at each turn.
 
-    record: RR
-    address: RR | None
-    """The target's address; None when the target is a name that somebody else has to say more about."""
-    target: Labels
-    node: Node
+    They stand in a shuffled ring, and each turn begins one further. So in `turns` responses each instance is at each
+    position equally often, and a response costs the same however many there are. A few instances have several rings.
+    """
+
+    __slots__ = ("_rings", "exists", "instances", "turns")
+
+    def __init__(self, instances: Sequence[CheckServiceNode], kind: int) -> None:
+        self.exists = bool(instances)
+        """Whether there are any instances, if only for other types of questions."""
+        self.instances = _distinct_endpoints(instances) if kind == SRV else _distinct_addresses(instances, kind)
+        """Those that answer, in the given order."""
+        count = len(self.instances)
+        self.turns = count * -(-MIN_TURNS // count) if count > 1 else 1
+        self._rings: dict[int, list[CheckServiceNode]] = {}
+
+    def order(self, turn: int) -> Iterator[CheckServiceNode]:
+        """Return the instances in the order of a turn."""
+        count = len(self.instances)
+        lap, start = divmod(turn % self.turns, count or 1)
+        ring = self._rings.get(lap)
+        if ring is None:
+            ring = self._rings[lap] = self.instances.copy()
+            random.shuffle(ring)
+        return map(ring.__getitem__, range(start - count, start))
 
 
-def srv_records(name: Labels, found: list[CheckServiceNode], ttl: int, zone: Labels, limit: int) -> list[Srv]:
-    """Return up to `limit` SRV records of instances, one for each node, address and port."""
-    by_endpoint: dict[tuple[str, str, int], Srv] = {}
-    for instance in found:
+def _distinct_endpoints(instances: Iterable[CheckServiceNode]) -> list[CheckServiceNode]:
+    """Return one instance for each node, address and port."""
+    by_endpoint: dict[tuple[str, str, int], CheckServiceNode] = {}
+    for instance in instances:
         assert instance.service is not None
         assert instance.node is not None
-        service, node = instance.service, instance.node
-        key = (node.node, service.address, service.port)
-        if key in by_endpoint:
-            continue
-        if len(by_endpoint) >= limit:
-            break
-        place = place_of(instance, "SRV")
-        address: RR | None = None
-        ip = parse_ip(place.address)
-        if ip is None:
-            target = labels_of(place.address)
-        elif place.own:
-            target = (ip.packed.hex().encode(), b"addr", *labels_of(node.datacenter), *zone)
-        else:
-            target = node_name(node, zone)
-        if not target or not fits(target):
-            continue
-        if ip is not None:
-            address = address_record(target, place.address, ttl)
-        port = max(0, min(65535, service.port))
-        record = _make_record(name, QTYPE.SRV, ttl, SRV(1, weight_of(instance), port, DNSLabel(target)))
-        by_endpoint[key] = Srv(record, address, target, node)
+        by_endpoint.setdefault((instance.node.node, instance.service.address, instance.service.port), instance)
     return list(by_endpoint.values())
+
+
+def _distinct_addresses(instances: Iterable[CheckServiceNode], kind: int) -> list[CheckServiceNode]:
+    """Return one instance for each address of a type; those with host names only if none has an IP address."""
+    lengths = (4, 16) if kind in (ANY, TXT) else (4,) if kind == A else (16,) if kind == AAAA else ()
+    by_ip: dict[bytes, CheckServiceNode] = {}
+    by_host: dict[str, CheckServiceNode] = {}
+    for instance in instances:
+        address = instance_address(instance, kind)
+        if ip := _pack_ip(address):
+            by_ip.setdefault(ip, instance)
+        else:
+            by_host.setdefault(address, instance)
+    return [instance for ip, instance in by_ip.items() if len(ip) in lengths] if by_ip else list(by_host.values())
+
+
+class Srv(NamedTuple):
+    """An SRV record, and its target's address; None when that is a host name, which has to be looked up."""
+
+    record: Record
+    address: Record | None
+
+
+def srv_record(name: Labels, instance: CheckServiceNode, ttl: int, zone: Labels) -> Srv | None:
+    """Return the SRV record of an instance; None if its target is not a valid name."""
+    assert instance.service is not None
+    assert instance.node is not None
+    own_address = _service_address(instance, SRV)
+    address = own_address or node_address(instance.node, SRV)
+    ip = _pack_ip(address)
+    if not ip:
+        target = labels_of(address)
+    elif own_address:
+        target = (ip.hex().encode(), b"addr", *labels_of(instance.node.datacenter), *zone)
+    else:
+        target = node_name(instance.node, zone)
+    if not target or not fits(target):
+        return None
+    data = _SRV_DATA.pack(1, weight_of(instance), max(0, min(65535, instance.service.port)))
+    return Srv(Record(name, SRV, ttl, data, (target,)), ip_record(target, ip, ttl) if ip else None)

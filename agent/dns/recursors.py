@@ -5,14 +5,11 @@ import logging
 import random
 import struct
 
-from dnslib import QTYPE, RR, DNSError, DNSRecord
-
 from agent.config.settings import Config
-from agent.dns.wire import Labels
+from agent.dns.wire import AAAA, REFUSED, SERVFAIL, A, Labels, Malformed, Record, parse_addresses
 
 log = logging.getLogger("lictor.agent.dns")
 
-_SERVFAIL, _REFUSED = 2, 5
 _TRUNCATED = 0x02
 """In the third byte of a response."""
 
@@ -34,24 +31,24 @@ async def pass_on(packet: bytes, config: Config, udp: bool) -> bytes | None:
         except (OSError, TimeoutError, asyncio.IncompleteReadError) as error:
             log.warning("a recursor failed: address=%s error=%s", recursor, str(error) or "timed out")
             continue
-        if len(response) >= 12 and response[3] & 15 not in (_SERVFAIL, _REFUSED):
+        if len(response) >= 12 and response[3] & 15 not in (SERVFAIL, REFUSED):
             return bytes(response[:3]) + bytes((response[3] | 0x80,)) + bytes(response[4:])
     return None
 
 
-async def addresses(name: Labels, kind: str, config: Config) -> list[RR]:
+async def addresses(name: Labels, kind: int, config: Config) -> list[Record]:
     """Return the records that lead to an address of a name, for a question of some type; empty when there are none.
 
     Only a question for AAAA surely wants an IPv6 address, so others get one only where there is nothing else.
     """
-    for record_type in (QTYPE.AAAA,) if kind == "AAAA" else (QTYPE.A,) if kind == "A" else (QTYPE.A, QTYPE.AAAA):
+    for record_type in (kind,) if kind in (A, AAAA) else (A, AAAA):
         records = await _resolve(name, record_type, config)
-        if any(record.rtype == record_type for record in records):
+        if any(record.kind == record_type for record in records):
             return records
     return []
 
 
-async def _resolve(name: Labels, kind: int, config: Config) -> list[RR]:
+async def _resolve(name: Labels, kind: int, config: Config) -> list[Record]:
     if not config.recursors:
         return []
     header = struct.pack("!HHHHHH", random.getrandbits(16), 0x100, 1, 0, 0, 0)
@@ -63,8 +60,8 @@ async def _resolve(name: Labels, kind: int, config: Config) -> list[RR]:
     if response is None:
         return []
     try:
-        return list(DNSRecord.parse(response).rr)
-    except (DNSError, ValueError, IndexError, KeyError, TypeError):
+        return parse_addresses(response)
+    except Malformed:
         log.warning("cannot read the response of a recursor")
         return []
 

@@ -3,15 +3,13 @@
 import asyncio
 import contextlib
 import logging
+import socket
 import time
-from socket import SOCK_DGRAM, SOCK_STREAM
 from typing import Any
-
-from dnslib import RCODE
 
 from agent.config.settings import Config
 from agent.dns.packet_cache import PacketCache
-from agent.dns.wire import echo_error
+from agent.dns.wire import SERVFAIL, echo_error
 from eventloop.metering import account_for
 from model.load import LOAD, Usage
 from model.metrics import METRICS
@@ -24,7 +22,10 @@ _ARPA_SUFFIX = b"\x04arpa\x00"
 """What the names of addresses end with, in a question."""
 TCP_TIMEOUT = 10.0
 MAX_TCP = 256
+MAX_PACKET = 65535
 MAX_PENDING = 2048
+BURST = 32
+"""Datagrams that are read before others have their turn."""
 METHOD = "DNS"
 """Stands for DNS queries in the account of the load."""
 SAMPLED = 16
@@ -37,7 +38,7 @@ class DnsServer:
     def __init__(self, responses: PacketCache, config: Config) -> None:
         self.responses = responses
         self._config = config
-        self._udp: list[asyncio.DatagramTransport] = []
+        self._udp: list[socket.socket] = []
         self._tcp: list[asyncio.Server] = []
         self._tasks: set[asyncio.Task[None]] = set()
         self._connections = 0
@@ -47,17 +48,21 @@ class DnsServer:
 
     async def start(self) -> None:
         """Listen. Raises OSError when the port is in use."""
-        loop = asyncio.get_running_loop()
+        loop = self._loop = asyncio.get_running_loop()  # Each `get_running_loop` is a system call.
         port = self._config.ports.dns
         for host in self._config.dns_addrs:
             if host == ALL_ADDRESSES:
-                self._tcp.append(await asyncio.start_server(self._serve_tcp, sock=bind_all(SOCK_STREAM, port)))
-                udp_socket = bind_all(SOCK_DGRAM, port)
-                transport, _ = await loop.create_datagram_endpoint(lambda: _UdpProtocol(self), sock=udp_socket)
+                self._tcp.append(await asyncio.start_server(self._serve_tcp, sock=bind_all(socket.SOCK_STREAM, port)))
+                udp = bind_all(socket.SOCK_DGRAM, port)
+                self._udp.append(udp)
             else:
                 self._tcp.append(await asyncio.start_server(self._serve_tcp, host, port))
-                transport, _ = await loop.create_datagram_endpoint(lambda: _UdpProtocol(self), local_addr=(host, port))
-            self._udp.append(transport)
+                family, kind, _, _, address = (await loop.getaddrinfo(host, port, type=socket.SOCK_DGRAM))[0]
+                udp = socket.socket(family, kind)
+                self._udp.append(udp)
+                udp.setblocking(False)
+                udp.bind(address)
+            loop.add_reader(udp.fileno(), self._receive, udp)
 
     def reload(self, config: Config) -> None:
         """Apply a configuration and clear the cached responses, as they depend on it and on the token's rights."""
@@ -65,30 +70,40 @@ class DnsServer:
 
     async def stop(self) -> None:
         """Close the sockets."""
-        for transport in self._udp:
-            transport.close()
+        while self._udp:
+            udp = self._udp.pop()
+            self._loop.remove_reader(udp.fileno())
+            udp.close()
         for server in self._tcp:
             server.close()
         for task in list(self._tasks):
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
-    def packet(self, transport: asyncio.DatagramTransport, data: bytes, client: Any) -> None:
-        """Handle a datagram."""
-        started = time.perf_counter()
-        response = self.responses.find(data)
-        if response is not None:
-            transport.sendto(response, client)
+    def _receive(self, udp: socket.socket) -> None:
+        """Handle the datagrams that have arrived. What the system does not take is lost, and the client retries."""
+        for _ in range(BURST):
+            try:
+                data, client = udp.recvfrom(MAX_PACKET)
+                started = time.perf_counter()
+                response = self.responses.find(data)
+                if response is None:
+                    self._start_response(udp, data, client)
+                    continue
+                udp.sendto(response, client)
+            except OSError:
+                return
+            seconds = time.perf_counter() - started
+            (self._reverse_times if _ARPA_SUFFIX in data else self._times).add(seconds * 1000.0)
             self._packets += 1
             if self._packets % SAMPLED == 0:
-                LOAD.add_sample(peer_host(client), METHOD, time.perf_counter() - started, len(response), SAMPLED)
-            (self._reverse_times if _ARPA_SUFFIX in data else self._times).add((time.perf_counter() - started) * 1000.0)
-            return
-        if len(self._tasks) >= MAX_PENDING:
-            return  # The client retries; this bounds memory.
-        task = asyncio.get_running_loop().create_task(self._answer(transport, data, client))
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+                LOAD.add_sample(peer_host(client), METHOD, seconds, len(response), SAMPLED)
+
+    def _start_response(self, udp: socket.socket, data: bytes, client: Any) -> None:
+        if len(self._tasks) < MAX_PENDING:  # Otherwise the client retries; this bounds memory.
+            task = self._loop.create_task(self._answer(udp, data, client))
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
 
     async def _respond(self, data: bytes, udp: bool, client: str) -> bytes | None:
         started = time.perf_counter()
@@ -100,15 +115,16 @@ class DnsServer:
             )
         except Exception:
             log.exception("a DNS query failed")
-            response = echo_error(data, RCODE.SERVFAIL)  # Without a response the client would wait and retry.
+            response = echo_error(data, SERVFAIL)  # Without a response the client would wait and retry.
         times = self._reverse_times if _ARPA_SUFFIX in data.lower() else self._times
         times.add((time.perf_counter() - started) * 1000.0)
         return response
 
-    async def _answer(self, transport: asyncio.DatagramTransport, data: bytes, client: Any) -> None:
+    async def _answer(self, udp: socket.socket, data: bytes, client: Any) -> None:
         response = await self._respond(data, True, peer_host(client))
-        if response is not None and not transport.is_closing():
-            transport.sendto(response, client)
+        if response is not None:
+            with contextlib.suppress(OSError):
+                udp.sendto(response, client)
 
     async def _serve_tcp(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         if self._connections >= MAX_TCP:
@@ -133,15 +149,3 @@ class DnsServer:
         finally:
             self._connections -= 1
             writer.close()
-
-
-class _UdpProtocol(asyncio.DatagramProtocol):
-    def __init__(self, server: DnsServer) -> None:
-        self._server = server
-        self._transport: Any = None
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = transport
-
-    def datagram_received(self, data: bytes, addr: Any) -> None:
-        self._server.packet(self._transport, data, addr)

@@ -1,22 +1,31 @@
-"""Parse questions and pack responses in the DNS wire format. Pure.
+"""Parse questions and pack responses in the DNS wire format, cut to what fits. Pure.
 
-Names are tuples of labels, and labels bytes: what clients ask for need not be text. dnslib makes the records; packing
-is done here, because SRV's target must not be compressed itself although later names may point into it, and because
-compression can be switched off.
+Names are tuples of labels, and labels bytes: what clients ask for need not be text.
 """
 
 import ipaddress
 import struct
-from typing import Any, NamedTuple
-
-from dnslib import EDNS0, QTYPE, RR, EDNSOption
-from dnslib.label import DNSBuffer, DNSLabel
+from typing import NamedTuple
 
 Labels = tuple[bytes, ...]
+
+A, NS, CNAME, SOA, PTR, TXT, AAAA, SRV, DNAME, OPT, AXFR, ANY = 1, 2, 5, 6, 12, 16, 28, 33, 39, 41, 252, 255
+"""Types of records and questions."""
+FORMERR, SERVFAIL, NXDOMAIN, NOTIMP, REFUSED = 1, 2, 3, 4, 5
+"""Response codes."""
 CLIENT_SUBNET = 8
 """The EDNS option in which a resolver says for whom it asks."""
+PLAIN_UDP = 512
+MAX_UDP_ANSWERS = 8
+MAX_UDP = 65507
+"""Bytes that a datagram of IPv4 holds, whatever the client would take."""
+MAX_TCP = 65535
+_INTERNET = 1
+_MAX_POINTER = 0x3FFF
 _HEADER = struct.Struct("!HHHHHH")
-_OPT = 41
+_PAIR = struct.Struct("!HH")
+_RECORD = struct.Struct("!HHIH")
+"""Type, class, TTL and length of the data."""
 
 
 class Malformed(ValueError):
@@ -56,6 +65,17 @@ class Question(NamedTuple):
         return text_of(self.name)
 
 
+class Record(NamedTuple):
+    """A resource record. Its data is `data`, then `targets`, then `tail`."""
+
+    name: Labels
+    kind: int
+    ttl: int
+    data: bytes = b""
+    targets: tuple[Labels, ...] = ()
+    tail: bytes = b""
+
+
 class Reply:
     """A response that is being built."""
 
@@ -64,9 +84,9 @@ class Reply:
         self.authoritative = True
         self.recursion_available = False
         self.truncated = False
-        self.answers: list[RR] = []
-        self.authority: list[RR] = []
-        self.additional: list[RR] = []
+        self.answers: list[Record] = []
+        self.authority: list[Record] = []
+        self.additional: list[Record] = []
         self.edns = True
         """Whether EDNS is answered at all: not where the question was none of ours."""
         self.subnet_scope = False
@@ -80,12 +100,21 @@ def text_of(labels: Labels) -> str:
 
 def labels_of(text: str) -> Labels:
     """Return the labels of a name in a string, without empty ones."""
-    return tuple(part.encode("utf-8", "surrogateescape") for part in text.split(".") if part)
+    return tuple(filter(None, text.encode("utf-8", "surrogateescape").split(b".")))
 
 
 def fits(labels: Labels) -> bool:
     """Return whether a name fits into a message."""
-    return all(len(label) <= 63 for label in labels) and sum(len(label) + 1 for label in labels) < 255
+    size = name_size(labels)
+    return size <= 65 or (size <= 255 and max(map(len, labels)) <= 63)
+
+
+def name_size(name: Labels) -> int:
+    """Return the bytes of a name that is not compressed."""
+    return len(b"".join(name)) + len(name) + 1
+
+
+# Parsing
 
 
 def parse(packet: bytes) -> Question:
@@ -95,18 +124,38 @@ def parse(packet: bytes) -> Question:
         raise Malformed("there is not one question")
     try:
         name, offset = _parse_name(packet, 12)
-        kind, klass = struct.unpack_from("!HH", packet, offset)
+        kind, klass = _PAIR.unpack_from(packet, offset)
         size, subnet = 0, None
         offset += 4
         for number in range(answers + authorities + additionals):
-            offset, record = _parse_record(packet, offset)
-            if number >= answers + authorities and record[0] == _OPT:
-                size, subnet = max(record[1], 1), _find_subnet(record[2])
+            offset, record, record_class = _parse_record(packet, offset)
+            if number >= answers + authorities and record.kind == OPT:
+                size, subnet = max(record_class, 1), _find_subnet(record.data)
     except (struct.error, IndexError) as error:
         raise Malformed(str(error)) from None
     return Question(
         identifier, flags >> 11 & 15, bool(flags & 0x100), bool(flags & 0x10), name, kind, klass, size, subnet
     )
+
+
+def parse_addresses(packet: bytes) -> list[Record]:
+    """Return the addresses and aliases that another server's response answers with. Raises Malformed."""
+    records = []
+    try:
+        _, _, questions, answers, _, _ = _HEADER.unpack_from(packet)
+        offset = 12
+        for _ in range(questions):
+            offset = _parse_name(packet, offset)[1] + 4
+        for _ in range(answers):
+            offset, record, _ = _parse_record(packet, offset)
+            if record.kind in (CNAME, DNAME):
+                target, _ = _parse_name(packet, offset - len(record.data))
+                records.append(Record(record.name, record.kind, record.ttl, targets=(target,)))
+            elif (record.kind, len(record.data)) in ((A, 4), (AAAA, 16)):
+                records.append(record)
+    except (struct.error, IndexError) as error:
+        raise Malformed(str(error)) from None
+    return records
 
 
 def _parse_name(packet: bytes, at: int) -> tuple[Labels, int]:
@@ -129,25 +178,26 @@ def _parse_name(packet: bytes, at: int) -> tuple[Labels, int]:
             raise Malformed("a label is cut")
         labels.append(label)
         at += 1 + length
-    if not fits(tuple(labels)):
+    name = tuple(labels)
+    if not fits(name):
         raise Malformed("a name is too long")
-    return tuple(labels), end or at + 1
+    return name, end or at + 1
 
 
-def _parse_record(packet: bytes, at: int) -> tuple[int, tuple[int, int, bytes]]:
-    """Return the offset after a record, and its type, class and data."""
-    _, at = _parse_name(packet, at)
-    kind, klass, _, length = struct.unpack_from("!HHIH", packet, at)
+def _parse_record(packet: bytes, at: int) -> tuple[int, Record, int]:
+    """Return the offset after a record, the record with its data as it is, and its class."""
+    name, at = _parse_name(packet, at)
+    kind, klass, ttl, length = _RECORD.unpack_from(packet, at)
     data = packet[at + 10 : at + 10 + length]
     if len(data) != length:
         raise Malformed("a record is cut")
-    return at + 10 + length, (kind, klass, data)
+    return at + 10 + length, Record(name, kind, ttl, data), klass
 
 
 def _find_subnet(data: bytes) -> ClientSubnet | None:
     offset = 0
     while offset + 4 <= len(data):
-        code, length = struct.unpack_from("!HH", data, offset)
+        code, length = _PAIR.unpack_from(data, offset)
         option = data[offset + 4 : offset + 4 + length]
         if len(option) != length:
             raise Malformed("an option is cut")
@@ -167,86 +217,129 @@ def _parse_subnet(option: bytes) -> ClientSubnet:
     return ClientSubnet(family, bits, option[4:])
 
 
+# Packing
+
+
 def echo_error(packet: bytes, rcode: int) -> bytes:
     """Return an error response that is a header alone, for what cannot be parsed or is not supported."""
-    identifier, flags = struct.unpack_from("!HH", packet)
+    identifier, flags = _PAIR.unpack_from(packet)
     return _HEADER.pack(identifier, 0x8000 | flags & 0x7900 | rcode, 0, 0, 0, 0)
 
 
-class _Buffer(DNSBuffer):  # type: ignore[misc]
-    """Packs names with pointers to earlier ones. SRV targets are written in full, but later names may point to them."""
+class _Packer:
+    """A packet that is being written, with pointers to earlier names or without."""
 
-    def encode_name_nocompress(self, name: Any) -> None:
-        labels = list(name.label if isinstance(name, DNSLabel) else DNSLabel(name).label)
-        while labels:
-            if self.offset < 0x4000:
-                self.names.setdefault(tuple(labels), self.offset)
-            label = labels.pop(0)
-            self.pack("!B", len(label))
-            self.append(label)
-        self.append(b"\0")
+    __slots__ = ("_offsets", "data", "saved")
 
-    def encode_name(self, name: Any) -> None:
-        labels = list(name.label if isinstance(name, DNSLabel) else DNSLabel(name).label)
-        while labels:
-            pointer = self.names.get(tuple(labels))
-            if pointer is not None:
-                self.pack("!H", 0xC000 | pointer)
-                return
-            if self.offset < 0x4000:
-                self.names[tuple(labels)] = self.offset
-            label = labels.pop(0)
-            self.pack("!B", len(label))
-            self.append(label)
-        self.append(b"\0")
+    def __init__(self, header: bytes, compress: bool) -> None:
+        self.data = bytearray(header)
+        self.saved = 0
+        """Bytes that pointers have saved."""
+        self._offsets: dict[Labels, tuple[bytes, int]] | None = {} if compress else None
+        """For each name and suffix that was written: the pointer to it, and the bytes that this saves."""
+
+    def add_name(self, name: Labels, may_point: bool = True) -> None:
+        """Write a name. Later ones may point into it, also if it is written in full."""
+        data, offsets = self.data, self._offsets
+        size = 0
+        while name:
+            if offsets is not None:
+                known = offsets.get(name)
+                if known is not None and may_point:
+                    data += known[0]
+                    self.saved += known[1]
+                    return
+                size = size or name_size(name)
+                if known is None and len(data) <= _MAX_POINTER:
+                    offsets[name] = (0xC000 | len(data)).to_bytes(2), size - 2
+            label, name = name[0], name[1:]
+            size -= len(label) + 1
+            data.append(len(label))
+            data += label
+        data.append(0)
+
+    def add_record(self, record: Record) -> None:
+        """Write a record. The targets of SRV and DNAME must not be compressed (RFC 2782, RFC 6672)."""
+        name, kind, ttl, content, targets, tail = record
+        self.add_name(name)
+        data = self.data
+        data += _RECORD.pack(kind, _INTERNET, ttl, len(content)) + content
+        if targets:
+            start = len(data) - len(content)
+            for target in targets:
+                self.add_name(target, kind not in (SRV, DNAME))
+            data += tail
+            data[start - 2 : start] = (len(data) - start).to_bytes(2)
 
 
-class _PlainBuffer(_Buffer):
-    """Packs every name in full."""
-
-    def encode_name(self, name: Any) -> None:
-        self.encode_name_nocompress(name)
-
-
-def pack(question: Question, reply: Reply, compress: bool = True) -> bytes:
-    """Return the bytes of a response."""
+def _pack(question: Question, reply: Reply, compress: bool) -> _Packer:
     flags = 0x8000 | question.opcode << 11 | reply.rcode
     flags |= reply.authoritative << 10 | reply.truncated << 9 | reply.recursion_available << 7
     if question.opcode == 0:
         flags |= question.recursion_desired << 8 | question.checking_disabled << 4
-    additional = [*reply.additional, *_edns_records(question, reply)]
-    buffer = _Buffer() if compress else _PlainBuffer()
-    sections = (reply.answers, reply.authority, additional)
-    buffer.pack("!HHHHHH", question.id, flags, 1, *map(len, sections))
-    buffer.encode_name(DNSLabel(question.name))
-    buffer.pack("!HH", question.kind, question.klass)
-    for section in sections:
-        for record in section:
-            record.pack(buffer)
-    packed: bytes = bytes(buffer.data)
-    return packed
+    has_edns = bool(question.size) and reply.edns
+    counts = len(reply.answers), len(reply.authority), len(reply.additional) + has_edns
+    packer = _Packer(_HEADER.pack(question.id, flags, 1, *counts), compress)
+    packer.add_name(question.name)
+    packer.data += _PAIR.pack(question.kind, question.klass)
+    for record in (*reply.answers, *reply.authority, *reply.additional):
+        packer.add_record(record)
+    if has_edns:
+        options = b""
+        if question.subnet is not None:
+            family, bits, address = question.subnet
+            scope = bits if reply.subnet_scope else 0
+            options = struct.pack("!HHHBB", CLIENT_SUBNET, 4 + len(address), family, bits, scope) + address
+        packer.data += b"\0" + _RECORD.pack(OPT, question.size, 0, len(options)) + options
+    return packer
 
 
-def is_writable(record: RR) -> bool:
-    """Return whether a record can be packed."""
-    try:
-        record.pack(_Buffer())
-    except Exception:
-        return False
-    return True
+def room(question: Question, udp: bool) -> int:
+    """Return how many bytes a response may have."""
+    return min(max(PLAIN_UDP, question.size), MAX_UDP) if udp else MAX_TCP
 
 
-def _edns_records(question: Question, reply: Reply) -> list[RR]:
-    if not question.size or not reply.edns:
-        return []
-    options = []
-    if question.subnet is not None:
-        family, bits, address = question.subnet
-        data = struct.pack("!HBB", family, bits, bits if reply.subnet_scope else 0) + address
-        options.append(EDNSOption(CLIENT_SUBNET, data))
-    return [EDNS0(udp_len=question.size, opts=options)]
+def most_answers(size: int, udp_answer_limit: int) -> int:
+    """Return the largest number of answers in `size` bytes: few over plain UDP, else as many as could fit at all."""
+    return min(udp_answer_limit, MAX_UDP_ANSWERS) if size <= PLAIN_UDP else size // 16
 
 
-def kind_name(kind: int) -> str:
-    """Return the name of a record type: `A`, `SRV` …; `TYPE65280` for one without a name."""
-    return str(QTYPE.get(kind)) if kind in QTYPE.forward else f"TYPE{kind}"
+def pack(
+    question: Question, reply: Reply, size: int, udp_answer_limit: int, compress: bool = True, set_tc: bool = False
+) -> bytes:
+    """Return a response with as many answers as fit into `size` bytes, and the additional records about them.
+
+    With `set_tc`, it says so if some were dropped. Plain UDP counts bytes as if nothing were compressed, so that a
+    resolver that writes names out again stays within 512 bytes, too.
+    """
+    answers, additional = reply.answers, reply.additional
+    count = high = min(len(answers), most_answers(size, udp_answer_limit))
+    low, best = 0, None  # The most answers that fit are in low…high; `best` has `low` of them.
+    attempts = 0
+    while True:
+        is_cut = count < len(answers)
+        reply.answers = answers[:count]
+        reply.additional = _related_records(reply.answers, additional) if is_cut and additional else additional
+        reply.truncated = is_cut and set_tc
+        packer = _pack(question, reply, compress)
+        used = len(packer.data) + (packer.saved if size <= PLAIN_UDP else 0)
+        if used <= size or not count:
+            low, best = count, packer
+        else:
+            high = count - 1
+        if low == high and best is not None:
+            return bytes(best.data)
+        # Most often records are of one size, and a proportion finds their number at once. Otherwise bisect.
+        attempts += 1
+        guess = count * size // used if attempts <= 3 else (low + high + 1) // 2
+        count = min(max(guess, low + 1), high)
+
+
+def _related_records(answers: list[Record], additional: list[Record]) -> list[Record]:
+    """Return the additional records about the targets of these answers, and about the targets of their CNAMEs."""
+    targets = {record.targets[0] for record in answers if record.kind == SRV}
+    seen: set[Labels] = set()
+    while targets - seen:
+        seen |= targets
+        targets = {record.targets[0] for record in additional if record.kind == CNAME and record.name in seen}
+    return [record for record in additional if record.name in seen]

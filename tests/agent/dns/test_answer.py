@@ -8,13 +8,11 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
-from dnslib import CNAME, EDNS0, QTYPE, RCODE, RR, A, DNSLabel, DNSRecord, EDNSOption
+from dnslib import EDNS0, QTYPE, RCODE, DNSRecord, EDNSOption
 
 from agent.config.settings import Config
-from agent.dns.answer import Resolver
 from agent.dns.server import DnsServer
-from agent.dns.sizes import room
-from agent.dns.wire import Reply, parse
+from agent.dns.wire import parse, room
 from tests.support.process import Agent, dev_agent
 
 Row = tuple[str, str, str]
@@ -197,6 +195,7 @@ def test_answers_from_the_cache(tmp_path: Path) -> None:
         for zone in ("service", "query"):
             assert [str(row.rdata) for row in ask(agent, f"cached.{zone}.consul").rr] == ["10.4.0.1"]
             assert RCODE.get(ask(agent, f"cached.{zone}.dc9.consul").header.rcode) == "SERVFAIL"
+        assert [len(ask(agent, "cached.service.consul").rr) for _ in range(3)] == [1, 1, 1]  # Now its packet is kept.
         register(agent, "c2", "10.4.0.2", "cached", Port=1)
         agent.until(lambda: len(ask(agent, "cached.service.consul").rr) == 2)  # It is kept up in the background.
         assert len(ask(agent, "cached.query.consul").rr) == 1  # It is kept for an hour.
@@ -230,12 +229,9 @@ def test_an_address_leads_to_its_name_however_it_is_written(agent: Agent) -> Non
         assert [str(row.rdata) for row in ask(agent, reverse, "PTR").rr] == [name]
 
 
-class _Transport:
+class _Socket:
     def __init__(self) -> None:
         self.sent: list[bytes] = []
-
-    def is_closing(self) -> bool:
-        return False
 
     def sendto(self, data: bytes, client: Any) -> None:
         self.sent.append(data)
@@ -246,21 +242,9 @@ async def test_who_asks_what_fails_is_told_so() -> None:
         raise ValueError
 
     server = DnsServer(cast(Any, SimpleNamespace(respond=fail)), Config("n"))
-    transport = _Transport()
-    await server._answer(transport, DNSRecord.question("web.service.consul").pack(), ("127.0.0.1", 1))  # type: ignore[arg-type]
-    assert [DNSRecord.parse(data).header.rcode for data in transport.sent] == [RCODE.SERVFAIL]
-
-
-async def test_a_record_that_cannot_be_written_costs_only_itself(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def fill(reply: Reply, *_: Any) -> None:
-        reply.answers += [RR("a.consul", QTYPE.CNAME, rdata=CNAME(DNSLabel((b"x" * 300,))))]
-        reply.answers += [RR("a.consul", QTYPE.A, rdata=A("10.0.0.1"))]
-
-    resolver = Resolver(cast(Any, None), Config("n"))
-    monkeypatch.setattr(resolver, "_fill", fill)
-    response = await resolver.respond(bytes(DNSRecord.question("a.consul").pack()), True, "127.0.0.1")
-    assert response is not None
-    assert rows(DNSRecord.parse(response).rr) == [("a.consul.", "A", "10.0.0.1")]
+    udp = _Socket()
+    await server._answer(udp, DNSRecord.question("web.service.consul").pack(), ("127.0.0.1", 1))  # type: ignore[arg-type]
+    assert [DNSRecord.parse(data).header.rcode for data in udp.sent] == [RCODE.SERVFAIL]
 
 
 def test_no_response_is_longer_than_a_datagram() -> None:

@@ -13,7 +13,8 @@ from hypothesis import strategies as st
 from agent.config.settings import Config, DnsConfig
 from agent.dns import packet_cache as module
 from agent.dns.answer import Resolver
-from agent.dns.packet_cache import USES, VARIANTS, PacketCache
+from agent.dns.packet_cache import PacketCache
+from agent.dns.records import MIN_TURNS
 from model.acl.topics import RIGHTS_TOPIC
 from model.clock_cache import ClockCache
 from model.structs.catalog import HealthCheck, NodeService
@@ -55,7 +56,7 @@ class World:
         return found
 
     async def ask_until_kept(self, packet: bytes) -> bytes:
-        for _ in range(VARIANTS + 2):
+        for _ in range(2 * MIN_TURNS):
             if self.kept.find(packet) is None:
                 await self.ask(packet)
         found = self.kept.find(packet)
@@ -150,21 +151,28 @@ async def test_a_hot_question_is_answered_without_being_read_until_something_cha
     assert addresses(await world.ask(packet)) == ["10.0.0.1"]
 
 
-async def test_every_instance_gets_its_share() -> None:
+@pytest.mark.parametrize("room", [1 << 20, 2000])
+async def test_every_instance_gets_its_share(monkeypatch: pytest.MonkeyPatch, room: int) -> None:
+    monkeypatch.setattr(module, "MAX_ENTRY_BYTES", room)
     world = World()
     for number in range(10):
         await world.register(f"n{number}", "web", f"10.0.0.{number}")
     packet = question("web.service.consul")
-    seen: Counter[str] = Counter()
-    first: Counter[str] = Counter()
-    for _ in range(12_000):
-        found = addresses_quickly(await world.ask(packet))
-        assert len(set(found)) == 3
-        seen.update(found)
-        first[found[0]] += 1
-    assert world.kept.made < 12_000 / USES + 2 * VARIANTS
-    assert len(seen) == 10 and min(seen.values()) > 3600 / 2 and max(seen.values()) < 3600 * 2
-    assert len(first) == 10
+    for _ in range(5):
+        await world.ask(packet)
+    responses = [addresses_quickly(await world.ask(packet)) for _ in range(400)]
+    for position in zip(*responses, strict=True):
+        assert Counter(position) == {str(number): 40 for number in range(10)}
+    assert all(len(set(found)) == 3 for found in responses)
+    assert world.kept.made < 50 if room > 2000 else world.kept.packets.bytes < 2500
+
+
+async def test_instances_are_chosen_once_for_each_change(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = World()
+    await world.register("n1", "web", "10.0.0.1")
+    await world.ask_until_kept(question("web.service.consul"))
+    monkeypatch.delattr("agent.dns.records.healthy")
+    assert addresses(await world.ask(question("WEB.service.consul", "A", ROOM))) == ["10.0.0.1"]
 
 
 def addresses_quickly(response: bytes) -> list[str]:

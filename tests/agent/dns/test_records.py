@@ -1,13 +1,14 @@
 """Whose records are given, and what is written in them."""
 
+from collections import Counter
 from typing import Any
 
 import pytest
-from dnslib import DNSRecord
+from dnslib import QTYPE, DNSRecord
 
 from agent.config.settings import Config, DnsConfig
 from agent.dns.answer import Resolver
-from agent.dns.records import meta_records, weight_of
+from agent.dns.records import Rotation, meta_records, weight_of
 from model.structs.catalog import CheckServiceNode, HealthCheck, Node, NodeService, Weights
 from server.endpoints.dispatch import dispatch
 from tests.server.endpoints.fake import FakeServer
@@ -50,8 +51,25 @@ async def test_times_to_live_are_by_names_without_capitals(key: str) -> None:
 
 def test_names_of_attributes_end_where_they_should() -> None:
     meta = {"a=b": "c=d", "e`": "f", " g ": "h", "rfc1035-x": "i=j"}
-    found = [str(row.rdata) for row in meta_records((b"n1",), Node(meta=meta), 0)]
-    assert found == ['"` g` =h"', '"a`=b=c=d"', '"e``=f"', '"i=j"']
+    found = [row.data[1:] for row in meta_records((b"n1",), Node(meta=meta), 0)]
+    assert found == [b"` g` =h", b"a`=b=c=d", b"e``=f", b"i=j"]
+
+
+def test_meta_that_no_response_has_room_for_costs_only_itself() -> None:
+    meta = {"a": "x" * 70_000, "b": "y" * 300, "rfc1035-c": ""}
+    found = [row.data for row in meta_records((b"n1",), Node(meta=meta), 0)]
+    assert found == [b"\xffb=" + b"y" * 253 + b"\x2f" + b"y" * 47, b"\0"]
+
+
+@pytest.mark.parametrize("count", [2, 3, 10, 100])
+def test_each_instance_is_at_each_position_equally_often(count: int) -> None:
+    nodes = [Node(node=f"n{number}", address=f"10.0.0.{number}") for number in range(count)]
+    nodes += [Node(node="twin", address="10.0.0.1"), Node(node="six", address="::1")]
+    rotation = Rotation([CheckServiceNode(node=node, service=NodeService()) for node in nodes], QTYPE.A)
+    orders = [[row.node.node for row in rotation.order(turn) if row.node] for turn in range(rotation.turns)]
+    for position in zip(*orders, strict=True):
+        assert Counter(position) == {f"n{number}": rotation.turns // count for number in range(count)}
+    assert count < 10 or orders[0] != [f"n{number}" for number in range(count)]
 
 
 @pytest.mark.parametrize(("statuses", "weight"), [((), 7), (("passing", "warning"), 3), (("warning", "critical"), 0)])

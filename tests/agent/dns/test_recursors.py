@@ -1,6 +1,7 @@
 """Host names elsewhere are looked up by the type that was asked for, and over TCP where UDP does not carry it all."""
 
 import asyncio
+import ipaddress
 from collections.abc import AsyncIterator
 
 import pytest
@@ -67,4 +68,5 @@ async def config() -> AsyncIterator[Config]:
     ],
 )
 async def test_host_names_are_looked_up(config: Config, host: str, kind: str, found: list[str]) -> None:
-    assert [str(one.rdata) for one in await addresses((host.encode(), b"example"), kind, config)] == found
+    records = await addresses((host.encode(), b"example"), QTYPE.reverse[kind], config)
+    assert [str(ipaddress.ip_address(record.data)) for record in records] == found

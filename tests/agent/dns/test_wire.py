@@ -3,14 +3,12 @@
 import struct
 
 import pytest
-from dnslib import EDNS0, QTYPE, RR, SRV, A, DNSRecord, EDNSOption
-from dnslib.label import DNSLabel
+from dnslib import CNAME, EDNS0, MX, QTYPE, RR, A, DNSRecord, EDNSOption
 from hypothesis import given
 from hypothesis import strategies as st
 
-from agent.dns.records import address_record
-from agent.dns.sizes import cut_to_fit
-from agent.dns.wire import ClientSubnet, Malformed, Question, Reply, echo_error, kind_name, labels_of, pack, parse
+from agent.dns import wire
+from agent.dns.wire import ClientSubnet, Malformed, Question, Record, Reply, echo_error, labels_of, parse
 
 NAME = (b"Web", b"service", b"consul")
 
@@ -21,6 +19,10 @@ def asked(name: str = "Web.service.consul", kind: str = "A", *options: EDNSOptio
     if size:
         record.add_ar(EDNS0(udp_len=size, opts=list(options)))
     return bytes(record.pack())
+
+
+def pack(question: Question, reply: Reply, compress: bool = True) -> bytes:
+    return wire.pack(question, reply, wire.MAX_TCP, 0, compress)
 
 
 def test_a_question_is_taken_apart() -> None:
@@ -91,14 +93,13 @@ def filled(count: int, kind: str, name: str = "c40.service.consul") -> tuple[Que
     question = Question(1, 0, True, False, labels_of(name), QTYPE.reverse[kind], 1)
     reply = Reply()
     for number in range(1, count + 1):
+        address = (0x0A000000 + number).to_bytes(4)
         if kind == "A":
-            reply.answers.append(RR(DNSLabel(question.name), QTYPE.A, rdata=A(f"10.0.0.{number}")))
+            reply.answers.append(Record(question.name, wire.A, 0, address))
             continue
         target = labels_of(f"i{number:02}.node.dc1.consul")
-        reply.answers.append(RR(DNSLabel(question.name), QTYPE.SRV, rdata=SRV(1, 1, 80, DNSLabel(target))))
-        address = address_record(target, f"10.0.0.{number}", 0)
-        assert address is not None
-        reply.additional.append(address)
+        reply.answers.append(Record(question.name, wire.SRV, 0, struct.pack("!HHH", 1, 1, 80), (target,)))
+        reply.additional.append(Record(target, wire.A, 0, address))
     return question, reply
 
 
@@ -131,15 +132,49 @@ def test_targets_are_written_whole_and_pointed_at() -> None:
 def test_how_much_fits(kind: str, count: int, edns: int, udp: bool, limit: int, compress: bool, left: int) -> None:
     question, reply = filled(count, kind)
     question = question._replace(size=edns)
-    assert cut_to_fit(question, reply, udp, limit, compress) == (left < count)
-    assert len(reply.answers) == left
+    packet = wire.pack(question, reply, wire.room(question, udp), limit, compress, set_tc=True)
+    response = DNSRecord.parse(packet)
+    assert (len(response.rr), response.header.tc) == (left, left < count)
     if kind == "SRV":
-        assert [str(record.rname) for record in reply.additional] == [
-            str(record.rdata.target) for record in reply.answers
-        ]
-    if udp:
-        assert len(pack(question, reply, compress)) <= max(512, edns)
+        assert [row.rname for row in response.ar if row.rtype == QTYPE.A] == [row.rdata.target for row in response.rr]
+    assert not udp or len(packet) <= max(512, edns)
 
 
-def test_names_of_kinds() -> None:
-    assert [kind_name(kind) for kind in (1, 33, 255, 65280)] == ["A", "SRV", "ANY", "TYPE65280"]
+@given(st.lists(st.integers(0, 2000), max_size=40), st.integers(513, 9000))
+def test_as_many_records_of_any_sizes_are_packed_as_fit(lengths: list[int], size: int) -> None:
+    question, reply = filled(0, "TXT")
+    reply.answers = [Record(question.name, wire.TXT, 0, bytes(length)) for length in lengths]
+    fitting = [count for count in range(len(lengths) + 1) if 36 + 12 * count + sum(lengths[:count]) <= size]
+    packet = wire.pack(question, reply, size, 3)
+    assert packet[7] == min(fitting[-1], size // 16) and len(packet) <= size
+
+
+def test_names_beyond_the_reach_of_pointers_are_written_again() -> None:
+    response = DNSRecord.parse(pack(*filled(900, "SRV")))
+    assert len(response.rr) == 900
+    assert [row.rname for row in response.ar] == [row.rdata.target for row in response.rr]
+
+
+def recursors_response() -> bytes:
+    response = DNSRecord.question("www.example.com").reply()
+    response.add_answer(RR("www.example.com", QTYPE.CNAME, ttl=5, rdata=CNAME("web.example.com")))
+    response.add_answer(RR("web.example.com", QTYPE.MX, rdata=MX("mail.example.com")))
+    response.add_answer(RR("web.example.com", QTYPE.A, ttl=7, rdata=A("192.0.2.1")))
+    return bytes(response.pack())
+
+
+def test_addresses_and_aliases_of_another_server_are_read() -> None:
+    www, web = labels_of("www.example.com"), labels_of("web.example.com")
+    expected = [Record(www, wire.CNAME, 5, targets=(web,)), Record(web, wire.A, 7, bytes((192, 0, 2, 1)))]
+    assert wire.parse_addresses(recursors_response()) == expected
+
+
+@given(st.integers(0, 100), st.binary(max_size=3))
+def test_a_damaged_response_is_malformed_or_can_be_passed_on(at: int, damage: bytes) -> None:
+    packet = recursors_response()
+    question, reply = filled(0, "A")
+    try:
+        reply.answers = wire.parse_addresses(packet[:at] + damage + packet[at + 1 :])
+    except Malformed:
+        return
+    assert len(wire.parse_addresses(pack(question, reply))) == len(reply.answers)
