@@ -347,7 +347,7 @@ class Server(GossipPools):
 
         return Verifier()
 
-    @property
+    @functools.cached_property
     def raft(self) -> RaftNode:
         """This server's Raft node."""
         assert self._raft is not None

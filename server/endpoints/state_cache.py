@@ -248,7 +248,7 @@ class StateCache:
     def is_current(self, max_stale: float) -> bool:
         """Return whether this server leads, or had contact with the leader within `max_stale` seconds."""
         raft = self.context.raft
-        return can_serve_reads(self.context) or (raft.has_caught_up and raft.staleness <= max_stale)
+        return (raft.has_caught_up and raft.staleness <= max_stale) or can_serve_reads(self.context)
 
     async def read(self, method: str, args: Query) -> StateReply | None:
         """Return the reply to a frequent call, however long that takes; None: make the call. Raises RpcError."""
