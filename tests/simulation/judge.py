@@ -167,6 +167,6 @@ class Judge:
         restores = (history.states[position] for position in history.restores)
         is_restored = any(state.index > index and state.now <= observation.ended for state in restores)
         if index < observation.asked and observation.mode in ("", "consistent", "cached") and not is_restored:
-            recently = history.position_at(observation.began - TAKEOVER)
+            recently = history.position_at(max(0.0, observation.began - TAKEOVER))
             if observation.mode or self._terms[recently] == self._terms[history.position_at(observation.ended)]:
                 raise Wrong("index goes back", str(observation))
