@@ -1,138 +1,193 @@
-"""What a DNS answer costs an agent, a server and a client: CPU time.
+"""What a DNS response costs a server and a client agent: CPU time, beside dnsmasq, CoreDNS and Consul.
 
-The questions are plain ones over UDP, put by 16 sockets at a time. The counterpart is a socket on the same event loop
-that sends back what it receives: what the machine and the loop cost by themselves. Consul's figures were measured
-elsewhere.
+Questions come over UDP from 16 sockets. dnsmasq and CoreDNS serve the same names from a file. `echo` is a socket on
+lictor's event loop that sends back what it receives: what the system and the loop cost by themselves.
 """
 
 import contextlib
-import json
+import itertools
+import os
 import select
+import shutil
 import socket
 import statistics
+import struct
 import subprocess
 import sys
-from collections.abc import Iterator
+import tempfile
+from collections.abc import Callable, Iterator
+from functools import partial
+from pathlib import Path
 from typing import NamedTuple
 
-from dnslib import DNSRecord
+from dnslib import EDNS0, DNSRecord, EDNSOption
 
-from benchmarks.clusters import LictorCluster, eventually, running
-from benchmarks.http import fill
-from benchmarks.measure import Figure, free_ports, precise_cpu_seconds
+from benchmarks.clusters import ConsulCluster, LictorCluster, eventually, running, version_of
+from benchmarks.http import register
+from benchmarks.measure import Figure, alternate, free_ports, precise_cpu_seconds
 
 SOCKETS = 16
-HALF = "half of Consul's"
+SERVICES = {"api": 10, "web": 100}
+"""Their numbers of instances."""
+_NUMBER = b"########"
+"""In a question, it stands for a number that no other question has."""
+_numbers = itertools.count()
+
+
+def question(name: str, kind: str = "A", size: int = 0, is_unique: bool = False) -> bytes:
+    """Return a question, with EDNS if it has a `size`. A unique one has a cookie of its own, as those of `dig` have."""
+    record = DNSRecord.question(name, kind)
+    if size or is_unique:
+        record.add_ar(EDNS0(udp_len=size or 512, opts=[EDNSOption(10, _NUMBER)] * is_unique))
+    return bytes(record.pack())
 
 
 class Row(NamedTuple):
-    """One kind of question; `consul` in CPU microseconds, None where there is no figure."""
+    """One kind of question, and whether it has answers."""
 
     name: str
-    asked: str
-    kind: str
-    consul: float | None
+    packet: bytes
     goal: str = ""
+    has_answers: bool = True
 
 
 ROWS = (
-    Row("A of a service of 10 instances", "api.service.consul", "A", 109, HALF),
-    Row("SRV of a service of 10 instances", "api.service.consul", "SRV", 176, HALF),
-    Row("A of a node", "n1.node.consul", "A", 57, HALF),
-    Row("A of a service of 100 instances", "web.service.consul", "A", None),
-    Row("AAAA of a service that has none", "api.service.consul", "AAAA", None),
-    Row("a name that is not there", "none.service.consul", "A", None),
+    Row("A of 10 instances", question("api.service.consul"), "10"),
+    Row("SRV of 10 instances", question("api.service.consul", "SRV"), "10"),
+    Row("A of a node", question("n1.node.consul"), "10"),
+    Row("A of 100 instances, 1,232 bytes", question("web.service.consul", size=1232), "10"),
+    Row("AAAA of a service without one", question("api.service.consul", "AAAA"), "10", has_answers=False),
+    Row("A of 10 instances, made anew", question("api.service.consul", is_unique=True), "100"),
+    Row("SRV of 10 instances, made anew", question("api.service.consul", "SRV", is_unique=True), "100"),
+    Row("A of 100 instances, 1,232 bytes, made anew", question("web.service.consul", size=1232, is_unique=True)),
+    Row("a new name that does not exist", question(f"{_NUMBER.decode()}.service.consul"), has_answers=False),
 )
 
 
-def drive(port: int, packet: bytes, total: int, patience: float = 30.0) -> None:
-    """So many questions, each socket's next one when it has its answer. Raises OSError when none comes in time."""
-    poll = select.epoll()
-    sockets: dict[int, socket.socket] = {}
-    for _ in range(SOCKETS):
-        one = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-        one.connect(("127.0.0.1", port))
-        sockets[one.fileno()] = one
-        poll.register(one.fileno(), select.EPOLLIN)
-        one.send(packet)
-    answered = 0
-    while answered < total:
-        ready = poll.poll(patience)
-        if not ready:
-            raise TimeoutError("a question was not answered")
-        for number, _ in ready:
-            sockets[number].recv(65535)
-            sockets[number].send(packet)
-            answered += 1
-    for one in sockets.values():
-        one.close()
-    poll.close()
+class NameServer(NamedTuple):
+    """A process that answers at a port of 127.0.0.1."""
+
+    label: str
+    pid: int
+    port: int
 
 
-def cost(pid: int, port: int, packet: bytes, total: int) -> float:
-    """CPU microseconds of a process for each answer."""
-    before = precise_cpu_seconds(pid)
-    drive(port, packet, total)
-    return (precise_cpu_seconds(pid) - before) / total * 1e6
+def drive(port: int, packet: bytes, total: int, patience: float = 30.0) -> bytes:
+    """Ask so many times, each socket again when it has its response; return the last. Raises OSError without one."""
+    head, is_unique, tail = packet.partition(_NUMBER)
+    make: Callable[[], bytes] = (lambda: b"%s%08d%s" % (head, next(_numbers), tail)) if is_unique else lambda: packet
+    with contextlib.ExitStack() as stack:
+        poll, sockets = stack.enter_context(select.epoll()), {}
+        for _ in range(min(SOCKETS, total)):
+            client = stack.enter_context(socket.socket(socket.AF_INET, socket.SOCK_DGRAM))
+            client.connect(("127.0.0.1", port))
+            sockets[client.fileno()] = client
+            poll.register(client, select.EPOLLIN)
+            client.send(make())
+        answered, response = 0, b""
+        while answered < total:
+            ready = poll.poll(patience)
+            if not ready:
+                raise TimeoutError("a question was not answered")
+            for number, _ in ready:
+                response = sockets[number].recv(65535)
+                answered += 1
+                if answered + len(sockets) <= total:
+                    sockets[number].send(make())
+    return response
 
 
-class ServerAndClient(LictorCluster):
-    """One server and one client agent."""
-
-    def __init__(self) -> None:
-        super().__init__(2)
-        self.dns: list[int] = []
-        for member, role in enumerate(({"server": True, "bootstrap": True}, {"server": False})):
-            path = self.folder / f"{member}.json"
-            config = json.loads(path.read_text())
-            del config["bootstrap_expect"]
-            path.write_text(json.dumps({**config, **role}))
-            self.dns.append(config["ports"]["dns"])
+def count_answers(port: int, packet: bytes) -> int:
+    """Return how many answers a question gets. Raises OSError when there is no response soon."""
+    count: int = struct.unpack_from("!H", drive(port, packet, 1, 1.0), 6)[0]
+    return count
 
 
-def echoes(port: int) -> bool:
-    """Whether a question gets an answer soon. Raises OSError when it does not."""
-    drive(port, b"?", 1, 0.2)
-    return True
+async def cost(server: NameServer, packet: bytes, total: int) -> float:
+    """Return the CPU microseconds of each response."""
+    before = precise_cpu_seconds(server.pid)
+    drive(server.port, packet, total)
+    return (precise_cpu_seconds(server.pid) - before) / total * 1e6
 
 
 @contextlib.contextmanager
-def echo() -> Iterator[tuple[int, int]]:
-    """A process that sends back every datagram: its ID and port."""
-    (port,) = free_ports(1)
-    process = subprocess.Popen([sys.executable, "-m", "benchmarks.counterparts", "echo", str(port)])
+def _serve(label: str, port: int, *words: str) -> Iterator[NameServer]:
+    process = subprocess.Popen(words, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
     try:
-        eventually(lambda: echoes(port), "the counterpart")
-        yield process.pid, port
+        eventually(lambda: drive(port, ROWS[0].packet, 1, 0.2), label)
+        yield NameServer(label, process.pid, port)
     finally:
         process.kill()
         process.wait()
 
 
-def measure(row: Row, agent: tuple[int, int], bare: tuple[int, int], turns: int, total: int, where: str) -> Figure:
-    """A row's figure: the middle of some turns, beside that of the socket that echoes."""
-    packet = bytes(DNSRecord.question(row.asked, row.kind).pack())
-    cost(*agent, packet, total // 4)
-    ours, theirs = [], []
-    for _ in range(turns):
-        ours.append(cost(*agent, packet, total))
-        theirs.append(cost(*bare, packet, total))
-    mine, echoed = statistics.median(ours), statistics.median(theirs)
-    return Figure(f"{where}: {row.name}", mine, "us", echoed, "echo", row.goal, row.consul)
+def _instances() -> list[tuple[str, str, str]]:
+    """Return the names of the service and the node, and the address, of each instance."""
+    return [
+        (f"{service}.service.consul", f"n{number}.node.consul", f"10.0.0.{number}")
+        for service, count in SERVICES.items()
+        for number in range(count)
+    ]
+
+
+def _dnsmasq(program: str, folder: Path) -> contextlib.AbstractContextManager[NameServer]:
+    (port,) = free_ports(1)
+    lines = [f"port={port}", "listen-address=127.0.0.1", "bind-interfaces", "no-resolv", "no-hosts", "local=/consul/"]
+    for service, node, address in _instances():
+        lines += [f"host-record={service},{node},{address}", f"srv-host={service},{node},80,1,1"]
+    (folder / "dnsmasq.conf").write_text("\n".join((*lines, "pid-file=", "")))
+    return _serve("dnsmasq", port, program, "--keep-in-foreground", f"--conf-file={folder}/dnsmasq.conf")
+
+
+def _coredns(program: str, folder: Path) -> contextlib.AbstractContextManager[NameServer]:
+    (port,) = free_ports(1)
+    lines = ["consul. 0 SOA ns.consul. hostmaster.consul. 1 3600 600 86400 0"]
+    for service, node, address in _instances():
+        lines += [f"{service}. 0 A {address}", f"{node}. 0 A {address}", f"{service}. 0 SRV 1 1 80 {node}."]
+    (folder / "zone").write_text("\n".join((*dict.fromkeys(lines), "")))
+    (folder / "Corefile").write_text(f"consul:{port} {{\n bind 127.0.0.1\n loadbalance\n file {folder}/zone\n}}\n")
+    return _serve(f"CoreDNS {version_of(program, '-version')}", port, program, "-conf", f"{folder}/Corefile")
+
+
+def _agents(cluster: LictorCluster) -> list[NameServer]:
+    """Fill the catalog of a server with a client agent, and return both."""
+    for service, count in SERVICES.items():
+        for number in range(count):
+            register(cluster.http[0], service, number, f"n{number}")
+    for port in cluster.dns:
+        eventually(partial(count_answers, port, ROWS[3].packet), f"the DNS of {cluster.label}")
+    return [NameServer(cluster.label, cluster.pid(member), port) for member, port in enumerate(cluster.dns)]
 
 
 async def run(full: bool) -> list[Figure]:
     """The table; with `full` more and longer turns."""
-    return table(5, 20_000) if full else table(3, 2_000)
+    return await table(9, 5_000) if full else await table(5, 1_500)
 
 
-def table(turns: int, total: int) -> list[Figure]:
-    """The rows about a server, and those about a client: the middle of `turns` with so many questions each."""
-    figures = []
-    with running(ServerAndClient()) as cluster, echo() as bare:
-        assert isinstance(cluster, ServerAndClient)
-        fill(cluster.http[0], keys=0)
-        for member, where in enumerate(("server", "client")):
-            agent = cluster.pid(member), cluster.dns[member]
-            figures += [measure(row, agent, bare, turns, total, where) for row in ROWS]
+async def table(turns: int, total: int) -> list[Figure]:
+    """Return the medians of some turns with so many questions each: a line for each row and counterpart."""
+    with contextlib.ExitStack() as stack:
+        folder, (port,) = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="lictor-bench-"))), free_ports(1)
+        server, client = _agents(stack.enter_context(running(LictorCluster(1, 1))))
+        command = sys.executable, "-m", "benchmarks.counterparts", "echo", str(port)
+        echo = stack.enter_context(_serve("echo", port, *command))
+        pairs = [(server, echo)]
+        for name, start in (("dnsmasq", _dnsmasq), ("coredns", _coredns)):
+            if program := os.environ.get(name.upper()) or shutil.which(name):
+                pairs.append((server, stack.enter_context(start(program, folder))))
+        if ConsulCluster.installed():
+            pairs += zip((server, client), _agents(stack.enter_context(running(ConsulCluster(1, 1)))), strict=True)
+        else:
+            pairs.append((client, echo))
+        everybody, figures = list(dict.fromkeys(itertools.chain(*pairs))), []
+        for row in ROWS:
+            for each in everybody:
+                if each is not echo and bool(count_answers(each.port, row.packet)) != row.has_answers:
+                    raise RuntimeError(f"{each.label} gives a wrong response: {row.name}")
+                await cost(each, row.packet, total // 4)
+            results = await alternate([partial(cost, each, row.packet, total) for each in everybody], turns)
+            costs = dict(zip(everybody, map(statistics.median, results), strict=True))
+            for ours, theirs in pairs:
+                name = f"{'server' if ours is server else 'client'}: {row.name}"
+                figures.append(Figure(name, costs[ours], "us", costs[theirs], theirs.label, row.goal))
     return figures
