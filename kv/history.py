@@ -95,7 +95,7 @@ class KvHistory:
             records.pop()
             self.size, self.oldest_index = state
 
-        self._journal.add_undo(undo)
+        self._journal.undo.append((undo,))
 
     def _clear(self, index: int) -> None:
         state = self._records, self.size, self.oldest_index
@@ -103,7 +103,7 @@ class KvHistory:
         def undo() -> None:
             self._records, self.size, self.oldest_index = state
 
-        self._journal.add_undo(undo)
+        self._journal.undo.append((undo,))
         self._journal.discarded.append(list(self._records))
         self._records, self.size, self.oldest_index = deque(), 0, index
 

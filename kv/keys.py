@@ -173,7 +173,7 @@ class KvTable:
             session=(old.session if old and keep_session else "" if keep_session else entry.session),
             value=entry.value or None,
         )
-        if old is not None and _is_unchanged(old, new):
+        if old is not None and old.value == new.value and _is_unchanged(old, new):
             return old
         self.entries.put(new)
         if self._expiries or new.expiration_time is not None:
@@ -181,7 +181,7 @@ class KvTable:
         if self.history.max_bytes:
             self.history.add(index, [old or DirEntry(key=new.key)])
         self._indexes.set(index, KEYS)
-        self._journal.touch(("kv", entry.key))
+        self._journal.touched.add(("kv", entry.key))
         return new
 
     def set_cas(self, index: int, entry: DirEntry) -> DirEntry | None:
@@ -308,10 +308,9 @@ class KvTable:
 
 
 def _is_unchanged(old: DirEntry, new: DirEntry) -> bool:
-    """Return whether a write changes nothing but the modify index."""
+    """Return whether a write of the same value changes nothing but the modify index."""
     return (
-        old.value == new.value
-        and old.flags == new.flags
+        old.flags == new.flags
         and old.session == new.session
         and old.lock_index == new.lock_index
         and old.expiration_time == new.expiration_time

@@ -8,6 +8,7 @@ Source: the msgpack dialect as recorded from Consul 1.16: text and bytes both in
 of all its fields in byte order of their names, times and a few types as one raw string (see `Wire.WIRE_FORM`).
 """
 
+import threading
 import types
 import typing
 from collections.abc import Callable
@@ -193,19 +194,17 @@ class Namespace:
         self.values[name] = value
         return name
 
+    def add_lazily(
+        self, table: dict[Any, Callable[[Any], Any]], compiler: Callable[[Any], Callable[[Any], Any]], cls: Any
+    ) -> str:
+        """Add the converter for `cls`, which is compiled at its first use: structs refer to each other in cycles."""
 
-def lazy_converter(
-    table: dict[Any, Callable[[Any], Any]], compiler: Callable[[Any], Callable[[Any], Any]], cls: Any
-) -> Any:
-    """Return a converter for `cls` that may be compiled later: structs refer to each other in cycles."""
-    converter = table.get(cls)
-    if converter is not None:
-        return converter
+        def convert(value: Any) -> Any:
+            converter = self.values[name] = table.get(cls) or compiler(cls)
+            return converter(value)
 
-    def convert(value: Any) -> Any:
-        return (table.get(cls) or compiler(cls))(value)
-
-    return convert
+        name = self.add(convert)
+        return name
 
 
 def _compile_to_wire(cls: Any) -> Callable[[Any], Any]:
@@ -220,16 +219,17 @@ def _compile_to_wire(cls: Any) -> Callable[[Any], Any]:
 def compile_fields_to_wire(cls: type[Wire]) -> Callable[[Any], Any]:
     """Compile the function from an instance to the map of all its fields in byte order of their names."""
     names = Namespace()
-    items = []
+    items, omissions = [], []
     for field in sorted(fields_of(cls), key=lambda f: f.name.encode()):
-        item = f"{field.name!r}: {_wire_expression(field.kind, f'o.{field.attribute}', field.optional, names)}"
+        value = f"o.{field.attribute}"
+        expression = _wire_expression(field.kind, value, field.optional, names)
         if field.wire_omit:
-            present = f"o.{field.attribute}"
             if isinstance(field.kind, type) and issubclass(field.kind, Wire) and not field.optional:
-                present += f" != {names.add(field.kind())}"
-            item = f"**({{{item}}} if {present} else {{}})"
-        items.append(item)
-    return make_function(f"lambda o: {{{', '.join(items)}}}", names)
+                value += f" != {names.add(field.kind())}"
+            expression = f"{expression} if {value} else None"
+            omissions.append(f"if not ({value}): del d[{field.name!r}]")
+        items.append(f"{field.name!r}: {expression}")
+    return _define("o", [f"d = {{{', '.join(items)}}}", *omissions, "return d"], names)
 
 
 def _wire_expression(kind: Any, value: str, optional: bool, names: Namespace) -> str:
@@ -250,7 +250,7 @@ def _wire_expression(kind: Any, value: str, optional: bool, names: Namespace) ->
     elif is_plain(kind):
         return value
     elif isinstance(kind, type) and issubclass(kind, Wire):
-        inner = f"{names.add(lazy_converter(_to_wire, _compile_to_wire, kind))}({value})"
+        inner = f"{names.add_lazily(_to_wire, _compile_to_wire, kind)}({value})"
     else:
         raise TypeError(f"{kind} has no form on the wire")
     return f"(None if {value} is None else {inner})" if optional else inner
@@ -259,6 +259,13 @@ def _wire_expression(kind: Any, value: str, optional: bool, names: Namespace) ->
 def make_function(source: str, names: Namespace) -> Callable[..., Any]:
     """Compile the source text of a lambda."""
     function: Callable[..., Any] = eval(source, names.values)  # source made here, from field names only
+    return function
+
+
+def _define(parameter: str, statements: list[str], names: Namespace) -> Callable[[Any], Any]:
+    """Compile a function from the source text of its statements."""
+    exec("\n    ".join((f"def convert({parameter}):", *statements)), names.values)  # made from field names only
+    function: Callable[[Any], Any] = names.values["convert"]
     return function
 
 
@@ -276,20 +283,22 @@ def compile_fields_from_wire(cls: type[Wire]) -> Callable[[Any], Any]:
     ones are ignored.
     """
     names = Namespace()
-    constructor = names.add(cls)
-    arguments = []
-    for field in fields_of(cls):
-        convert = names.add(_compile_reader(field.kind, field.optional, f"{cls.__name__}.{field.name}"))
-        arguments.append(f"{field.attribute}={convert}(get({field.name!r}))")
-    function = make_function(f"lambda d, get: {constructor}({', '.join(arguments)})", names)
-    name = cls.__name__
+    arguments = ", ".join(_read_expression(field, f"{cls.__name__}.{field.name}", names) for field in fields_of(cls))
+    require_map = f"if d.__class__ is not dict: d = {names.add(_expect_map)}(d, {cls.__name__!r})"
+    return _define("d", [require_map, f"return {names.add(cls)}({arguments})"], names)
 
-    def read(value: Any) -> Any:
-        if value.__class__ is not dict:
-            value = _expect_map(value, name)
-        return function(value, value.get)
 
-    return read
+def _read_expression(field: Field, where: str, names: Namespace) -> str:
+    """Return the source text that reads a field of the map `d`; the usual values need no call."""
+    value, kind = f"d.get({field.name!r})", field.kind
+    if isinstance(kind, type) and issubclass(kind, Wire):
+        convert = names.add_lazily(_from_wire, _compile_from_wire, kind)
+    else:
+        convert = names.add(_compile_reader(kind, field.optional, where))
+    if kind in (str, int, bool, float):
+        zero = None if field.optional else kind()
+        return f"v if (v := {value}).__class__ is {kind.__name__} else {zero!r} if v is None else {convert}(v)"
+    return f"None if (v := {value}) is None else {convert}(v)" if field.optional else f"{convert}({value})"
 
 
 def _expect_map(value: Any, where: str) -> dict[str, Any]:
@@ -317,10 +326,7 @@ def _compile_reader(kind: Any, optional: bool, where: str) -> Callable[[Any], An
         element, may_be_none = unwrap(element, [])
         return _dict_reader(key, _compile_reader(element, may_be_none, where), optional, where)
     if isinstance(kind, type) and issubclass(kind, Wire):
-        convert = lazy_converter(_from_wire, _compile_from_wire, kind)
-        if optional:
-            return lambda value: None if value is None else convert(value)
-        return convert  # type: ignore[no-any-return]
+        return lambda value: None if optional and value is None else from_wire(kind, value)
     raise TypeError(f"{kind} has no form on the wire ({where})")
 
 
@@ -442,14 +448,29 @@ def is_nested_deeper(value: Any, limit: int) -> bool:
     return True
 
 
+class _Packers(threading.local):
+    """The packers of a thread, by whether floats have single precision: making one costs more than most packing."""
+
+    def __init__(self) -> None:
+        self.idle: dict[bool, Any] = {}
+
+
+_packers = _Packers()
+_MAX_REUSED_BUFFER = 64 << 10
+
+
 def pack_builtins(value: Any, single_floats: bool = False) -> bytes:
     """Encode builtins in Consul's dialect of msgpack (no str8, no bin); floats of double precision, or of single."""
+    idle = _packers.idle
+    packer = idle.pop(single_floats, None)
+    if packer is None:
+        packer = msgpack.Packer(use_bin_type=False, unicode_errors="surrogateescape", use_single_float=single_floats)
     try:
-        packed: bytes = msgpack.packb(
-            value, use_bin_type=False, unicode_errors="surrogateescape", use_single_float=single_floats
-        )
+        packed: bytes = packer.pack(value)
     except (ValueError, OverflowError, TypeError) as error:
         raise WireError(f"cannot encode: {error}") from None
+    if len(packed) <= _MAX_REUSED_BUFFER:
+        idle[single_floats] = packer
     return packed
 
 
@@ -484,7 +505,8 @@ def pack(value: Wire) -> bytes:
 
 def unpack(cls: type[W], data: bytes | memoryview) -> W:
     """Decode a struct from exactly one msgpack value; raises WireError."""
-    return from_wire(cls, unpack_builtins(data))
+    result: W = (_from_wire.get(cls) or _compile_from_wire(cls))(unpack_builtins(data))
+    return result
 
 
 def compile_raw_string_form(cls: Any) -> tuple[Callable[[Any], Any], Callable[[Any], Any]]:

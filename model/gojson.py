@@ -26,7 +26,6 @@ from model.codec import (
     fields_of,
     is_nested_deeper,
     is_plain,
-    lazy_converter,
     make_function,
     unwrap,
 )
@@ -160,7 +159,7 @@ def _json_expression(kind: Any, marker: Any, value: str, optional: bool, names: 
     elif is_plain(kind):
         return value
     else:
-        inner = f"{names.add(lazy_converter(_to_json, _compile_to_json, kind))}({value})"
+        inner = f"{names.add_lazily(_to_json, _compile_to_json, kind)}({value})"
     return f"(None if {value} is None else {inner})" if optional else inner
 
 

@@ -1,7 +1,7 @@
 """Counters, timings and gauges of this process, kept for a while and exported by the agent.
 
 As with logging, a process has one `METRICS`. Code that counts something binds a series once, `APPLIED =
-METRICS.counter("raft.apply")`, and then calls `APPLIED.add()`, which costs a few additions: no look-up, no clock, no
+METRICS.counter("raft.apply")`, and then calls `APPLIED.add()`, which appends to a list: no look-up, no clock, no
 lock. Every `INTERVAL` the driver of the process calls `roll`, which closes the current interval; finished ones are
 kept for a minute. Gauges are polled then (`on_roll`), not pushed.
 
@@ -10,6 +10,7 @@ from one thread.
 """
 
 import math
+import operator
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
@@ -51,86 +52,84 @@ class Summary:
         return math.sqrt(variance) if variance > 0 else 0.0
 
 
+_NO_VALUES = Summary(0, 0.0, math.inf, -math.inf, 0.0)
+
+
 class Counter:
-    """Adds up values. The attributes are the current interval's, `total_count` and `total` those of all finished
-    ones.
+    """Adds up values. `count` and `sum` are the current interval's, `total_count` and `total` those of finished ones.
+
+    Values are collected in a list, and summed up by the hundred: that takes a quarter of the time.
     """
 
-    __slots__ = ("count", "high", "labels", "low", "name", "squares", "sum", "total", "total_count", "used")
+    __slots__ = ("_new", "_summary", "labels", "name", "total", "total_count", "used")
     kind = "counter"
 
     def __init__(self, name: str, labels: Labels) -> None:
         self.name = name
         self.labels = labels
-        self.count = 0
-        self.sum = self.squares = 0.0
-        self.low, self.high = math.inf, -math.inf
+        self._new: list[float] = []
+        self._summary = _NO_VALUES
         self.total_count = 0
         self.total = 0.0
         self.used = False
         """Whether it has values in finished intervals."""
 
+    @property
+    def count(self) -> int:
+        """The number of values."""
+        return self._summary.count + len(self._new)
+
+    @property
+    def sum(self) -> float:
+        """The sum of the values."""
+        return sum(self._new, self._summary.sum)
+
     def add(self, value: float = 1.0) -> None:
         """Add a value."""
-        self.count += 1
-        self.sum += value
-        self.squares += value * value
-        if value < self.low:
-            self.low = value
-        if value > self.high:
-            self.high = value
+        self._new.append(value)
+        if len(self._new) >= MAX_RECENT:
+            self._sum_up()
+
+    def _sum_up(self) -> None:
+        new, old = self._new, self._summary
+        squares = sum(map(operator.mul, new, new), old.squares)
+        self._summary = Summary(self.count, self.sum, min(old.low, *new), max(old.high, *new), squares)
+        self._new = []
 
     def close(self) -> Summary | None:
         """Close the interval, and return its summary; None without values."""
         if not self.count:
             return None
-        summary = self.current_summary()
+        summary, self._summary = self.current_summary(), _NO_VALUES
         self.used = True
-        self.total_count += self.count
-        self.total += self.sum
-        self.count = 0
-        self.sum = self.squares = 0.0
-        self.low, self.high = math.inf, -math.inf
+        self.total_count += summary.count
+        self.total += summary.sum
         return summary
 
     def current_summary(self) -> Summary:
         """Return the summary of the current interval."""
-        return Summary(self.count, self.sum, self.low, self.high, self.squares)
+        if self._new:
+            self._sum_up()
+        return self._summary
 
 
 class Sample(Counter):
     """Collects values, mostly milliseconds; the latest are stored one by one."""
 
-    __slots__ = ("_recent", "taken")
+    __slots__ = ("_recent",)
     kind = "sample"
 
     def __init__(self, name: str, labels: Labels) -> None:
         super().__init__(name, labels)
         self._recent: list[float] = []
-        self.taken = 0
-        """Number of all values."""
 
-    def add(self, value: float = 1.0) -> None:
-        """Add a value."""
-        self.count += 1
-        self.sum += value
-        self.squares += value * value
-        if value < self.low:
-            self.low = value
-        if value > self.high:
-            self.high = value
-        recent = self._recent
-        if len(recent) < MAX_RECENT:
-            recent.append(value)
-        else:
-            recent[self.taken % MAX_RECENT] = value
-        self.taken += 1
+    def _sum_up(self) -> None:
+        self._recent = self.latest_values(MAX_RECENT)
+        super()._sum_up()
 
     def latest_values(self, count: int) -> list[float]:
-        """Return the latest values, at most `MAX_RECENT`, in no particular order."""
-        count = min(count, len(self._recent))
-        begin = self.taken - count
-        return [self._recent[number % MAX_RECENT] for number in range(begin, self.taken)]
+        """Return the latest values, at most `MAX_RECENT`."""
+        return (self._recent + self._new)[-min(count, MAX_RECENT) :] if count > 0 else []
 
 
 class MetricValue(NamedTuple):

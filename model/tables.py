@@ -157,7 +157,8 @@ class Journal:
     """The changes of the current command: how to undo them, and which topics they touch."""
 
     def __init__(self) -> None:
-        self._undo: list[Callable[[], None]] = []
+        self.undo: list[tuple[Any, ...]] = []
+        """For each change, the function that undoes it, and its arguments."""
         self.touched: set[Topic] = set()
         self.discarded: list[list[Any]] = []
         """Rows that were deleted in bulk: to be freed gradually once the command is finished."""
@@ -175,24 +176,21 @@ class Journal:
         self.indexes[self._last_number] = indexes
         return self._last_number
 
-    def add_undo(self, undo: Callable[[], None]) -> None:
-        """Add the function that undoes a change."""
-        self._undo.append(undo)
-
     def touch(self, *topics: Topic) -> None:
         """Mark topics as changed."""
         self.touched.update(topics)
 
     def rollback(self) -> None:
         """Undo all changes of the command."""
-        while self._undo:
-            self._undo.pop()()
+        while self.undo:
+            function, *arguments = self.undo.pop()
+            function(*arguments)
         self.touched.clear()
         self.discarded.clear()
 
     def commit(self) -> set[Topic]:
         """Finish the command; returns the topics that it touched."""
-        self._undo.clear()
+        self.undo.clear()
         touched, self.touched = self.touched, set()
         return touched
 
@@ -306,15 +304,14 @@ class Table(Generic[Row]):
     def put(self, row: Row) -> None:
         """Insert a row, or replace the one under its key."""
         key = self._key_of(row)
-        old = self._rows.get(key)
-        self._journal.add_undo(lambda: self._set(key, old))
+        self._journal.undo.append((self._set, key, self._rows.get(key)))
         self._set(key, row)
 
     def delete(self, key: Key) -> Row | None:
         """Delete the row with a key and return it."""
         old: Row | None = self._rows.get(key)
         if old is not None:
-            self._journal.add_undo(lambda: self._set(key, old))
+            self._journal.undo.append((self._set, key, old))
             self._set(key, None)
         return old
 
@@ -334,7 +331,7 @@ class Table(Generic[Row]):
             for key, row in zip(keys, deleted, strict=True) if index else ():
                 for value in index_of(row):
                     self._remove_from_index(index, value, key)
-        self._journal.add_undo(lambda: self._restore(keys, deleted))
+        self._journal.undo.append((self._restore, keys, deleted))
         self._journal.discarded.append(deleted)
         return deleted
 
@@ -408,8 +405,7 @@ class Indexes:
     def set(self, index: int, *names: str) -> None:
         """Set the index of these parts."""
         for name in names:
-            old = self._values.get(name)
-            self._journal.add_undo(lambda name=name, old=old: self._restore(name, old))  # type: ignore[misc]
+            self._journal.undo.append((self._restore, name, self._values.get(name)))
             self._values[name] = index
         self._journal.index_changes += 1
 
@@ -424,7 +420,7 @@ class Indexes:
         old = self._values.pop(name, None)
         self._journal.index_changes += 1
         if old is not None:
-            self._journal.add_undo(lambda: self._restore(name, old))
+            self._journal.undo.append((self._restore, name, old))
 
     def items(self) -> list[tuple[str, int]]:
         """Return all parts and their indexes, sorted by name."""

@@ -13,12 +13,12 @@ from model.structs.txn import TxnReadRequest, TxnRequest
 
 def find_keys(args: Any) -> Sequence[str]:
     """Return the keys, or the prefix, that a call is about."""
+    if isinstance(args, KVSRequest):
+        return (args.dir_ent.key,)
     if isinstance(args, KeyRequest | KeyHistoryRequest):
         return (args.key,)
     if isinstance(args, KeyListRequest):
         return (args.prefix,)
-    if isinstance(args, KVSRequest):
-        return (args.dir_ent.key,)
     if isinstance(args, TxnRequest | TxnReadRequest):
         return [operation.kv.dir_ent.key for operation in args.ops or () if operation.kv is not None]
     return ()

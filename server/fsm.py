@@ -64,6 +64,7 @@ _ENTRY_COMMANDS = frozenset((CommandType.CONFIG_ENTRY, CommandType.INTENTION))
 _NO_CHUNKS: dict[str, Any] = {"ChunkMap": {}}
 _HEADER_FIELDS = ("LastIndex", "IndexOffset", "EntriesSince")
 """The fields of a snapshot's header."""
+_RESTORE = bytes((CommandType.RESTORE,))
 _ARCHIVE_INDEX = struct.Struct(">BQ")
 
 
@@ -102,7 +103,7 @@ class Fsm:
 
         Any other exception means that this server must not go on (see `server.failed_commands`).
         """
-        if command[:1] == bytes((CommandType.RESTORE,)):
+        if command[:1] == _RESTORE:
             return self._apply_restore(index, command)
         store = self.store
         began = time.perf_counter()
@@ -136,7 +137,7 @@ class Fsm:
         kind, index = command[0], log_index + self.index_offset
         entry = self._commands.get(kind & ~IGNORE_IF_UNKNOWN)
         if entry is not None:
-            request = self._pop_prepared(command) or _decode_request(entry, command)
+            request = (self._prepared_command and self._pop_prepared(command)) or _decode_request(entry, command)
             if kind & ~IGNORE_IF_UNKNOWN in _ENTRY_COMMANDS:
                 self._require_current_entries(log_index, request.judged_at)
             return entry.apply(index, request)
@@ -254,7 +255,7 @@ class Fsm:
     def prepare(self, command: bytes) -> None:
         """Decode a command in a thread, and do its slow part, before it is applied; `apply` raises the errors."""
         with contextlib.suppress(RpcError, WireError):
-            if command[:1] != bytes((CommandType.RESTORE,)):
+            if command[:1] != _RESTORE:
                 entry = self._commands.get(command[0] & ~IGNORE_IF_UNKNOWN)
                 if entry is not None:
                     request = _decode_request(entry, command)
@@ -287,7 +288,7 @@ class Fsm:
 
 def _decode_request(entry: Command, command: bytes) -> Any:
     """Decode a command's request. Raises WireError."""
-    return unpack(entry.request, memoryview(command)[1:])
+    return unpack(entry.request, command[1:])
 
 
 def _identity(value: Any) -> Any:

@@ -8,7 +8,7 @@ import random
 import socket
 import time
 import uuid
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Coroutine
 from dataclasses import replace
 from typing import IO, TYPE_CHECKING, Any
 
@@ -389,10 +389,10 @@ class Server(GossipPools):
 
     # Calls
 
-    async def call(self, method: str, args: Wire, finish: Finish | None = None) -> Any:
+    def call(self, method: str, args: Wire, finish: Finish | None = None) -> Coroutine[Any, Any, Any]:
         """Handle a call or forward it to the leader; see `dispatch`. Raises RpcError."""
         _CALLS.add()
-        return await dispatch(self, method, args, finish=finish)
+        return dispatch(self, method, args, finish=finish)
 
     async def _handle_remote_call(
         self, method: str, args: Any, finish: Finish | None = None, passed: ForwardingInfo = NOT_FORWARDED

@@ -9,7 +9,7 @@ import logging
 import random
 import time
 import uuid
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Any, Protocol
 from urllib.parse import unquote_to_bytes
 
@@ -42,7 +42,7 @@ FindToken = Callable[[Incoming], str]
 class Responder(Protocol):
     """The HTTP server."""
 
-    async def respond(self, request: Incoming) -> Outgoing:
+    def respond(self, request: Incoming) -> Awaitable[Outgoing]:
         """Handle a request."""
 
     def with_common_headers(self, request: Incoming, answer: ApiResponse) -> Outgoing:

@@ -192,22 +192,22 @@ class Fallback(web.Server):
             outgoing = await self._respond(incoming)
         finally:
             self._bodies.give_back(remote, held)
-        result, response_headers, gzip = outgoing
+        result = outgoing.answer
         if result.stream is not None:
             return await _stream(request, outgoing)
-        response = web.Response(body=result.body, status=result.status, headers=response_headers)
+        response = web.Response(body=result.body, status=result.status, headers=outgoing.headers)
         if unread or _is_malformed(request):
             response.force_close()  # It is unknown whether a body follows, or where it ends.
         if not result.content_type:
             response.headers.pop("Content-Type", None)
-        if gzip:
+        if outgoing.gzip:
             response.enable_compression(web.ContentCoding.gzip)
         return response
 
 
 async def _stream(request: web.BaseRequest, outgoing: Outgoing) -> web.StreamResponse:
-    result, headers, _ = outgoing
-    response = web.StreamResponse(status=result.status, headers=headers)
+    result = outgoing.answer
+    response = web.StreamResponse(status=result.status, headers=outgoing.headers)
     with contextlib.suppress(ConnectionError):  # `write` raises again, for the code that cleans up.
         await response.prepare(request)
 

@@ -16,7 +16,9 @@ import gzip
 import logging
 import time
 from collections.abc import Awaitable, Callable, Container, Coroutine, Mapping
-from typing import IO, NamedTuple, Protocol, TypeVar, cast
+from typing import IO, Protocol, TypeVar, cast
+
+import msgspec
 
 from agent.http.clients import NO_FILES, TOO_LARGE, TOO_MANY, TOO_MUCH, TOO_SLOW, Bodies, ConnectionLimiter, Times
 from agent.http.heads import HEAD_ENDS, MAX_HEAD, Plain, head, plain_head
@@ -38,7 +40,7 @@ JOIN = 64 << 10
 """Bytes up to which it is cheaper to copy an answer into one piece than to write two."""
 
 
-class Incoming(NamedTuple):
+class Incoming(msgspec.Struct, frozen=True):
     """A request, independent of how it was read from the connection.
 
     `target` is the one in the request's first line; see `ReadBody`.
@@ -53,7 +55,7 @@ class Incoming(NamedTuple):
     """The client's port."""
 
 
-class Outgoing(NamedTuple):
+class Outgoing(msgspec.Struct, frozen=True):
     """A response with all its headers except those about its length and date; `gzip`: it is to be compressed."""
 
     answer: ApiResponse
@@ -130,26 +132,16 @@ class HttpConnection(asyncio.Protocol):
     """One connection. After aiohttp took it over, this forwards the transport's calls and checks the time-outs."""
 
     __slots__ = (
-        *(
-            "_buffer",
-            "_counted",
-            "_deadline",
-            "_connections",
-            "_ended",
-            "_held",
-            "_later",
-            "_reading",
-            "_refused",
-            "_request",
-            "_rest",
-        ),
-        *("_searched", "_stalled", "_timer", "_transport", "_unsent", "_writable"),
-        *("cancellable", "closing", "port", "remote", "task"),
+        *("_body", "_buffer", "_connections", "_counted", "_deadline", "_ended", "_held", "_later", "_loop"),
+        *("_reading", "_refused", "_request", "_rest", "_searched", "_stalled", "_timer", "_transport", "_unsent"),
+        *("_writable", "cancellable", "closing", "port", "remote", "task"),
     )
 
     def __init__(self, connections: Connections, counted: bool = False) -> None:
         self._connections = connections
         self._counted = counted
+        self._loop = asyncio.get_running_loop()  # Each call of that is a system call.
+        self._body = b""
         self._buffer = bytearray()
         self._searched = 0
         self._request: Plain | None = None
@@ -235,7 +227,7 @@ class HttpConnection(asyncio.Protocol):
         if self._rest is not None:
             self._rest.pause_writing()
         else:
-            self._writable = asyncio.get_running_loop().create_future()
+            self._writable = self._loop.create_future()
 
     def resume_writing(self) -> None:
         """Note that the client has caught up."""
@@ -281,22 +273,22 @@ class HttpConnection(asyncio.Protocol):
         self._transport.write(answer)
         self._transport.write_eof()
         # Closing at once would reset the connection, and the response might be lost with it.
-        self._timer = asyncio.get_running_loop().call_later(self._connections.times.refused, self._transport.abort)
+        self._timer = self._loop.call_later(self._connections.times.refused, self._transport.abort)
 
     def _process_buffer(self, tried: bool = False) -> None:
         """Handle the next request if it is whole; `tried`: it needs a task."""
         if not self._buffer or self._transport.is_closing():
             return
         request = self._request
-        if request is None and not tried and self._respond_from_buffer():
-            return
         if request is None:
+            if not tried and self._buffer.startswith(b"GET ") and self._respond_from_buffer():
+                return
             request = self._request = plain_head(self._buffer, self._connections.max_plain_head)
             if request is None:
                 self._handle_other_head()
                 return
             self._searched = 0
-            self._set_deadline(self._connections.times.body)
+            self._deadline = time.monotonic() + self._connections.times.body
             if request.length > COUNTED:
                 if not self._connections.bodies.take(self.remote, request.length):
                     self._untrack()
@@ -306,10 +298,10 @@ class HttpConnection(asyncio.Protocol):
         end = request.end + request.length
         if len(self._buffer) < end:
             return
-        body = bytes(self._buffer[request.end : end])
+        self._body = bytes(self._buffer[request.end : end])
         del self._buffer[:end]
         self.cancellable = request.method == "GET"
-        self.task = asyncio.get_running_loop().create_task(self._answer(request, body))
+        self.task = self._loop.create_task(self._answer(request))
 
     def _try_without_task(self, head: bytes) -> bool:
         """Handle the request of this head, or let it wait, without a task; return False if it needs one."""
@@ -325,8 +317,6 @@ class HttpConnection(asyncio.Protocol):
     def _respond_from_buffer(self) -> bool:
         """Handle requests of the buffer without a task; return False if the next one needs one."""
         buffer = self._buffer
-        if not buffer.startswith(b"GET "):
-            return False
         for _ in range(MAX_AT_ONCE):
             end = buffer.find(b"\r\n\r\n") + 4
             if end < 4 or not self._try_without_task(bytes(buffer[:end])):
@@ -336,7 +326,7 @@ class HttpConnection(asyncio.Protocol):
                 return True
         if not self._later:
             self._later = True
-            asyncio.get_running_loop().call_soon(self._resume_later)  # Lets other tasks run.
+            self._loop.call_soon(self._resume_later)  # Lets other tasks run.
         return True
 
     def _resume_later(self) -> None:
@@ -361,7 +351,7 @@ class HttpConnection(asyncio.Protocol):
         if self._writable is None:
             self._set_deadline(self._connections.times.idle)
         else:
-            self.task = asyncio.get_running_loop().create_task(self._wait_for_client())
+            self.task = self._loop.create_task(self._wait_for_client())
 
     async def _wait_for_client(self) -> None:
         """Wait until the client has read the response."""
@@ -411,7 +401,7 @@ class HttpConnection(asyncio.Protocol):
     def _schedule_check(self, seconds: float) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._timer = asyncio.get_running_loop().call_later(seconds + 0.01, self._check_deadline)
+        self._timer = self._loop.call_later(seconds + 0.01, self._check_deadline)
 
     def _check_deadline(self) -> None:
         now, times = time.monotonic(), self._connections.times
@@ -444,7 +434,7 @@ class HttpConnection(asyncio.Protocol):
     async def attend(self, method: str, answering: Coroutine[object, object, T]) -> T:
         """Run the coroutine that handles a request, and cancel it if it is a read and the client disconnects."""
         self.cancellable = method == "GET"
-        task = asyncio.get_running_loop().create_task(answering)
+        task = self._loop.create_task(answering)
         self.task = task
         try:
             return await asyncio.shield(task)
@@ -459,36 +449,48 @@ class HttpConnection(asyncio.Protocol):
 
     # Responses
 
-    async def _answer(self, request: Plain, body: bytes) -> None:
-        async def read_body(limit: int, into: IO[bytes] | None = None) -> bytes:
-            data = self._connections.within_limit(body, limit)
-            if into is None:
-                return data
-            into.write(data)
-            return b""
+    async def _read_body(self, limit: int, into: IO[bytes] | None = None) -> bytes:
+        body = self._body if len(self._body) <= limit else self._connections.within_limit(self._body, limit)
+        if into is None:
+            return body
+        into.write(body)
+        return b""
 
+    async def _answer(self, request: Plain) -> None:
         try:
-            incoming = Incoming(request.method, request.target, request.headers, self.remote, read_body, self.port)
+            incoming = Incoming(
+                request.method, request.target, request.headers, self.remote, self._read_body, self.port
+            )
             outgoing = await self._connections.respond(incoming)
-            if outgoing.answer.stream is not None:
-                await self._stream(outgoing)
-            else:
-                await self._write(outgoing)
+            response, headers = outgoing.answer, outgoing.headers
+            if response.stream is not None:
+                await self._stream(response, headers)
+                return
+            body = response.body
+            if outgoing.gzip:
+                headers["Content-Encoding"] = "gzip"
+                body = await _compress(body)
+            if response.status not in (204, 304):
+                headers["Content-Length"] = str(len(body))
+            self._send(head(response.status, headers) + body)
+            if self._writable is not None:
+                await self._writable
         except (OSError, asyncio.CancelledError):
             self.close()  # The client is gone or too slow, or the agent stops.
         except Exception:
             log.exception("%s %s", request.method, request.target.partition("?")[0])
             self.close()
         finally:
-            self._release_body()
+            if self._held:
+                self._release_body()
             self.task = self._request = None
+            self._body = b""
             self.go_on()
 
     def _release_body(self) -> None:
         """Stop counting the bytes of the body."""
-        if self._held:
-            self._connections.bodies.give_back(self.remote, self._held)
-            self._held = 0
+        self._connections.bodies.give_back(self.remote, self._held)
+        self._held = 0
 
     def go_on(self) -> None:
         """Continue after a response: handle what the client has sent meanwhile."""
@@ -507,22 +509,7 @@ class HttpConnection(asyncio.Protocol):
         if self._ended and self._is_idle():
             self.close()
 
-    async def _write(self, outgoing: Outgoing) -> None:
-        response, headers, wants_gzip = outgoing
-        body = response.body
-        if wants_gzip:
-            headers["Content-Encoding"] = "gzip"
-            if len(body) > GZIP_IN_THREAD:
-                body = await asyncio.to_thread(gzip.compress, body, 6, mtime=0)
-            else:
-                body = gzip.compress(body, 6, mtime=0)
-        if response.status not in (204, 304):
-            headers["Content-Length"] = str(len(body))
-        self._send(head(response.status, headers) + body)
-        await self._drain()
-
-    async def _stream(self, outgoing: Outgoing) -> None:
-        response, headers, _ = outgoing
+    async def _stream(self, response: ApiResponse, headers: dict[str, str]) -> None:
         headers["Transfer-Encoding"] = "chunked"
         with contextlib.suppress(ConnectionResetError):  # `write` raises again, for the code that cleans up.
             self._send(head(response.status, headers))
@@ -545,3 +532,9 @@ class HttpConnection(asyncio.Protocol):
         """Wait while the client is behind; the timer closes the connection if it reads nothing for too long."""
         if self._writable is not None:
             await self._writable
+
+
+async def _compress(body: bytes) -> bytes:
+    if len(body) > GZIP_IN_THREAD:
+        return await asyncio.to_thread(gzip.compress, body, 6, mtime=0)
+    return gzip.compress(body, 6, mtime=0)

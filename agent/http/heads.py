@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from email.utils import formatdate
 from functools import lru_cache
 from http import HTTPStatus
-from typing import NamedTuple
 
+import msgspec
 from multidict import CIMultiDict, CIMultiDictProxy
 
 MAX_HEAD = 16 << 10
@@ -25,7 +25,7 @@ _NOT_PLAIN = ("Transfer-Encoding", "Expect", "Connection", "Upgrade", "Content-E
 """Headers that a plain request does not have (but for `Connection: keep-alive`)."""
 
 
-class Plain(NamedTuple):
+class Plain(msgspec.Struct, frozen=True, gc=False):
     """The head of a plain request: where it ends in the buffer, and the length of the body."""
 
     method: str
@@ -41,10 +41,10 @@ def plain_head(buffer: bytes | bytearray, max_head: int = MAX_HEAD) -> Plain | N
     if match is None:
         return None
     method, target, lines = match.groups()
-    parsed = _parse_lines(bytes(lines))
+    parsed = _parse_lines(lines)
     if parsed is None:
         return None
-    return Plain(method.decode(), escaped(bytes(target)).decode("ascii"), parsed[0], match.end(), parsed[1])
+    return Plain(method.decode(), escaped(target).decode(), parsed[0], match.end(), parsed[1])
 
 
 @lru_cache(256)
@@ -106,10 +106,10 @@ def opening(status: int) -> bytes:
 
 def header_lines(headers: Mapping[str, str]) -> bytes:
     """Return a response's headers and the empty line. Raises ValueError if a value contains a line break."""
-    text = "".join([f"{name}: {value}\r\n" for name, value in headers.items()])
-    if text.count("\n") != len(headers) or text.count("\r") != len(headers):
+    text = "\r\n".join([*map(": ".join, headers.items()), "\r\n"])
+    if not text.count("\n") == text.count("\r") == len(headers) + 1:
         raise ValueError("a header's value contains a line break")
-    return text.encode("utf-8", "replace") + b"\r\n"
+    return text.encode("utf-8", "replace")
 
 
 def head(status: int, headers: Mapping[str, str]) -> bytes:

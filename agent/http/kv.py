@@ -105,22 +105,21 @@ async def write(request: ApiRequest) -> bool:
     key = request.rest
     if not key:
         raise HttpError(400, "Missing key name")
-    conditions = [name for name in ("cas", "acquire", "release") if request.has(name)]
-    if len(conditions) > 1:
+    params = request.params
+    if params and sum(name in params for name in ("cas", "acquire", "release")) > 1:
         raise HttpError(400, f"Conflicting flags: {shown_flags(request)}")
-    if "release" not in conditions:
+    if "release" not in params:
         _check_key(request, key)
-    flags = unsigned(request.param("flags")) if request.has("flags") else 0
+    flags = unsigned(request.param("flags")) if "flags" in params else 0
     op, session, index = "set", "", 0
-    if request.has("cas"):
+    if "cas" in params:
         op, index = "cas", unsigned(request.param("cas"))
-    elif request.has("acquire"):
+    elif "acquire" in params:
         op, session = "lock", request.param("acquire")
-    elif request.has("release"):
+    elif "release" in params:
         op, session = "unlock", request.param("release")
-    ttl = _parse_ttl(request.param("ttl")) if request.has("ttl") else 0
-    limit = request.agent.config.kv_max_value_size
-    value = await request.raw_body(limit)
+    ttl = _parse_ttl(request.param("ttl")) if "ttl" in params else 0
+    value = await request.raw_body(request.agent.config.kv_max_value_size)
     entry = DirEntry(key=key, value=value or None, flags=flags, session=session, modify_index=index)
     args = KVSRequest(op=op, dir_ent=entry, ttl=ttl, datacenter=request.datacenter)
     result = await request.call("KVS.ApplyExpiring" if ttl else "KVS.Apply", args)

@@ -64,7 +64,7 @@ class Response(NamedTuple):
     rest: bytes
 
 
-class Prepared(NamedTuple):
+class Prepared(msgspec.Struct, frozen=True):
     """The handler of a request, the request as the handler sees it, and its metrics."""
 
     handler: Handler
@@ -227,8 +227,7 @@ class ResponseCache:
         prepared = self._responder.prepare(incoming)
         if isinstance(prepared, ApiResponse):
             return None
-        handler, request, measured = prepared
-        ask = ASKS.get(handler)
+        request, ask = prepared.request, ASKS.get(prepared.handler)
         if ask is None or request.wants_cached or spans_datacenters(request):
             return None
         args = ask(request).args
@@ -253,7 +252,8 @@ class ResponseCache:
             query = self._replies.query(read.method, read.args)
             if query is None:
                 return None
-            encoder = ResponseEncoder(query, read, incoming._replace(headers=headers), measured, self._responder)
+            keyed = msgspec.structs.replace(incoming, headers=headers)
+            encoder = ResponseEncoder(query, read, keyed, prepared.measured, self._responder)
             self._encoders[key] = encoder
         return ParsedRequest(encoder, args.max_query_time)
 
@@ -329,9 +329,9 @@ class WaitingRequest:
 
 def encoded(outgoing: Outgoing) -> Response:
     """Return the bytes of a response, compressed if the client wants that."""
-    response, headers, wants_gzip = outgoing
+    response, headers = outgoing.answer, outgoing.headers
     body = response.body
-    if wants_gzip:
+    if outgoing.gzip:
         charge(len(body) * GZIP_COST)
         headers["Content-Encoding"] = "gzip"
         body = gzip.compress(body, 6 if len(body) <= GZIP_THOROUGHLY else 1, mtime=0)

@@ -5,7 +5,7 @@ A handler is `async def handler(request: ApiRequest) -> ApiResponse | value`, re
 """
 
 import re
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from typing import IO, Any, NamedTuple, Protocol, TypeVar
 
 import msgspec
@@ -73,7 +73,7 @@ class ApiResponse:
         self.body = body
         self.status = status
         self.content_type = content_type
-        self.headers = dict(headers or {})
+        self.headers = dict(headers) if headers else {}
         self.stream: Callable[[Callable[[bytes], Awaitable[None]]], Awaitable[None]] | None = None
 
 
@@ -101,11 +101,13 @@ class ReadBody(Protocol):
 
 def find_token(params: Mapping[str, list[str]], headers: Mapping[str, str]) -> str:
     """Return the token in a request; "" without any."""
-    if token := params.get("token", [""])[0]:
+    if "token" in params and (token := params["token"][0]):
         return token
-    if header := headers.get("X-Consul-Token", ""):
+    if header := headers.get("X-Consul-Token"):
         return header
-    scheme, _, value = headers.get("Authorization", "").partition(" ")
+    if "Authorization" not in headers:
+        return ""
+    scheme, _, value = headers["Authorization"].partition(" ")
     return value.strip() if scheme.lower() == "bearer" else ""
 
 
@@ -148,7 +150,7 @@ class ApiRequest:
     @property
     def token(self) -> str:
         """The token in the request, or else the agent's default one."""
-        return self.own_token or self.agent.tokens.default
+        return find_token(self.params, self.headers) or self.agent.tokens.default
 
     async def authorizer(self) -> Authorizer:
         """Return the permissions of the request's token. Raises RpcError for an unknown token."""
@@ -171,7 +173,7 @@ class ApiRequest:
     @property
     def datacenter(self) -> str:
         """`?datacenter=` or `?dc=`, or the agent's own."""
-        return self.param("datacenter") or self.param("dc") or self.agent.config.datacenter
+        return (self.params and (self.param("datacenter") or self.param("dc"))) or self.agent.config.datacenter
 
     async def raw_body(self, limit: int = MAX_BODY, setting: str = "") -> bytes:
         """Read the body. Raises HttpError 413 beyond `limit` bytes, with a text that refers to `setting`."""
@@ -332,13 +334,18 @@ class ApiRequest:
             meta[key] = value
         return meta or None
 
-    async def call(self, method: str, args: Wire, finish: Finish | None = None) -> Any:
+    def call(self, method: str, args: Wire, finish: Finish | None = None) -> Coroutine[Any, Any, Any]:
         """Call the cluster; the leader, if another server's reply is older than `?max_stale` allows.
 
         With `finish` its result is returned instead of the reply. It should do all work that may take long: it must
         change nothing, and runs in another process if it would block the event loop.
         """
         args = self._with_token(args)
+        if self._max_stale is None and not self.agent.config.translate_wan_addrs:
+            return self.agent.delegate.call(method, args, finish)
+        return self._call_and_adjust(method, args, finish)
+
+    async def _call_and_adjust(self, method: str, args: Wire, finish: Finish | None) -> Any:
         delegate = self.agent.delegate
         if finish is None:
             return self._translate_addresses(
@@ -467,7 +474,7 @@ class RouteTable:
     def __init__(self) -> None:
         self._exact: dict[str, Route] = {}
         self._prefixes: dict[str, Route] = {}
-        self._longest_prefix = 0
+        self._longest_prefix: re.Pattern[str] | None = None
         self.narrowed: dict[str, Callable[[str], tuple[str, ...]]] = {}
         """For some prefixes, which of their methods what follows the prefix allows."""
 
@@ -477,7 +484,7 @@ class RouteTable:
         """Register a handler. A prefix ends with a slash."""
         if prefix:
             assert path.endswith("/"), path
-            self._longest_prefix = max(self._longest_prefix, len(path))
+            self._longest_prefix = None
         table = self._prefixes if prefix else self._exact
         route = table.setdefault(path, Route(path, prefix, {}, {}))
         route.handlers[method] = handler
@@ -488,12 +495,11 @@ class RouteTable:
         route = self._exact.get(path)
         if route is not None:
             return route, ""
-        best = None
-        slash = path.find("/")
-        while 0 <= slash < self._longest_prefix:
-            best = self._prefixes.get(path[: slash + 1], best)
-            slash = path.find("/", slash + 1)
-        return (best, path[len(best.path) :]) if best is not None else None
+        if self._longest_prefix is None:
+            prefixes = sorted(self._prefixes, reverse=True)  # Each comes before those that it begins with.
+            self._longest_prefix = re.compile("|".join(map(re.escape, prefixes)) or "(?!)")
+        match = self._longest_prefix.match(path)
+        return None if match is None else (self._prefixes[match[0]], path[match.end() :])
 
     def routes(self) -> list[Route]:
         """Return all routes."""
@@ -512,6 +518,8 @@ async def run_handler(handler: Handler, request: ApiRequest) -> ApiResponse:
     result = await handler(request)
     if isinstance(result, ApiResponse):
         return result
+    if result is True and not request.params:  # As most writes answer.
+        return ApiResponse(b"true", 200, JSON)
     return await run_or_offload(lambda: _compute_response(result, request.pretty))
 
 

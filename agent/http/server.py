@@ -12,7 +12,7 @@ import posixpath
 import re
 import ssl
 import time
-from collections.abc import Collection, Container
+from collections.abc import Awaitable, Collection, Container
 from typing import IO
 from urllib.parse import unquote_to_bytes
 
@@ -60,7 +60,7 @@ from agent.http.clients import Bodies, ConnectionLimiter, accepts_gzip
 from agent.http.context import AgentContext
 from agent.http.early_ports import Ports
 from agent.http.fallback import Fallback, too_large
-from agent.http.fast_path import Connections, Incoming, Outgoing
+from agent.http.fast_path import Connections, Incoming, Outgoing, Respond
 from agent.http.listening import Listening
 from agent.http.measured import MeasuredRoutes
 from agent.http.response_cache import Prepared, ResponseCache
@@ -127,7 +127,7 @@ class HttpServer:
         self._max_head = (limit if limit > 0 else MAX_HEADER_BYTES) + HEADER_SLACK
         self.clients = ConnectionLimiter()
         self.audit_log = AuditLog(agent.config.audit_sinks) if agent.config.audit_sinks else None
-        respond = self.respond
+        respond: Respond = self.respond
         if self.audit_log is not None:
             respond = Auditor(agent, self.audit_log, _find_token, self).respond
         self._record_and_respond = respond
@@ -186,18 +186,12 @@ class HttpServer:
         if self.audit_log is not None:
             await asyncio.to_thread(self.audit_log.close)
 
-    async def respond(self, request: Incoming) -> Outgoing:
+    def respond(self, request: Incoming) -> Awaitable[Outgoing]:
         """Return the response to any request; raise only CancelledError and ConnectionError."""
         usage = Usage(request.remote or LOCAL)
         length = request.headers.get("Content-Length", "")
         usage.size = int(length) if length.isdecimal() and len(length) < 10 else 0
-        try:
-            response = await account_for(usage, self._answer(request, usage), lambda response: len(response.body))
-        except (asyncio.CancelledError, ConnectionError):
-            raise
-        except Exception as error:
-            response = self.error_response(request, error)
-        return self.with_common_headers(request, response)
+        return account_for(usage, self._answer(request, usage), _size_of)
 
     def error_response(self, request: Incoming, error: Exception) -> ApiResponse:
         """Return the response to a request that failed with an error."""
@@ -235,12 +229,14 @@ class HttpServer:
             headers["X-Consul-Default-Acl-Policy"] = f"{ours}, {theirs}" if theirs else ours
         if answer.content_type:
             headers["Content-Type"] = answer.content_type
-        gzip = False
-        compressible = request.target.startswith("/v1/") or answer.content_type.startswith("text/")
-        if len(answer.body) > GZIP_FROM and compressible and "Content-Encoding" not in headers:
+        if (
+            len(answer.body) > GZIP_FROM
+            and (request.target.startswith("/v1/") or answer.content_type.startswith("text/"))
+            and "Content-Encoding" not in headers
+        ):
             headers["Vary"] = "Accept-Encoding"
-            gzip = accepts_gzip(request.headers)
-        return Outgoing(answer, headers, gzip)
+            return Outgoing(answer, headers, accepts_gzip(request.headers))
+        return Outgoing(answer, headers, False)
 
     async def ask(self, target: str, token: str) -> tuple[int, bytes, int]:
         """Send a GET to the agent itself, without a connection; return status, body and index (0 for none)."""
@@ -256,8 +252,8 @@ class HttpServer:
 
         headers = {"X-Consul-Token": token} if token else {}
         request = Incoming("GET", target, headers, "127.0.0.1", no_body)
-        response, response_headers, _ = await self._record_and_respond(request)
-        index = response_headers.get("X-Consul-Index", "")
+        outgoing = await self._record_and_respond(request)
+        response, index = outgoing.answer, outgoing.headers.get("X-Consul-Index", "")
         if response.stream is not None:
             try:
                 async with asyncio.timeout(ASKED_TIMEOUT):
@@ -267,31 +263,35 @@ class HttpServer:
             return response.status, bytes(body), 0
         return response.status, response.body, int(index) if index.isdigit() else 0
 
-    async def _answer(self, request: Incoming, usage: Usage) -> ApiResponse:
-        prepared = self.prepare(request)
-        if isinstance(prepared, ApiResponse):
-            return prepared
-        handler, api_request, measured = prepared
-        WORK.set(measured.label)
-        usage.method = measured.label  # Until it makes a call.
-        started = time.perf_counter()
+    async def _answer(self, request: Incoming, usage: Usage) -> Outgoing:
         try:
-            response = await run_handler(handler, api_request)
-            measured.succeeded()
-            return response
-        except RpcError:
-            measured.refused()
+            prepared = self.prepare(request)
+            if isinstance(prepared, ApiResponse):
+                return self.with_common_headers(request, prepared)
+            measured = prepared.measured
+            WORK.set(measured.label)
+            usage.method = measured.label  # Until it makes a call.
+            started = time.perf_counter()
+            try:
+                response = await run_handler(prepared.handler, prepared.request)
+                measured.succeeded()
+            except RpcError:
+                measured.refused()
+                raise
+            finally:
+                measured.took(time.perf_counter() - started)
+        except ConnectionError:
             raise
-        finally:
-            measured.took(time.perf_counter() - started)
+        except Exception as error:
+            response = self.error_response(request, error)
+        return self.with_common_headers(request, response)
 
     def prepare(self, request: Incoming) -> ApiResponse | Prepared:
         """Find the handler of a request; return its response if it needs none. Raises HttpError."""
         if refusal := self._other_sites.refusal(request.method, request.headers):
             raise HttpError(403, refusal)
         raw_path, _, raw_query = request.target.partition("?")
-        is_clean = _CLEAN_PATH.fullmatch(raw_path) is not None
-        if is_clean:
+        if _CLEAN_PATH.fullmatch(raw_path):
             path, redirect = raw_path, f"{raw_path}/" if raw_path in self._redirects else None
         else:
             path = _decode_path(raw_path, self._agent.config.disable_http_unprintable_char_filter)
@@ -308,7 +308,7 @@ class HttpServer:
             return self._serve_page(request, path)
         route, rest = route_match
         narrow = ROUTES.narrowed.get(route.path)
-        methods = narrow(rest) if narrow else tuple(route.handlers)
+        methods = narrow(rest) if narrow else route.handlers
         if request.method == "OPTIONS":
             headers = {"Allow": _allow_header(methods)}
             return ApiResponse(b"{}", 200, JSON, headers) if narrow else ApiResponse(headers=headers)
@@ -318,17 +318,13 @@ class HttpServer:
             raise HttpError(405, f"method {request.method} not allowed", {"Allow": allowed})
         if request.method != "GET" and self._networks and not self._is_write_allowed(request):
             raise HttpError(403, "Access is restricted")
+        params, request_headers = _parse_query(raw_query) if raw_query else {}, request.headers
         api_request = ApiRequest(
-            self._agent,
-            request.method,
-            path,
-            _parse_query(raw_query),
-            request.headers,
-            request.read_body,
-            request.remote,
+            self._agent, request.method, path, params, request_headers, request.read_body, request.remote
         )
         api_request.rest = rest
-        if path.startswith(_WITHOUT_TENANTS) and path not in _TENANT_INDEPENDENT:
+        may_name_tenant = params or "X-Consul-Namespace" in request_headers or "X-Consul-Partition" in request_headers
+        if may_name_tenant and path.startswith(_WITHOUT_TENANTS) and path not in _TENANT_INDEPENDENT:
             _refuse_enterprise(api_request)
         return Prepared(handler, api_request, self._measured.of(route.path, request.method))
 
@@ -419,6 +415,10 @@ def _refuse_enterprise(request: ApiRequest) -> None:
         if has_parameter:
             raise HttpError(400, f'Invalid query parameter: "{name}" - {feature} are a Consul Enterprise feature')
         raise HttpError(400, f'Invalid header: "{header}" - {feature} are a Consul Enterprise feature')
+
+
+def _size_of(response: Outgoing) -> int:
+    return len(response.answer.body)
 
 
 def _allow_header(methods: Collection[str]) -> str:

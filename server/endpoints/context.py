@@ -131,7 +131,7 @@ class AutoConfigOffer(NamedTuple):
 class Raft(Protocol):
     """The part of `server.raft.driver.RaftNode` that endpoints use; see there for what its methods raise."""
 
-    async def propose(self, command: bytes, timeout: float = 30.0) -> Any:
+    def propose(self, command: bytes, timeout: float = 30.0) -> Awaitable[Any]:
         """Replicate a command and return the result of applying it."""
 
     async def read_barrier(self, timeout: float = 10.0) -> int:

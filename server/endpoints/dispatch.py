@@ -3,6 +3,7 @@
 import asyncio
 import importlib
 import time
+from collections.abc import Coroutine
 from typing import Any
 
 import msgspec
@@ -62,18 +63,24 @@ for _module in ENDPOINTS:
     importlib.import_module(f"server.endpoints.{_module}")
 
 
-async def dispatch(
+def dispatch(
     context: Context, method: str, args: Wire, *, passed: ForwardingInfo = NOT_FORWARDED, finish: Finish | None = None
-) -> Any:
+) -> Coroutine[Any, Any, Any]:
     """Carry out a call here or on the leader and return its reply, of the type that `model.methods` names.
 
     `passed` is how another server forwarded the call, which prevents forwarding loops. With `finish` that is applied to
     the reply, off the event loop if it takes long, and its result is returned.
     Raises RpcError with the text for the caller.
     """
-    reply = await _dispatch(context, method, args, passed, finish)
     if finish is None:
-        return reply
+        return _dispatch(context, method, args, passed, None)
+    return _dispatch_and_finish(context, method, args, passed, finish)
+
+
+async def _dispatch_and_finish(
+    context: Context, method: str, args: Wire, passed: ForwardingInfo, finish: Finish
+) -> Any:
+    reply = await _dispatch(context, method, args, passed, finish)
     if reply.__class__ is Finished:
         return reply.value
     return await run_or_offload(lambda: finish(reply))
@@ -117,9 +124,11 @@ async def _dispatch(context: Context, method: str, args: Wire, passed: Forwardin
         # Also without a leader: stale reads outlive the quorum.
         if can_serve_reads(context) or (is_stale and await _is_current(context)):
             try:
-                return await _execute(context, method, args, finish)
+                return await _execute_read(context, method, args, finish)
             except NotLeader:  # Leadership was lost during a read barrier: the next leader answers.
                 return await _run_on_leader(context, method, args, passed, finish)
+            except RaftError as error:
+                raise _apply_error(error) from None
         if is_stale and raft.leader is None and not passed.final and (survivors := context.survivors()):
             return await _forward_stale_read(context, method, args, survivors, passed)
         return await _run_on_leader(context, method, args, passed, finish)
@@ -220,17 +229,24 @@ async def _run_on_leader(
     context: Context, method: str, args: Wire, passed: ForwardingInfo, finish: Finish | None = None
 ) -> Any:
     """Carry out a call on the leader, wherever it is; wait for a new one for a while when there is none."""
-    loop = asyncio.get_running_loop()
-    hold = context.limits.hold_timeout
-    deadline = loop.time() + hold
+    deadline = time.monotonic() + context.limits.hold_timeout
     while True:
         raft = context.raft
-        if raft.is_leader:
-            if can_serve_reads(context):
-                try:
-                    return await _execute(context, method, args, finish)
-                except NotLeader:
-                    pass
+        if can_serve_reads(context):
+            started = time.perf_counter()
+            try:
+                if (write := WRITES.get(method)) is not None:
+                    return await write(context, args)
+                return await _execute_read(context, method, args, finish)
+            except NotLeader:
+                pass
+            except RaftError as error:
+                raise _apply_error(error) from None
+            finally:
+                if (times := _WRITE_TIMES.get(method)) is not None:
+                    times.add((time.perf_counter() - started) * 1000.0)
+        elif raft.is_leader:
+            pass  # It has not applied the entries of earlier leaders yet.
         elif passed.final:
             raise RpcError(NO_LEADER)  # The server that forwarded it retries with the next leader.
         elif (leader := raft.leader) is not None and leader.address:
@@ -244,9 +260,9 @@ async def _run_on_leader(
             except ConnectionError as error:
                 if method not in READS:
                     raise RpcError(f"rpc error making call: {error}") from None
-        if loop.time() >= deadline:
+        if time.monotonic() >= deadline:
             raise RpcError(NO_LEADER)
-        await asyncio.sleep(hold / 64 * (0.5 + context.random()))
+        await asyncio.sleep(context.limits.hold_timeout / 64 * (0.5 + context.random()))
 
 
 async def _execute_read(context: Context, method: str, args: Wire, finish: Finish | None) -> Any:
@@ -257,20 +273,5 @@ async def _execute_read(context: Context, method: str, args: Wire, finish: Finis
     return await next_step(context, args, await run_read(context, method, args))  # type: ignore[arg-type]
 
 
-async def _execute(context: Context, method: str, args: Wire, finish: Finish | None) -> Any:
-    try:
-        function = READS.get(method)
-        if function is not None:
-            return await _execute_read(context, method, args, finish)
-        times = _WRITE_TIMES.get(method)
-        if times is None:
-            return await WRITES[method](context, args)
-        started = time.perf_counter()
-        try:
-            return await WRITES[method](context, args)
-        finally:
-            times.add((time.perf_counter() - started) * 1000.0)
-    except NotLeader:
-        raise
-    except RaftError as error:
-        raise RpcError(f"raft apply failed: {error}") from None
+def _apply_error(error: RaftError) -> RpcError:
+    return RpcError(f"raft apply failed: {error}")

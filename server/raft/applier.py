@@ -7,7 +7,7 @@ import contextlib
 import logging
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 from model.errors import RpcError, UnreadableCommand
@@ -65,9 +65,13 @@ class Applier:
         """True while a part of a command is held, which no snapshot may leave out."""
         return self._reassembler.has_unfinished
 
-    def enqueue(self, entry: Entry | SnapshotMeta, proposal: Proposal | None = None) -> None:
+    def enqueue(self, entry: Entry | SnapshotMeta) -> None:
         """Apply an entry, or load the snapshot that is newest on disk, after everything that was added before."""
-        self._queue.append((entry, proposal))
+        self._queue.append((entry, None))
+
+    def extend(self, entries: Iterable[tuple[Entry, Proposal | None]]) -> None:
+        """Apply entries, each for its caller if it has one here, after everything that was added before."""
+        self._queue.extend(entries)
 
     def apply_pending(self) -> None:
         """Apply some of the queue; the rest follows by itself."""
@@ -77,7 +81,11 @@ class Applier:
         turn_ends = clock() + TIME_SLICE
         while self._queue:
             entry, proposal = self._queue.popleft()
-            if isinstance(entry, SnapshotMeta) or entry.kind == m.CHUNK or self._is_slow(entry):
+            if (
+                not isinstance(entry, Entry)
+                or len(entry.data) >= LARGE_COMMAND
+                or (self._fsm.is_slow(entry.data) if entry.kind == m.COMMAND else entry.kind == m.CHUNK)
+            ):
                 self._is_busy = True
                 self._slow_task = asyncio.get_running_loop().create_task(self._apply_in_background(entry, proposal))
                 return
@@ -101,9 +109,6 @@ class Applier:
                 pending.complete(None, Stopped())
         self._queue.clear()
         self._on_failure(error)
-
-    def _is_slow(self, entry: Entry) -> bool:
-        return len(entry.data) >= LARGE_COMMAND or (entry.kind == m.COMMAND and self._fsm.is_slow(entry.data))
 
     def _resume(self) -> None:
         self._is_busy = False

@@ -13,7 +13,7 @@ import logging
 import random
 import socket
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Coroutine, Iterable
 from typing import Any
 
 import msgspec
@@ -27,7 +27,7 @@ from server.raft.confchange import MembershipChange
 from server.raft.engine_host import EngineHost
 from server.raft.errors import ConfigurationError, LeadershipLost, NotLeader, ProposalTimeout, Stopped
 from server.raft.initial_state import recover
-from server.raft.messages import Configuration, Entry
+from server.raft.messages import Configuration
 from server.raft.node_config import RaftConfig, Server, StateMachine, clock
 from server.raft.pending_proposals import PendingProposals
 from server.raft.snapshot_scheduler import SnapshotScheduler
@@ -69,7 +69,7 @@ class RaftNode:
         self._engine_host = engine_host
         self._fsm = fsm
         self._send: Callable[[link.EngineRequest], None]
-        self._pending = PendingProposals()
+        self._pending = PendingProposals(asyncio.get_running_loop())
         self._applier = Applier(fsm, engine_host.snapshots, self._on_progress, self._fail)
         self._snapshotter = SnapshotScheduler(engine_host.snapshots, fsm, self._applier, self._on_snapshot)
         self._chunked_proposal_lock = asyncio.Lock()
@@ -153,13 +153,13 @@ class RaftNode:
             addresses={server.id: server.address for server in sorted(servers, key=lambda s: s.id)},
             disks={server.id: server.disk for server in sorted(servers, key=lambda s: s.id) if server.disk},
         )
-        ticket, done = self._pending.add(b"", 30.0)
+        ticket, done = self._pending.add(30.0)
         self._send(link.Bootstrap(ticket, configuration))
         await done
 
     async def recover(self) -> None:
         """Go on as the only member, for a quorum is lost for good. Raises ConfigurationError; see `Raft.recover`."""
-        ticket, done = self._pending.add(b"", 30.0)
+        ticket, done = self._pending.add(30.0)
         self._send(link.Recover(ticket))
         await done
 
@@ -168,7 +168,7 @@ class RaftNode:
 
         Raises ConfigurationError when this server was not elected.
         """
-        ticket, done = self._pending.add(b"", 30.0)
+        ticket, done = self._pending.add(30.0)
         self._send(link.TakeOver(ticket, list(silent)))
         await done
 
@@ -176,7 +176,7 @@ class RaftNode:
         """Tell a Consul server that this server leads, so that it forwards its clients' requests."""
         self._send(link.Announce(server_id, address))
 
-    async def propose(self, command: bytes, timeout: float = 30.0) -> Any:
+    def propose(self, command: bytes, timeout: float = 30.0) -> Coroutine[Any, Any, Any]:
         """Replicate a command; returns what `apply` returned here once a quorum has it on disk.
 
         Raises:
@@ -185,8 +185,8 @@ class RaftNode:
             Exception: what `apply` raised.
         """
         if len(command) > MAX_ENTRY_BYTES:
-            return await self._propose_in_chunks(command, timeout)
-        return await self._propose(command, m.COMMAND, timeout)
+            return self._propose_in_chunks(command, timeout)
+        return self._propose(command, m.COMMAND, timeout)
 
     async def _propose_in_chunks(self, command: bytes, timeout: float) -> Any:
         """Commit chunk by chunk, so that other entries and heartbeats go on between; `timeout` is for each chunk."""
@@ -205,7 +205,7 @@ class RaftNode:
         self._require_leadership()
         (_BARRIERS if kind == m.BARRIER else _PROPOSED).add()
         began = time.perf_counter()
-        ticket, outcome = self._pending.add(data, timeout)
+        ticket, outcome = self._pending.add(timeout)
         self._send(link.Propose(ticket, kind, data))
         try:
             return await outcome
@@ -223,7 +223,7 @@ class RaftNode:
         """
         self._require_leadership()
         _VERIFIED.add()
-        ticket, confirmed = self._pending.add(b"", timeout)
+        ticket, confirmed = self._pending.add(timeout)
         self._send(link.ReadIndex(ticket))
         try:
             async with asyncio.timeout(timeout):
@@ -235,14 +235,14 @@ class RaftNode:
     def _require_leadership(self) -> None:
         if self._stopped:
             raise Stopped
-        if not self.is_leader:
+        if self._status.role != _LEADER:
             leader = self.leader
             raise NotLeader(leader.id, leader.address) if leader else NotLeader()
 
     async def change_members(self, changes: list[MembershipChange], timeout: float = 30.0) -> None:
         """Add, promote, demote or remove servers once earlier changes are over. Raises ConfigurationError, …"""
         self._require_leadership()
-        ticket, done = self._pending.add(b"", timeout)
+        ticket, done = self._pending.add(timeout)
         self._send(link.ChangeMembers(ticket, changes, timeout))
         await done
 
@@ -260,7 +260,7 @@ class RaftNode:
     async def transfer_leadership(self, target: str | None = None, timeout: float = 10.0) -> None:
         """Hand leadership to `target`, or to the voter that is furthest. Raises NotLeader, ConfigurationError."""
         self._require_leadership()
-        ticket, done = self._pending.add(b"", timeout + 1.0)
+        ticket, done = self._pending.add(timeout + 1.0)
         self._send(link.Transfer(ticket, target or "", timeout))
         await done
 
@@ -407,11 +407,7 @@ class RaftNode:
             return
         match event:
             case link.EntriesCommitted():
-                for entry, ticket in zip(event.entries, event.tickets, strict=True):
-                    proposal = self._pending.pop(ticket) if ticket else None
-                    if proposal is not None and entry.kind != m.CONFIGURATION:
-                        entry = Entry(entry.index, entry.term, entry.kind, proposal.data)
-                    self._applier.enqueue(entry, proposal)
+                self._applier.extend(zip(event.entries, map(self._pending.pop, event.tickets), strict=True))
                 self._applier.apply_pending()
             case link.ReadIndexConfirmed():
                 for ticket in event.tickets:

@@ -222,7 +222,7 @@ class Engine:
         self._server_active = True
         match request:
             case link.Propose():
-                self._propose(request)
+                self.propose(request)
             case link.EntriesApplied():
                 self._on_applied(request.index)
             case link.ReadIndex():
@@ -251,7 +251,11 @@ class Engine:
         for ticket in tickets:
             self._fail_request(ticket, error)
 
-    def _propose(self, request: link.Propose) -> None:
+    def propose(self, request: link.Propose) -> None:
+        """Put an entry into the log, or refuse it."""
+        if self._stopped:
+            return
+        self._server_active = True
         try:
             if self._writer.full_path is not None:
                 raise DiskFull(self._writer.full_path)
@@ -597,8 +601,6 @@ class Engine:
             ticket, term = self._tickets.pop(entry.index, (0, 0))
             if ticket and term == entry.term:
                 tickets[position] = ticket
-                if entry.kind != m.CONFIGURATION:
-                    entries[position] = m.Entry(entry.index, term, entry.kind, b"")
             elif ticket:
                 self._fail_request(ticket, LeadershipLost())
 

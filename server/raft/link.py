@@ -4,7 +4,7 @@ The engine (`server.raft.engine`) has the log, the disk's flushes, the clock and
 and applies. Neither waits for the other: both only send. Messages arrive in the order in which they were sent.
 
 Callers are known by tickets, numbers that the server gives out in order. An entry that was proposed here comes back
-with its ticket in place of its data.
+with its ticket.
 """
 
 from __future__ import annotations
@@ -171,10 +171,7 @@ class EngineStats(_Message, frozen=True, tag=22):
 
 
 class EntriesCommitted(_Message, frozen=True, tag=23):
-    """Entries to apply. `tickets` has one for each: that of the proposal that became the entry here, or 0.
-
-    With a ticket the entry's data is left out, for the server has it.
-    """
+    """Entries to apply. `tickets` has one for each: that of the proposal that became the entry here, or 0."""
 
     entries: list[Entry]
     tickets: list[int]
@@ -335,6 +332,7 @@ class SocketPipe(asyncio.Protocol):
         self._unsent: list[Any] = []
         self._partial_frame = b""
         self._transport: asyncio.WriteTransport | None = None
+        self._loop = asyncio.get_running_loop()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Send what is queued: the socket is open."""
@@ -350,7 +348,7 @@ class SocketPipe(asyncio.Protocol):
     def send(self, message: Any) -> None:
         """Queue a message; it leaves at the end of this turn, or with all that answers what is being received."""
         if not self._unsent and not self._receiving:
-            asyncio.get_running_loop().call_soon(self._flush)
+            self._loop.call_soon(self._flush)
         self._unsent.append(message)
 
     def _flush(self) -> None:

@@ -80,6 +80,7 @@ class RaftConfig:
         return 0.8 * (self.election_ticks - 1) * self.heartbeat / 2 if self.lease_reads else 0.0
 
 
-def clock() -> float:
-    """Return seconds on a clock that goes on while the machine sleeps and is never set."""
-    return time.clock_gettime(time.CLOCK_BOOTTIME) if hasattr(time, "CLOCK_BOOTTIME") else time.monotonic()
+clock: Callable[[], float] = (
+    (lambda: time.clock_gettime(time.CLOCK_BOOTTIME)) if hasattr(time, "CLOCK_BOOTTIME") else time.monotonic
+)
+"""Returns seconds on a clock that goes on while the machine sleeps and is never set."""

@@ -3,20 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from typing import Any
+
+import msgspec
 
 from server.raft.errors import ProposalTimeout
 
 
-class Proposal:
-    """An entry that was proposed here; `deadline` in seconds of the event loop's clock."""
+class Proposal(msgspec.Struct):
+    """An entry that was proposed here; `deadline` in seconds of `time.monotonic`."""
 
-    __slots__ = ("data", "deadline", "future")
-
-    def __init__(self, data: bytes, future: asyncio.Future[Any], deadline: float) -> None:
-        self.data = data
-        self.future = future
-        self.deadline = deadline
+    future: asyncio.Future[Any]
+    deadline: float
 
     def complete(self, result: Any, error: Exception | None) -> None:
         """Complete the caller's future, unless it has given up."""
@@ -31,17 +30,17 @@ class Proposal:
 class PendingProposals:
     """Callers by ticket (see `server.raft.link`). The future of one that gave up is done, and is skipped."""
 
-    def __init__(self) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
         self._last_ticket = 0
         self._callers: dict[int, Proposal] = {}
         self._readers: list[tuple[int, asyncio.Future[int]]] = []
 
-    def add(self, data: bytes, timeout: float) -> tuple[int, asyncio.Future[Any]]:
+    def add(self, timeout: float) -> tuple[int, asyncio.Future[Any]]:
         """Add a caller that waits for `timeout` seconds; return its ticket and its future."""
-        loop = asyncio.get_running_loop()
         self._last_ticket += 1
-        future: asyncio.Future[Any] = loop.create_future()
-        self._callers[self._last_ticket] = Proposal(data, future, loop.time() + timeout)
+        future: asyncio.Future[Any] = self._loop.create_future()
+        self._callers[self._last_ticket] = Proposal(future, time.monotonic() + timeout)
         return self._last_ticket, future
 
     def pop(self, ticket: int) -> Proposal | None:
@@ -50,7 +49,7 @@ class PendingProposals:
 
     def expire(self) -> None:
         """Fail the callers whose time is up: one check now and then is cheaper than a timer for each."""
-        now = asyncio.get_running_loop().time()
+        now = time.monotonic()
         for proposal in self._callers.values():
             if proposal.deadline <= now and not proposal.future.done():
                 proposal.future.set_exception(ProposalTimeout())

@@ -53,7 +53,8 @@ class _ServerLogHandler(logging.Handler):
         self._pipe = pipe
 
     def emit(self, record: logging.LogRecord) -> None:
-        with contextlib.suppress(RuntimeError):  # From a thread without a loop: such records are dropped.
+        with contextlib.suppress(RuntimeError):
+            asyncio.get_running_loop()  # Records from other threads are dropped.
             self._pipe.send(link.LogRecord(record.name, record.levelno, self.format(record)))
 
 
@@ -73,6 +74,8 @@ class _EngineProcess:
 
     def _on_message(self, message: ServerMessage) -> None:
         match message:
+            case link.Propose() if self._queued is None:
+                self._engine.propose(message)
             case link.StartEngine():
                 self._spawn(self._start(message))
             case link.UpdateTls():
