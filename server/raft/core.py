@@ -34,7 +34,7 @@ import msgspec
 
 from server.raft import messages as m
 from server.raft.confchange import MembershipChange, leave_joint, plan, update_progress
-from server.raft.entries import EntryLog, entry_size
+from server.raft.entries import EntryLog, total_size
 from server.raft.errors import (
     ChangeUnderWay,
     ConfigurationError,
@@ -245,10 +245,11 @@ class Raft:
             raise ChangeUnderWay("the leader has not committed an entry of its term yet")
         return self._append_configuration(plan(self.configuration, changes))
 
-    def announce_commit(self) -> None:
-        """Send the commit index to the followers that do not have it yet."""
-        if self.role is Role.LEADER:
-            self._replicate_all()
+    def announce_commit(self, index: int) -> None:
+        """Send the commit index to the followers that do not know yet that `index` is committed."""
+        for peer_id, peer in self.progress.items():
+            if peer_id != self.id and peer.sent_commit < index:
+                self._replicate(peer_id)
 
     def read_index(self, context: object) -> None:
         """Request a linearizable read: `Ready.reads` will name the index that must be applied first.
@@ -318,6 +319,17 @@ class Raft:
                 if self._can_campaign():
                     self._campaign_by_transfer = True
                     self._campaign(pre=False)
+
+    def has_ready(self, disk_busy: bool = False) -> bool:
+        """Return False if `ready` would be empty, which this finds out at less cost."""
+        if self._has_unsent_entries or self._messages or self._read_states or self._next_committed <= self.commit:
+            return True
+        return not disk_busy and (
+            bool(self._messages_after)
+            or self.log.submitted < self.log.last_index
+            or self._snapshot is not None
+            or (self.term, self.vote) != (self._saved_state.term, self._saved_state.vote)
+        )
 
     def ready(self, disk_busy: bool = False) -> Ready:
         """Return everything that is to be done now; empty (falsy) when there is nothing.
@@ -512,7 +524,7 @@ class Raft:
         self._heartbeat_elapsed = 0
         self._reads.begin_term()
         self._transfer_sent = False
-        self._uncommitted = sum(map(entry_size, self.log.slice(self.commit + 1, self.log.last_index)))
+        self._uncommitted = total_size(self.log.slice(self.commit + 1, self.log.last_index))
         self.progress = update_progress({}, self.configuration, self.log.last_index + 1)
         self._append(m.NOOP, b"")
         if self.configuration.of_consul:
@@ -651,10 +663,11 @@ class Raft:
     # Leading
 
     def _append(self, kind: int, data: bytes) -> int:
-        entry = Entry(self.log.last_index + 1, self.term, kind, data)
-        self.log.append(entry)
-        self._uncommitted += entry_size(entry)
-        return entry.index
+        log = self.log
+        size, index = log.size, log.last_index + 1
+        log.append(Entry(index, self.term, kind, data))
+        self._uncommitted += log.size - size
+        return index
 
     def _append_configuration(self, configuration: Configuration) -> int:
         index = self._append(m.CONFIGURATION, m.encode_configuration(configuration))
@@ -678,7 +691,7 @@ class Raft:
                 self._replicate(peer)
 
     def _replicate(self, peer_id: str) -> None:
-        """Send a peer the entries that it lacks, as far as its window allows."""
+        """Send a peer the entries that it lacks, as far as its window allows, or else a newer commit index."""
         peer = self.progress[peer_id]
         while True:
             if peer.state is ProgressState.SNAPSHOT or (peer.state is ProgressState.PROBE and peer.waiting):
@@ -701,6 +714,8 @@ class Raft:
             if not entries:
                 return
             peer.record_sent(entries[-1].index, size)
+            if peer.next > self.log.last_index:
+                return
 
     def _send_snapshot(self, peer_id: str, peer: Progress) -> None:
         if not peer.active:
@@ -732,17 +747,18 @@ class Raft:
             return
         if message.index > self.log.last_index:
             raise ForeignHistory(message.sender, message.index)
-        advanced = peer.acknowledge(message.index)
+        advanced, was_streaming = peer.acknowledge(message.index), peer.state is ProgressState.REPLICATE
         if peer.state is ProgressState.PROBE:
             peer.become_replicate()
         elif peer.state is ProgressState.SNAPSHOT and peer.match >= peer.pending_snapshot:
             peer.become_probe()
             peer.become_replicate()
-        if advanced:
+        if advanced and message.index > self.commit:
             self._advance_commit()
             if message.sender not in self.progress:
                 return  # What was committed took the sender out, or ended this server's leadership.
-        self._replicate(message.sender)
+        if self.settings.eager_commit or peer.next <= self.log.last_index or not was_streaming:
+            self._replicate(message.sender)
         if self.transferee == message.sender and peer.match == self.log.last_index:
             self._send_timeout_now()
 
@@ -771,8 +787,7 @@ class Raft:
         # Only entries of the present term are committed by counting; earlier ones come with them (dissertation 3.6.2).
         if index <= self.commit or index == UNLIMITED or self.log.term(index) != self.term:
             return
-        for entry in self.log.slice(self.commit + 1, index):
-            self._uncommitted -= entry_size(entry)
+        self._uncommitted -= total_size(self.log.slice(self.commit + 1, index))
         self.commit = index
         if early := self._reads.pop_deferred():
             self._begin_reads(early)

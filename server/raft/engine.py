@@ -58,6 +58,7 @@ ELECTION_POLL_INTERVAL: Final = 0.005
 """Seconds between checks whether an election is decided."""
 CHANGE_POLL_INTERVAL: Final = 0.02
 """Seconds between checks whether an earlier membership change is over."""
+_FROM_LEADER: Final = (m.AppendEntries, m.Heartbeat)
 
 
 class Engine:
@@ -79,6 +80,7 @@ class Engine:
         server_timeout: float = float("inf"),
     ) -> None:
         self.id = node_id
+        self._loop = asyncio.get_running_loop()
         self._disk = disk
         self.config = config
         self.core: Raft
@@ -156,6 +158,7 @@ class Engine:
         self._transport.find_address = self.find_address
         self._transport.accepts_peer = self.accepts_peer
         self._transport.on_message = self._on_peer_message
+        self._transport.on_received = self.turn
         self._transport.on_unreachable = self.core.report_unreachable
         self._transport.serve_consul = self._consul.serve
         self.note_leader_contact()
@@ -209,7 +212,7 @@ class Engine:
 
     def spawn(self, coroutine: Coroutine[Any, Any, None]) -> None:
         """Run a coroutine until it is done or the engine stops."""
-        task = asyncio.get_running_loop().create_task(coroutine)
+        task = self._loop.create_task(coroutine)
         self._background.add(task)
         task.add_done_callback(self._background.discard)
 
@@ -343,7 +346,7 @@ class Engine:
             self._timer.cancel()
         # Nobody waits for the heartbeats of a leader without followers.
         pause = PULSE if self._is_alone else self.config.heartbeat / 2
-        self._timer = asyncio.get_running_loop().call_later(pause, self._tick)
+        self._timer = self._loop.call_later(pause, self._tick)
 
     def _tick(self) -> None:
         self._schedule_tick()
@@ -399,10 +402,14 @@ class Engine:
 
     def _on_peer_message(self, message: Message) -> None:
         if not isinstance(message, m.InstallSnapshot):  # Only its bytes (chunks) mean anything.
-            self.receive(message)
+            self._step(message)
 
     def receive(self, message: Message) -> None:
         """Handle a message of another server; a snapshot is on disk by then."""
+        self._step(message)
+        self.wake()
+
+    def _step(self, message: Message) -> None:
         if self._stopped:
             return
         try:
@@ -412,9 +419,9 @@ class Engine:
             if isinstance(message, m.SnapshotAck):
                 self._exchange.on_ack(message)
                 return
-            if isinstance(message, m.AppendEntries | m.Heartbeat) and message.term >= self.core.term:
-                self.note_leader_contact()
             self.core.now = clock()
+            if isinstance(message, _FROM_LEADER) and message.term >= self.core.term:
+                self._leader_contact = self.core.now
             self.core.step(message)
         except ForeignHistory as error:
             if error.server_id not in self._foreign_servers:
@@ -422,7 +429,6 @@ class Engine:
                 log.error("%s", error)
         except Exception as error:
             self._fail(error)
-        self.wake()
 
     def _send(self, message: m.CoreMessage) -> None:
         if self._consul.adapter.consume(message):
@@ -430,7 +436,7 @@ class Engine:
         if isinstance(message, m.InstallSnapshot):
             self._exchange.offer(message.to, message.term)
         else:
-            self._transport.send(message)
+            self._transport.enqueue(message)
 
     # Turns
 
@@ -438,7 +444,7 @@ class Engine:
         """Schedule a turn, in which the core's work is done."""
         if not self._turn_scheduled and not self._stopped:
             self._turn_scheduled = True
-            asyncio.get_running_loop().call_soon(self.turn)
+            self._loop.call_soon(self.turn)
 
     def turn(self) -> None:
         """Do what the core has to do now."""
@@ -448,11 +454,12 @@ class Engine:
         try:
             if self._reads:
                 self._submit_reads()
-            while ready := self.core.ready(self._writing):
+            while self.core.has_ready(self._writing) and (ready := self.core.ready(self._writing)):
                 self._process_ready(ready)
             self._publish_status()
             if self.core.commit > self._sent_index:
                 self._forward_committed()
+            self._transport.flush()
             if self._unwritten is not None:
                 self._write(self._unwritten)
         except Exception as error:
@@ -563,22 +570,31 @@ class Engine:
         self._fail_requests(tickets, error)
 
     def _forward_committed(self) -> None:
-        """Forward committed entries to the leader's server at once, to others a moment later, in larger batches."""
-        if self.core.is_leader:
+        """Forward committed entries to the server: at once on the leader, on others when no more are on their way."""
+        core = self.core
+        if core.is_leader or core.commit == core.log.last_index:
             self._send_committed()
-        if self._commit_timer is None and not self._is_alone:
-            self._commit_timer = asyncio.get_running_loop().call_later(COMMIT_DELAY, self._forward_delayed)
+        if self._commit_timer is None and not self._is_alone and (core.is_leader or core.commit > self._sent_index):
+            self._forward_later()
 
-    def _forward_delayed(self) -> None:
+    def _forward_later(self) -> None:
+        delay = COMMIT_DELAY / 2 if self.core.is_leader else COMMIT_DELAY
+        self._commit_timer = self._loop.call_later(delay, self._forward_delayed, self.core.commit)
+
+    def _forward_delayed(self, commit: int) -> None:
+        """Tell followers and server that `commit` is committed; while writes go on, followers know that already."""
         self._commit_timer = None
         if self._stopped:
             return
         try:
-            self.core.announce_commit()
+            self.core.announce_commit(commit)
             self._send_committed()
         except Exception as error:  # It would be the same again and again, and nothing be applied here any more.
             self._fail(error)
-        self.wake()
+        if self.core.is_leader and self.core.commit > commit:
+            self._forward_later()
+        if self.core.has_ready(self._writing):
+            self.turn()
 
     def _send_committed(self) -> None:
         """Send committed entries to the server, as far as it keeps up."""

@@ -9,16 +9,23 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Sequence
+from operator import attrgetter
 
 from server.raft.errors import InvariantBroken
 from server.raft.messages import Entry
 
 _ENTRY_OVERHEAD = 24
+_DATA = attrgetter("data")
 
 
 def entry_size(entry: Entry) -> int:
     """Return the bytes that an entry counts against limits: its data and about what its frame takes."""
     return len(entry.data) + _ENTRY_OVERHEAD
+
+
+def total_size(entries: Sequence[Entry]) -> int:
+    """Return the sum of `entry_size`."""
+    return sum(map(len, map(_DATA, entries))) + _ENTRY_OVERHEAD * len(entries)
 
 
 def _term_of(entry: Entry) -> int:
@@ -37,7 +44,7 @@ class EntryLog:
         for offset, entry in enumerate(self._entries):
             if entry.index != base_index + 1 + offset:
                 raise InvariantBroken(f"log entry {entry.index} where {base_index + 1 + offset} belongs")
-        self.size = sum(map(entry_size, self._entries))
+        self.size = total_size(self._entries)
         self.durable = self.submitted = self.last_index
 
     @property
@@ -83,14 +90,14 @@ class EntryLog:
     def extend(self, entries: Sequence[Entry]) -> None:
         """Add the next entries, which must follow the last one."""
         self._entries.extend(entries)
-        self.size += sum(map(entry_size, entries))
+        self.size += total_size(entries)
 
     def truncate_from(self, index: int) -> None:
         """Forget the entry at `index` and all after it."""
         keep = index - self.base_index - 1
         if keep < 0:
             raise InvariantBroken(f"truncating at {index}, before the log's beginning {self.first_index}")
-        self.size -= sum(map(entry_size, self._entries[keep:]))
+        self.size -= total_size(self._entries[keep:])
         del self._entries[keep:]
         self.submitted = min(self.submitted, index - 1)
         self.durable = min(self.durable, index - 1)
@@ -103,6 +110,8 @@ class EntryLog:
         """Return entries from `start` on, as many as fit the limits but at least one, and their size."""
         first = start - self.base_index - 1
         entries = self._entries[first : first + max_entries]
+        if (size := total_size(entries)) <= max_bytes:
+            return entries, size
         size = 0
         for count, entry in enumerate(entries):
             size += len(entry.data) + _ENTRY_OVERHEAD
@@ -146,9 +155,9 @@ class EntryLog:
             raise InvariantBroken(f"compacting to {index}, beyond the log's end {self.last_index}")
         dropped = index - self.base_index
         if 2 * dropped > len(self._entries):  # Count the smaller part: this runs between two messages.
-            self.size = sum(map(entry_size, self._entries[dropped:]))
+            self.size = total_size(self._entries[dropped:])
         else:
-            self.size -= sum(map(entry_size, self._entries[:dropped]))
+            self.size -= total_size(self._entries[:dropped])
         del self._entries[:dropped]
         self.base_index, self.base_term = index, term
         return index

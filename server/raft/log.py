@@ -240,11 +240,11 @@ class WriteAheadLog:
     def _append(self, record: list[Any]) -> None:
         assert self._file is not None, "the log is closed"
         data = _encode_frame(record)
-        with self._translate_disk_full(self._name):
-            try:
-                self._file.write(data, self._offset)
-                self._file.sync()
-            except OSError:
+        try:
+            self._file.write(data, self._offset)
+            self._file.sync()
+        except OSError:
+            with self._translate_disk_full(self._name):
                 # What a failed write left must not be mistaken for a frame later.
                 self._file.clear(self._offset, self._segment_bytes)
                 raise

@@ -228,7 +228,7 @@ def encode_message(message: Message) -> bytes:
     return _encoder.encode(message)
 
 
-def decode_message(data: bytes | memoryview) -> Message:
+def decode_message(data: bytes | bytearray) -> Message:
     """Decode a message.
 
     Raises:

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import enum
-from dataclasses import dataclass, field
+from dataclasses import dataclass
+
+import msgspec
 
 from server.raft.messages import CoreMessage, Entry, HardState, SnapshotMeta
 
@@ -36,17 +38,16 @@ class Settings:
     eager_commit: bool = True
 
 
-@dataclass
-class Ready:
+class Ready(msgspec.Struct):
     """The work to be done now; see `server.raft.core`."""
 
     hard_state: HardState | None = None
-    entries: list[Entry] = field(default_factory=list)
-    messages: list[CoreMessage] = field(default_factory=list)
-    messages_after: list[CoreMessage] = field(default_factory=list)
-    committed: list[Entry] = field(default_factory=list)
+    entries: list[Entry] = msgspec.field(default_factory=list)
+    messages: list[CoreMessage] = msgspec.field(default_factory=list)
+    messages_after: list[CoreMessage] = msgspec.field(default_factory=list)
+    committed: list[Entry] = msgspec.field(default_factory=list)
     snapshot: SnapshotMeta | None = None
-    reads: list[tuple[object, int]] = field(default_factory=list)
+    reads: list[tuple[object, int]] = msgspec.field(default_factory=list)
 
     @property
     def must_persist(self) -> bool:

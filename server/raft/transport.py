@@ -59,7 +59,7 @@ class Transport:
     """Sends to peers by ID and passes received messages to `on_message`.
 
     `find_address` returns "ip:port" for a server's ID, or "" while it is unknown; `accepts_peer` filters the senders;
-    `on_unreachable` is called when messages to a peer were lost.
+    `on_received` is called after the messages that came together, `on_unreachable` when messages to a peer were lost.
     """
 
     def __init__(
@@ -71,6 +71,7 @@ class Transport:
     ) -> None:
         self.node_id = node_id
         self.on_message: Callable[[Message], None] = lambda message: None
+        self.on_received: Callable[[], None] = lambda: None
         self.on_unreachable: Callable[[str], None] = lambda peer: None
         self.accepts_peer: Callable[[str], bool] = lambda peer: True
         self.find_address = find_address
@@ -84,7 +85,18 @@ class Transport:
         """Refused peers, each with the server that it asked for."""
 
     def send(self, message: Message) -> None:
-        """Queue a message; it may be lost, as on any network."""
+        """Send a message; it may be lost, as on any network."""
+        self.enqueue(message)
+        self.flush()
+
+    def flush(self) -> None:
+        """Send the queued messages, in one piece for each peer."""
+        for peer in self._peers.values():
+            if peer.queue:
+                peer.flush()
+
+    def enqueue(self, message: Message) -> None:
+        """Queue a message until `flush`."""
         peer = self._peers.get(message.to)
         if peer is None:
             peer = self._peers[message.to] = _Peer(self, message.to)
@@ -140,7 +152,9 @@ class Transport:
         buffer = bytearray()
         while data := await reader.read(READ_BYTES):
             buffer += data
-            if problem := self._handle_frames(buffer, hello.sender):
+            problem = self._handle_frames(buffer, hello.sender)
+            self.on_received()
+            if problem:
                 log.warning("closed a Raft connection: address=%s error=%s", remote_address, problem)
                 return
 
@@ -155,8 +169,7 @@ class Transport:
             if end > len(buffer):
                 break
             try:
-                with memoryview(buffer) as view, view[start + _LENGTH.size : end] as frame:
-                    message = decode_message(frame)
+                message = decode_message(buffer[start + _LENGTH.size : end])
             except msgspec.DecodeError as error:
                 return str(error)
             if message.sender != sender or not self.accepts_peer(sender):
@@ -204,27 +217,24 @@ class _Peer:
     def __init__(self, transport: Transport, peer_id: str) -> None:
         self._transport = transport
         self.id = peer_id
-        self._queue: list[Message] = []
+        self.queue: list[Message] = []
         self._wake = asyncio.Event()
         self._writer: asyncio.StreamWriter | None = None
         """The connection while it has space; otherwise None."""
         self.task: asyncio.Task[None] | None = asyncio.get_running_loop().create_task(self._run())
 
     def enqueue(self, message: Message) -> None:
-        if len(self._queue) >= QUEUE_LENGTH:
+        if len(self.queue) >= QUEUE_LENGTH:
             self._drop_queue()
-        self._queue.append(message)
+        self.queue.append(message)
         if self._writer is None:
             self._wake.set()
-        elif len(self._queue) == 1:
-            asyncio.get_running_loop().call_soon(self._flush)
 
-    def _flush(self) -> None:
-        """Write the messages of the last turn of the loop."""
+    def flush(self) -> None:
         writer = self._writer
-        if writer is None or not self._queue:
+        if writer is None or not self.queue:
             return
-        messages, self._queue = self._queue, []
+        messages, self.queue = self.queue, []
         parts = []
         for message in messages:
             data = encode_message(message)
@@ -240,8 +250,8 @@ class _Peer:
             self._wake.set()
 
     def _drop_queue(self) -> None:
-        if self._queue:
-            self._queue.clear()
+        if self.queue:
+            self.queue.clear()
             self._transport.on_unreachable(self.id)
 
     def close(self) -> None:
@@ -268,7 +278,7 @@ class _Peer:
                     watcher.cancel()
                     writer.close()
             self._transport.on_unreachable(self.id)  # What was under way is lost.
-            self._queue.clear()
+            self.queue.clear()
             self._wake.clear()
             await asyncio.sleep(delay)
 
@@ -290,7 +300,7 @@ class _Peer:
             while not writer.is_closing():
                 self._writer = writer
                 self._wake.clear()
-                self._flush()
+                self.flush()
                 await self._wake.wait()
                 async with asyncio.timeout(DRAIN_TIMEOUT):
                     await writer.drain()

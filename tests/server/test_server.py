@@ -150,7 +150,7 @@ async def test_a_server_that_crossed_another_out_in_vain_still_listens_to_it(
         await until(lambda: core.configuration_index <= core.commit)
         for server in (new, third):
             await until(lambda server=server: server.raft.applied_index >= core.configuration_index)
-        send, transport.send = transport.send, lambda message: None  # type: ignore[method-assign]
+        enqueue, transport.enqueue = transport.enqueue, lambda message: None  # type: ignore[method-assign]
         core.propose_change([MembershipChange("remove", new.config.node_id)])
         assert new.config.node_id not in core.configuration.members()
         await until(lambda: new.raft.is_leader or third.raft.is_leader)
@@ -159,7 +159,7 @@ async def test_a_server_that_crossed_another_out_in_vain_still_listens_to_it(
             await third.raft.transfer_leadership(new.config.node_id)
         await until(lambda: new.raft.is_leader and new.raft.ready_for_reads)
         await new.call("KVS.Apply", put("after", b"2"))
-        transport.send = send  # type: ignore[method-assign]
+        transport.enqueue = enqueue  # type: ignore[method-assign]
         await until(lambda: old.fsm.store.kv.entries.get("after"), 10)
         assert new.config.node_id in core.configuration.members()
     finally:

@@ -218,12 +218,22 @@ class SimulatedTransport:
         self.process = process
         self.dialer = Dialer()
         self.on_message: Any = None
+        self.on_received: Any = None
 
     def send(self, message: Message) -> None:
         datacenter = self._machine.datacenter
         receiver = datacenter.servers_by_id[message.to]
         if (peer := receiver.transport) is not None:
-            datacenter.network.send((self._machine.name, receiver.name), peer.process, peer.on_message, message)
+            datacenter.network.send((self._machine.name, receiver.name), peer.process, peer.receive, message)
+
+    enqueue = send
+
+    def flush(self) -> None:
+        """Nothing is queued."""
+
+    def receive(self, message: Message) -> None:
+        self.on_message(message)
+        self.on_received()
 
 
 class SimulatedPool:

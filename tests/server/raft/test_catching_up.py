@@ -5,6 +5,7 @@ import threading
 from collections.abc import Sequence
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -18,6 +19,7 @@ from server.raft.log import MemoryStorage
 from server.raft.messages import Entry, HardState, SnapshotMeta
 from server.raft.node_config import RaftConfig
 from server.raft.snapshot import MemorySnapshots
+from server.raft.transport import Transport
 from tests.server.raft.test_core import VOTERS, core, heartbeat
 from tests.server.raft.test_driver import Lines, until
 from tests.server.raft.test_lost_disks import cluster, node
@@ -38,7 +40,7 @@ class SlowStorage(MemoryStorage):
 
 
 async def start_engine(storage: MemoryStorage, events: list[Any]) -> Engine:
-    transport: Any = SimpleNamespace(send=lambda message: None, dialer=None, close=lambda: asyncio.sleep(0))
+    transport: Any = Mock(spec=Transport, dialer=None)
     engine = Engine("c", "", storage, MemorySnapshots(), transport, RaftConfig(), lambda n: 0, events.append)
     await engine.start()
     return engine

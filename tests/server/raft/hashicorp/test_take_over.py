@@ -66,7 +66,7 @@ def test_whoever_takes_over_leads_members_of_ours() -> None:
     servers["a"].take_over()
     deliver(servers)
     assert servers["a"].is_leader
-    servers["a"].announce_commit()
+    servers["a"].announce_commit(servers["a"].commit)
     deliver(servers)
     for raft in servers.values():
         assert not raft.configuration.of_consul
