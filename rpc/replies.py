@@ -75,8 +75,19 @@ class CachedQuery(Protocol):
         """
 
 
+class ReadBarrier(Protocol):
+    """Lets consistent reads use cached replies."""
+
+    def wait(self, wake: Callable[[bool], None]) -> Waiter:
+        """Call `wake(True)` once the cache reflects all that is committed now, or `wake(False)`: make the call."""
+
+
 class ReplyCache(Protocol):
     """The cached replies of this agent."""
+
+    @property
+    def barrier(self) -> ReadBarrier | None:
+        """None where consistent reads have to be calls."""
 
     def query(self, method: str, args: Query) -> CachedQuery | None:
         """Return the query of a call; None for one that has to be made each time."""

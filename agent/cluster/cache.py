@@ -139,6 +139,8 @@ class Cache:
     any time, as access control is off. `last_write` returns when the catalog was last written to through this agent.
     """
 
+    barrier = None
+
     def __init__(
         self,
         call: Call,

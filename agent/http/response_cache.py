@@ -34,7 +34,7 @@ from model.budget import charge
 from model.errors import RpcError
 from model.load import Source
 from model.targets import describe_target
-from rpc.replies import QUERIES, CachedQuery, ReplyCache, WouldBlock
+from rpc.replies import QUERIES, CachedQuery, ReadBarrier, ReplyCache, WouldBlock
 
 log = logging.getLogger("lictor.agent.http")
 
@@ -126,6 +126,8 @@ class ParsedRequest(NamedTuple):
 
     encoder: ResponseEncoder
     max_query_time: int
+    barrier: ReadBarrier | None = None
+    """What a consistent read has to wait for."""
 
 
 _SEEN_ONCE = object()
@@ -181,6 +183,9 @@ class ResponseCache:
         query = encoder.query
         if not query.is_answerable:
             return False
+        if parsed.barrier is not None:
+            connection.task = parsed.barrier.wait(WaitingRequest(connection, encoder, self._agent, started).confirm)
+            return True
         if index:
             waiting = WaitingRequest(connection, encoder, self._agent, started)
             waiter = query.wait(index, parsed.max_query_time, waiting.wake)
@@ -233,6 +238,9 @@ class ResponseCache:
         args = ask(request).args
         if bool(index) != bool(args.min_query_index) or (index and len(request.params["index"]) != 1):
             return None
+        barrier = self._replies.barrier if args.require_consistent else None
+        if args.require_consistent and (barrier is None or index):
+            return None
         params = {name: values for name, values in request.params.items() if name not in ("index", "wait")}
         keyed_headers = [(name, value) for name, value in request.headers.items() if name.title() in _KEYED]
         key = (
@@ -249,13 +257,13 @@ class ResponseCache:
             canonical = ApiRequest(self._agent, "GET", request.path, params, headers, request._read_body, "")
             canonical.rest = request.rest
             read = ask(canonical)
-            query = self._replies.query(read.method, read.args)
+            query = self._replies.query(read.method, msgspec.structs.replace(read.args, require_consistent=False))
             if query is None:
                 return None
             keyed = msgspec.structs.replace(incoming, headers=headers)
             encoder = ResponseEncoder(query, read, keyed, prepared.measured, self._responder)
             self._encoders[key] = encoder
-        return ParsedRequest(encoder, args.max_query_time)
+        return ParsedRequest(encoder, args.max_query_time, barrier)
 
     def _remember(self, key: bytes, meaning: Any) -> Any:
         if key not in self._heads:
@@ -278,6 +286,14 @@ class WaitingRequest:
         self._agent = agent
         self._began = began
 
+    def confirm(self, is_confirmed: bool) -> None:
+        """Respond to a consistent read; from the cache only if this server has proved that it leads."""
+        if is_confirmed and self._encoder.query.is_answerable:
+            QUERIES.add()
+            self.wake()
+        else:
+            self.encode_long(may_use_cache=False)
+
     def wake(self) -> None:
         """Respond to the request."""
         started = time.perf_counter()
@@ -295,14 +311,14 @@ class WaitingRequest:
         seconds = time.perf_counter() - started
         self._encoder.source.add(self._connection.remote, started, seconds, len(response.rest))
 
-    def encode_long(self) -> None:
+    def encode_long(self, may_use_cache: bool = True) -> None:
         """Respond when the response, which takes long, has been encoded."""
-        self._connection.task = asyncio.get_running_loop().create_task(self._encode_long())
+        self._connection.task = asyncio.get_running_loop().create_task(self._encode_long(may_use_cache))
 
-    async def _encode_long(self) -> None:
+    async def _encode_long(self, may_use_cache: bool) -> None:
         encoder = self._encoder
         try:
-            if encoder.query.is_answerable:
+            if may_use_cache and encoder.query.is_answerable:
                 encoding = encoder.query.encode_long(encoder)
             else:
                 encoding = encoder.call(self._agent.delegate.call)

@@ -53,7 +53,7 @@ async def run_read(context: Context, method: str, args: Query, finish: Finish | 
     QUERIES.add()
     await checkpoint()  # An agent with many proxies starts its queries all at once.
     if args.require_consistent:
-        await _run_read_barrier(context)
+        await run_read_barrier(context)
     cached = None
     if args.min_query_index > 0:
         cached = await context.replies.wait(method, args, await _may_be_foreign_index(context, args.min_query_index))
@@ -70,7 +70,7 @@ async def run_read(context: Context, method: str, args: Query, finish: Finish | 
     return await compute(compute_reply)
 
 
-async def _run_read_barrier(context: Context) -> None:
+async def run_read_barrier(context: Context) -> None:
     """Confirm leadership, and wait until all committed entries are applied. Raises NotLeader, RpcError."""
     started = time.perf_counter()
     await confirm_leadership(context)
@@ -88,7 +88,7 @@ async def _may_be_foreign_index(context: Context, index: int) -> bool:
         return True
     if not can_serve_reads(context) or index <= raft.applied_index + fsm.index_offset:
         return False
-    await _run_read_barrier(context)
+    await run_read_barrier(context)
     return index > raft.applied_index + fsm.index_offset
 
 

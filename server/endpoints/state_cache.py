@@ -37,6 +37,7 @@ from server.endpoints.query import (
     seconds_to_wait,
     with_meta,
 )
+from server.endpoints.read_barrier import SharedReadBarrier
 from server.endpoints.read_waiters import Deadlines, ReadWaiter
 
 MAX_BYTES = 96 << 20
@@ -209,6 +210,7 @@ class StateCache:
 
     def __init__(self, context: Context, max_bytes: int = MAX_BYTES) -> None:
         self.context = context
+        self.barrier = SharedReadBarrier(context)
         self.kept: ClockCache[StateReply] = ClockCache(max_bytes)
         self.reads = 0
         """How often the state was read for a reply."""

@@ -17,6 +17,7 @@ from kv.session_ttl import SessionTimers
 from rpc.follower import Follower
 from rpc.router import is_retryable
 from server.endpoints import context, dispatch, query, session
+from server.endpoints.read_barrier import SharedReadBarrier
 from server.endpoints.state_cache import StateCache
 from server.fsm import Fsm
 from server.leader.housekeeping import Housekeeping
@@ -108,6 +109,9 @@ MUTANTS = {
     ),
     # The age of responses
     "no-read-barrier": Mutant("age", query.run_read, "args.require_consistent", "False", "keys", "wake_alone"),
+    "unconfirmed-cache": Mutant(
+        "age", SharedReadBarrier._confirm, "await run_read_barrier(self._context)", "pass", "keys", "wake_alone"
+    ),
     "last-contact-as-age": Mutant("age", _STALENESS, "_age_of(self._current_at)", "last_contact", "keys", "pause"),
     "young-after-restart": Mutant(
         "age", _STALENESS, "else UNKNOWN_AGE", "else self.last_contact", "keys", "start_alone"
@@ -115,7 +119,7 @@ MUTANTS = {
     "last-reply-never-ages": Mutant(
         "age", StaleReads._find_last_reply, "last_contact + age", "last_contact", "DNS", "cut_client"
     ),
-    "dns-ignores-max-stale": Mutant("age", Resolver._read, "not args.allow_stale or", "True or", "DNS", "cut"),
+    "dns-ignores-max-stale": Mutant("age", Resolver._read, "not args.allow_stale or", "True or", "DNS", "start_alone"),
     "cache-ignores-max-age": Mutant("age", Cache.plain, "limit is None or age < limit", "True", "queries"),
     "new-server-answers": Mutant(
         "never emptier", dispatch._is_current, "not raft.has_caught_up", "False", "DNS", "lose_disk"

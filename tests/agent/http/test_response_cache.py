@@ -27,6 +27,7 @@ from model.structs.kv import DirEntry
 from rpc.replies import QUERIES, WouldBlock
 from server.endpoints import state_cache
 from server.endpoints.state_cache import MAX_BYTES, StateCache
+from server.raft.errors import NotLeader
 from tests.server.endpoints.fake import FakeServer
 from tests.server.endpoints.random_writes import NAMES, NODES, SERVICES, WRITE, write
 
@@ -354,6 +355,36 @@ async def test_without_leadership_nothing_that_is_kept_is_used() -> None:
     assert line is not None and line.answers == [await world.fresh("/v1/kv/a")]
 
 
+async def test_consistent_reads_share_a_proof_of_leadership_that_began_after_them(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world, proofs = World(), list[asyncio.Future[int]]()
+
+    def read_barrier(timeout: float) -> asyncio.Future[int]:
+        proofs.append(asyncio.Future())
+        return proofs[-1]
+
+    await put(world, "a", b"1")
+    monkeypatch.setattr(world.server.raft, "read_barrier", read_barrier)
+    early, gone, other = (world.ask("/v1/kv/a?consistent") for _ in range(3))
+    await until(world, lambda: bool(proofs))
+    late = world.ask("/v1/kv/a?consistent")
+    assert early and gone and other and late and not early.answers
+    gone.task.cancel()
+    await put(world, "a", b"2")
+    proofs[0].set_result(0)
+    await until(world, lambda: len(proofs) == 2)
+    assert early.answers == other.answers == [await world.fresh("/v1/kv/a")]
+    assert not gone.answers and not late.answers
+
+    proofs[1].set_exception(NotLeader())
+    await until(world, lambda: len(proofs) == 3)  # It has become a call like any other.
+    assert not late.answers
+    proofs[2].set_result(0)
+    await until(world, lambda: bool(late.answers))
+    assert late.answers == early.answers
+
+
 async def test_who_waits_through_a_loss_of_leadership_is_told_so() -> None:
     world = World()
     await put(world, "a", b"1")
@@ -374,7 +405,7 @@ async def test_who_waits_through_a_loss_of_leadership_is_told_so() -> None:
 @pytest.mark.parametrize(
     "target",
     [
-        "/v1/kv/a?consistent",
+        "/v1/kv/a?consistent&index=1",
         "/v1/kv/a?dc=elsewhere",
         "/v1/health/service/web?cached",
         "/v1/kv/a?index=x",
