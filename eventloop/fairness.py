@@ -20,6 +20,8 @@ from weakref import WeakKeyDictionary
 TURN = 0.001
 """Seconds of CPU time for which pieces of work begin one after the other before everybody else is served. A write
 needs a dozen turns on its way."""
+URGENT_TURN = 0.005
+"""The same for urgent pieces that have waited."""
 AT_ONCE = 32
 """Pieces of work that are called in a turn. Those for whom there is no time after all are called again."""
 
@@ -30,12 +32,15 @@ class _Scheduler:
     def __init__(self) -> None:
         self.end = 0.0
         """CPU time of the thread at which the present turn has been long enough."""
+        self._urgent_end = 0.0
         self._waiting: deque[asyncio.Future[bool]] = deque()
         self._urgent: deque[asyncio.Future[bool]] = deque()
         self._retries: list[asyncio.Future[bool]] = []
         """Those for whom there was no time left when it was their turn."""
         self._deferred: deque[Callable[[], object]] = deque()
         """What is to be called."""
+        self._at_once = AT_ONCE
+        """How many to wake: a few more than had time in the last turn, as waking the others is in vain."""
         self._is_scheduled = False
 
     def defer(self, loop: asyncio.AbstractEventLoop, work: Callable[[], object]) -> None:
@@ -54,8 +59,10 @@ class _Scheduler:
     async def wait_urgently(self, loop: asyncio.AbstractEventLoop) -> None:
         """Wait for a later turn, before those who `wait`."""
         self._urgent.append(future := self._future_turn(loop))
-        while not await future and time.thread_time() >= self.end + TURN:
+        while not (is_first := await future) and time.thread_time() >= self._urgent_end:
             self._urgent.append(future := self._future_turn(loop))
+        if is_first:  # Their time begins now: sockets may have taken all of the turn's.
+            self._urgent_end = time.thread_time() + URGENT_TURN
 
     def _future_turn(self, loop: asyncio.AbstractEventLoop) -> asyncio.Future[bool]:
         """Return a future for a later turn; its result is whether to continue in any case."""
@@ -70,11 +77,12 @@ class _Scheduler:
     def _start_turn(self, loop: asyncio.AbstractEventLoop) -> None:
         """Start a new turn: wake waiting tasks, then run deferred work."""
         self.end = time.thread_time() + TURN
+        self._at_once = min(AT_ONCE, max(0, self._at_once - len(self._retries)) + 2)
         self._waiting.extendleft(reversed(self._retries))
         self._retries.clear()
-        for queue in (self._urgent, self._waiting):
+        for queue, at_once in ((self._urgent, AT_ONCE), (self._waiting, self._at_once)):
             woken = 0
-            while queue and woken < AT_ONCE:
+            while queue and woken < at_once:
                 future = queue.popleft()
                 if not future.done():  # Otherwise it was cancelled.
                     future.set_result(woken == 0)

@@ -64,9 +64,9 @@ async def keep_young_few() -> None:
         is_busy = time.thread_time() - last >= BUSY
         if is_busy:
             counts = gc.get_count()
-            gc.collect(max(age for age in range(len(counts)) if not age or counts[age] > THRESHOLDS[age]))
+            gc.collect(max(age for age in range(len(counts)) if not age or counts[age] >= THRESHOLDS[age]))
             last = time.thread_time()
-        pause = 0.1 if is_busy else min(1.0, 2 * pause)
+        pause = BUSY if is_busy else min(1.0, 2 * pause)
 
 
 def collect() -> None:

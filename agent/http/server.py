@@ -77,6 +77,7 @@ from agent.http.routing import (
     run_handler,
 )
 from agent.telemetry.audit_log import AuditLog
+from eventloop.fairness import checkpoint
 from eventloop.metering import account_for
 from eventloop.offload import Unanswered
 from eventloop.watchdog import WORK
@@ -264,6 +265,8 @@ class HttpServer:
         return response.status, response.body, int(index) if index.isdigit() else 0
 
     async def _answer(self, request: Incoming, usage: Usage) -> Outgoing:
+        if request.method == "GET" and "index=" in request.target:
+            await checkpoint()  # Thousands of watchers ask again at once.
         try:
             prepared = self.prepare(request)
             if isinstance(prepared, ApiResponse):

@@ -1,6 +1,7 @@
 """Work that is due at the same moment shares the loop with everybody else."""
 
 import asyncio
+import itertools
 import ssl
 from functools import partial
 from types import SimpleNamespace
@@ -139,6 +140,14 @@ async def test_urgent_work_goes_first_and_starves_nobody(monkeypatch: pytest.Mon
 
     tasks = [asyncio.create_task(worker.work(number)) for number in range(200)]
     tasks += [asyncio.create_task(work_urgently(number)) for number in range(-100, 0)]
-    assert await worker.most_at_once(300) <= 8
+    assert await worker.most_at_once(300) <= fairness.URGENT_TURN / PIECE + 3
     last_urgent = max(position for position, number in enumerate(worker.done) if number < 0)
-    assert 110 < last_urgent < 150
+    assert 105 < last_urgent < 150
+
+
+async def test_few_are_woken_in_vain(monkeypatch: pytest.MonkeyPatch) -> None:
+    worker, readings = Worker(monkeypatch), itertools.count()
+    monkeypatch.setattr(fairness.time, "thread_time", lambda: (next(readings), worker.now)[1])
+    await asyncio.gather(*map(worker.work, range(1000)))
+    assert worker.done == list(range(1000))
+    assert next(readings) < 4 * 1000  # Each who is woken looks at the clock.
