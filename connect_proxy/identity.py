@@ -1,15 +1,14 @@
 """TLS contexts of a leaf and its roots; keys never touch the disk."""
 
 import base64
-import os
 import ssl
-import tempfile
 from collections.abc import Sequence
-from typing import IO, Any
+from typing import Any
 
 from mesh.snapshot.parts import Leaf, TlsVersions
 from mesh.spiffe import ServiceIdentity, SpiffeError, parse
 from mesh.tls_rules import HYBRID, SUITES
+from model.anonymous_file import open_anonymous_file
 from rpc import contexts
 
 _HAS_HYBRID = ssl.OPENSSL_VERSION_INFO >= (3, 5)
@@ -46,17 +45,10 @@ def _configure(
 
 def load_from_memory(context: ssl.SSLContext, certificate: str, private_key: str) -> None:
     """Load a certificate and its key, both PEM, into a context without a file on a disk."""
-    with _open_anonymous_file() as file:
+    with open_anonymous_file() as file:
         file.write((certificate + private_key).encode())
         file.flush()
         context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")
-
-
-def _open_anonymous_file() -> IO[bytes]:
-    """Open a file that no other process can open and that is never on a disk."""
-    if hasattr(os, "memfd_create"):
-        return os.fdopen(os.memfd_create("leaf", os.MFD_CLOEXEC), "w+b")
-    return tempfile.TemporaryFile(dir="/dev/shm")  # Pythons that were built for old systems, such as conda's, lack it.
 
 
 def server_context(

@@ -19,6 +19,7 @@ from agent.cli.gateway import GATEWAYS, find_gateway, register_gateway
 from agent.proxies.envoy_binary import advise_installation, find_envoy
 from mesh import telemetry_socket
 from mesh.envoy.bootstrap import Address, Bootstrap, BootstrapError, bind_address, compose_bootstrap
+from model.anonymous_file import open_anonymous_file
 from model.goerrors import go_text
 
 MIN_VERSION = (1, 22)
@@ -287,11 +288,11 @@ def check_version(binary: str, minimum: tuple[int, int] = MIN_VERSION) -> None:
 
 def exec_envoy(binary: str, bootstrap: str, arguments: list[str]) -> NoReturn:
     """Replace this process by Envoy. Its configuration is in anonymous memory, since it may contain a token."""
-    memory = os.memfd_create("bootstrap.json", 0)  # Without flags, the descriptor stays open in Envoy.
-    with open(memory, "w", encoding="utf-8", closefd=False) as writer:
-        writer.write(bootstrap)
     try:
-        os.execvp(binary, [binary, "--config-path", f"/dev/fd/{memory}", *arguments])
+        with open_anonymous_file() as file:
+            file.write(bootstrap.encode())
+            file.flush()
+            os.set_inheritable(file.fileno(), True)
+            os.execvp(binary, [binary, "--config-path", f"/dev/fd/{file.fileno()}", *arguments])
     except OSError as error:
-        os.close(memory)
         raise CommandError(f"Couldn't run envoy binary {binary}: {go_text(error)}") from None

@@ -20,14 +20,15 @@ except ChildProcessError:
 """
 
 
-def test_envoy_gets_its_configuration_and_no_process_that_it_does_not_know_of(tmp_path: Path) -> None:
+@pytest.mark.parametrize("lack", ["", "import os; vars(os).pop('memfd_create', None); "])
+def test_envoy_gets_its_configuration_and_no_process_that_it_does_not_know_of(tmp_path: Path, lack: str) -> None:
     binary = tmp_path / "envoy"
     binary.write_text(_ENVOY.format(python=sys.executable))
     binary.chmod(0o755)
     bootstrap = json.dumps({"node": {"id": "x" * 200_000}})  # More than a pipe holds.
     code = f"from agent.cli.envoy import exec_envoy; exec_envoy({str(binary)!r}, input(), ['--mode', 'serve'])"
     done = subprocess.run(
-        [sys.executable, "-c", code], input=bootstrap, capture_output=True, text=True, timeout=60, check=True
+        [sys.executable, "-c", lack + code], input=bootstrap, capture_output=True, text=True, timeout=60, check=True
     )
     assert done.stdout.splitlines() == [f"{len(bootstrap)} ['--mode', 'serve']", "has no child"]
 
