@@ -21,6 +21,7 @@ MAX_REQUEST = 1 << 17
 """Bytes of a command's arguments and environment."""
 CLONE_NEWNET = 0x40000000
 PR_SET_PDEATHSIG = 1
+SYS_PIDFD_OPEN = 434
 _libc = ctypes.CDLL(None)
 
 
@@ -65,7 +66,7 @@ def _supervise(connection: socket.socket) -> NoReturn:
     process = os.fork()
     if process == 0:
         _run(ast.literal_eval(request.decode()), descriptors)
-    exited = os.pidfd_open(process)
+    exited = _libc.syscall(SYS_PIDFD_OPEN, process, 0)  # conda-forge's Pythons lack `os.pidfd_open`.
     with contextlib.suppress(ConnectionError):
         connection.send(str(process).encode())
     if exited in select.select([exited, connection], [], [])[0]:
