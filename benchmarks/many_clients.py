@@ -24,6 +24,7 @@ import uvloop
 from agent.cluster.client import Client, ClientConfig
 from agent.cluster.coordinates import report_coordinates
 from agent.services.local_state import LocalState
+from eventloop.memory import freeze_startup_objects
 from gossip import wire
 from gossip.broadcasts import Broadcasts
 from gossip.consul import client_tags, parse_server
@@ -227,6 +228,7 @@ async def main(count: int, seeds: list[str]) -> None:
     """Run until standard input ends."""
     logging.disable(logging.WARNING)
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+    freeze_startup_objects()
     fleet, lines = Fleet(count), asyncio.StreamReader()
     running = asyncio.create_task(fleet.run(seeds))
     await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(lines), sys.stdin)

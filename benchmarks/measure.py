@@ -17,7 +17,6 @@ class Figure(NamedTuple):
     """One line of a table.
 
     `other` is the counterpart's figure in the same unit and run, `goal` what we want in words; either may be missing.
-    `elsewhere` is what Consul 1.14 was measured at on a machine like ours, by others and at another time.
     """
 
     name: str
@@ -26,7 +25,6 @@ class Figure(NamedTuple):
     other: float | None = None
     counterpart: str = ""
     goal: str = ""
-    elsewhere: float | None = None
 
 
 def _family(pid: int) -> list[int]:
@@ -120,19 +118,16 @@ def _is_free(port: int) -> bool:
 
 
 def print_table(figures: Sequence[Figure]) -> None:
-    """Figure, counterpart, ratio and goal, a line each; and Consul's figure where some line has one."""
+    """Figure, counterpart, ratio and goal, a line each."""
     if not figures:
         return
     width = max(len(figure.name) for figure in figures)
-    elsewhere = any(figure.elsewhere is not None for figure in figures)
-    consul = f"{'Consul, elsewhere':>18}  {'ratio':>6}  " if elsewhere else ""
-    print(f"{'figure':<{width}}  {'lictor':>16}  {consul}{'counterpart':>24}  {'ratio':>6}  goal")
+    print(f"{'figure':<{width}}  {'lictor':>16}  {'counterpart':>24}  {'ratio':>6}  goal")
     for figure in figures:
-        consul = f"{_shown(figure.elsewhere):>18}  {_ratio(figure.value, figure.elsewhere):>6}  " if elsewhere else ""
         other = f"{_shown(figure.other)} {figure.counterpart}".strip()
         ratio = _ratio(figure.value, figure.other)
         value = f"{_shown(figure.value)} {figure.unit}"
-        line = f"{figure.name:<{width}}  {value:>16}  {consul}{other:>24}  {ratio:>6}  {figure.goal}"
+        line = f"{figure.name:<{width}}  {value:>16}  {other:>24}  {ratio:>6}  {figure.goal}"
         print(line.rstrip(), flush=True)
 
 

@@ -59,9 +59,11 @@ class Processes(contextlib.ExitStack):
         return self.spawn(*plane.program, *words, "--", *options)
 
 
-def register(plane: LictorCluster, name: str, port: int, upstreams: dict[str, int] | None = None) -> int:
+def register(
+    plane: LictorCluster, name: str, port: int, upstreams: dict[str, int] | None = None, public: int = 0
+) -> int:
     """Register a service and its sidecar, whose port is returned; `upstreams` are local ports by service."""
-    (public,) = free_ports(1)
+    public = public or free_ports(1)[0]
     calls = [{"DestinationName": one, "LocalBindPort": at} for one, at in (upstreams or {}).items()]
     sidecar = {"Port": public, "Proxy": {"Upstreams": calls}, "Checks": [{"AliasService": name}]}
     check = {"CheckID": f"{name}-up", "TTL": "1h", "Status": "passing"}
@@ -204,11 +206,12 @@ def grown(one: Mesh) -> float:
     before = precise_cpu_seconds(caller)
     register(one.plane, "caller", 1, upstreams)
     for port in ports:
-        eventually(lambda port=port: _listens(port), "an upstream's port")  # type: ignore[misc]
+        eventually(lambda port=port: listens(port), "an upstream's port")  # type: ignore[misc]
     return (precise_cpu_seconds(caller) - before) / ADDED * 1e3
 
 
-def _listens(port: int) -> bool:
+def listens(port: int) -> bool:
+    """Return True if a port accepts connections. Raises OSError otherwise."""
     with socket.create_connection(("127.0.0.1", port), 5):
         return True
 
@@ -223,7 +226,7 @@ def hosted(services: int) -> tuple[int, int]:
             with Processes() as processes:
                 pids = [processes.envoy(plane, one) for one in which]
                 for port in ports:
-                    eventually(lambda port=port: _listens(port), "a sidecar's port")  # type: ignore[misc]
+                    eventually(lambda port=port: listens(port), "a sidecar's port")  # type: ignore[misc]
                 time.sleep(1)
                 found.append(memory_together(pids))
     return found[0], found[1]

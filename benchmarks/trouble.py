@@ -96,6 +96,8 @@ async def watch(count: int, seconds: float, ports: list[int]) -> None:
 
     watchers = asyncio.create_task(start_all())
     await asyncio.to_thread(sys.stdin.read)
+    while not waits and not watchers.done():  # noqa: ASYNC110 Only on a very busy machine.
+        await asyncio.sleep(0.1)
     if watchers.done():
         watchers.result()
     print(percentile(waits, 0.99), flush=True)
@@ -153,8 +155,8 @@ async def measure(count: int, seconds: float) -> list[Figure]:
 
 
 async def run(full: bool) -> list[Figure]:
-    """Measure with 3,000 watchers, and with `full` a minute for each phase."""
-    return await measure(3000, 60 if full else 15)
+    """Measure with 300 and with 3,000 watchers, and with `full` a minute for each phase."""
+    return [figure for count in (300, 3000) for figure in await measure(count, 60 if full else 15)]
 
 
 if __name__ == "__main__":
