@@ -229,7 +229,8 @@ class Faults:
         def applied(server: ServerInNamespace) -> int:
             return int(server.json("GET", "/v1/agent/self")["Stats"]["raft"]["applied_index"])
 
-        index = applied(self.cluster.known_leader())
+        # The others may still name a leader that has just been restarted.
+        index = self.agent.until(lambda: applied(self.cluster.known_leader()), RECOVERY)
         for server in self.cluster.servers:
             server.until(lambda server=server: applied(server) >= index, RECOVERY)
             server.until(lambda server=server: len(server.voters("?stale")) == len(self.cluster.servers), RECOVERY)
