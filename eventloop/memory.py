@@ -66,7 +66,7 @@ async def keep_young_few() -> None:
             counts = gc.get_count()
             gc.collect(max(age for age in range(len(counts)) if not age or counts[age] >= THRESHOLDS[age]))
             last = time.thread_time()
-        pause = BUSY if is_busy else min(1.0, 2 * pause)
+        pause = max(BUSY, pause / 4) if is_busy else min(1.0, 2 * pause)
 
 
 def collect() -> None:
