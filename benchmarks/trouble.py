@@ -96,7 +96,7 @@ async def watch(count: int, seconds: float, ports: list[int]) -> None:
 
     watchers = asyncio.create_task(start_all())
     await asyncio.to_thread(sys.stdin.read)
-    while not waits and not watchers.done():  # noqa: ASYNC110 Only on a very busy machine.
+    while not waits and not watchers.done():  # Only on a very busy machine.
         await asyncio.sleep(0.1)
     if watchers.done():
         watchers.result()
