@@ -24,6 +24,7 @@ def _collector_of_an_agent() -> Iterator[None]:
     before = gc.get_threshold()
     gc.collect()
     memory.freeze_startup_objects()
+    gc.collect()  # Python's next full look waits for a quarter of what the last one saw: here, all of pytest.
     yield
     gc.callbacks.remove(memory._freeze_survivors)
     gc.set_threshold(*before)

@@ -15,6 +15,7 @@ from model.load import USAGE, Load, Usage
 def usage(monkeypatch: pytest.MonkeyPatch) -> Usage:
     """A request whose steps take a second each."""
     monkeypatch.setattr(metering, "perf_counter", map(float, itertools.count()).__next__)
+    monkeypatch.setattr(metering, "LOAD", Load())  # After other tests' requests, only some would be timed.
     return Usage("a")
 
 
