@@ -88,9 +88,15 @@ def hosts(services: dict[str, Echo], tmp_path_factory: pytest.TempPathFactory) -
         b.start_host_envoy()
         for host, name in ((a, "shop"), (c, "spare"), (east, "game")):
             host.start_envoy(name)
-        for port, name in ((GAME, "game"), (VOICE, "voice"), (AT_PEER, "east"), (SYSLOG, "syslog")):
+        for port, name in ((VOICE, "voice"), (AT_PEER, "east"), (SYSLOG, "syslog")):
             with sender(hosts, port) as client:
                 wait_for(hosts, client, name)
+
+        def reaches_game() -> bool:
+            with sender(hosts, GAME) as client:  # A session from before its sidecar listened stays with `spare`.
+                return ask(client) == "game"
+
+        until(reaches_game, hosts.logs)
         yield hosts
 
 
