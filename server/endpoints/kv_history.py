@@ -47,7 +47,7 @@ def list_changes(context: Context, args: KeyHistoryRequest, watch: Watch | None)
     return IndexedKeyChanges(
         changes=list(islice(changes, max(0, args.limit) or None)),
         oldest_index=history.oldest_index,
-        index=store.indexes.get(KEYS, TOMBSTONES),
+        index=max(store.indexes.get(KEYS, TOMBSTONES), history.oldest_index),  # It may be emptied while no key changes.
         results_filtered_by_acls=args.recurse and not authz.key_read_below(args.key),
     )
 

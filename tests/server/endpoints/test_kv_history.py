@@ -181,3 +181,17 @@ async def test_the_history_knows_nothing_of_the_time_between_a_snapshot_and_its_
     assert (await server.call("KVS.History", key="a")).oldest_index == server.raft.index
     with pytest.raises(RpcError, match="where it begins"):
         await server.call("KVS.ListAt", key="a", since=undone)
+
+
+@pytest.mark.parametrize("cause", ["restore", "settings"])
+async def test_the_index_of_the_history_rises_when_it_is_emptied(cause: str) -> None:
+    server = await with_history()
+    written = await write(server, "a")
+    if cause == "restore":
+        archive = io.BytesIO()
+        server.fsm.export()(archive)
+        await server.raft.propose(restore_command(written, archive.getvalue()))
+    else:
+        await configure(server, 1 << 20, "a")
+    reply = await server.call("KVS.History", key="a")
+    assert not reply.changes and reply.index > written
