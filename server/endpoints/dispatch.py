@@ -20,7 +20,7 @@ from rpc.caller import Finish
 from rpc.messages import NOT_FORWARDED, ForwardingInfo
 from server.endpoints.context import FOLLOW_UPS, LOCAL, READS, WRITES, Context
 from server.endpoints.query import Finished, can_serve_reads, run_read
-from server.raft.errors import NotLeader, RaftError
+from server.raft.errors import LeadershipTransferInProgress, NotLeader, RaftError
 
 ENDPOINTS = (
     *("acl_login", "acl_methods", "acl_policies", "acl_roles", "acl_tokens"),
@@ -238,8 +238,8 @@ async def _run_on_leader(
                 if (write := WRITES.get(method)) is not None:
                     return await write(context, args)
                 return await _execute_read(context, method, args, finish)
-            except NotLeader:
-                pass
+            except (NotLeader, LeadershipTransferInProgress):
+                pass  # Nothing was proposed.
             except RaftError as error:
                 raise _apply_error(error) from None
             finally:

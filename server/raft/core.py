@@ -274,14 +274,16 @@ class Raft:
             raise ConfigurationError(f"{target} is not another voter of this cluster")
         self.transferee = target
         self._elapsed = 0
-        if peer.match == self.log.last_index:
-            self._send_timeout_now()
-        else:
+        if peer.match < self.log.last_index:
             self._replicate(target)
+        self._hand_over()
 
-    def _send_timeout_now(self) -> None:
-        self._transfer_sent = True
-        self._send(m.TimeoutNow(self.transferee, self.id, self.term))
+    def _hand_over(self) -> None:
+        """Order the election once the successor has the log, and all of it is committed: no outcome stays unknown."""
+        peer = self.progress.get(self.transferee)
+        if peer is not None and peer.match == self.commit == self.log.last_index:
+            self._transfer_sent = True
+            self._send(m.TimeoutNow(self.transferee, self.id, self.term))
 
     def step(self, message: CoreMessage) -> None:
         """Handle a message of another server.
@@ -390,6 +392,8 @@ class Raft:
             self.log.durable = last.index
         if self.role is Role.LEADER:
             self._advance_commit()
+            if self.transferee:
+                self._hand_over()
 
     @property
     def has_pending_snapshot(self) -> bool:
@@ -759,8 +763,8 @@ class Raft:
                 return  # What was committed took the sender out, or ended this server's leadership.
         if self.settings.eager_commit or peer.next <= self.log.last_index or not was_streaming:
             self._replicate(message.sender)
-        if self.transferee == message.sender and peer.match == self.log.last_index:
-            self._send_timeout_now()
+        if self.transferee:
+            self._hand_over()
 
     def _on_heartbeat_reply(self, message: m.HeartbeatReply) -> None:
         peer = self.progress.get(message.sender)

@@ -165,3 +165,33 @@ async def test_a_server_that_crossed_another_out_in_vain_still_listens_to_it(
     finally:
         for server in servers:
             await server.stop()
+
+
+async def test_no_write_fails_while_leadership_is_handed_over(tmp_path: Path) -> None:
+    servers = [Server(config(number, tmp_path)) for number in range(3)]
+    written: list[str] = []
+
+    async def keep_writing(server: Server, name: int) -> None:
+        while True:
+            key = f"{name}/{len(written)}"
+            await server.call("KVS.Apply", put(key, b""))
+            written.append(key)
+
+    for server in servers:
+        await server.start()
+    try:
+        first = servers[0].gossip.local
+        for server in servers[1:]:
+            await server.join([f"{first.address}:{first.port}"])
+        async with asyncio.TaskGroup() as group:
+            await until(lambda: all(server.raft.leader for server in servers))
+            writers = [group.create_task(keep_writing(server, name)) for name, server in enumerate(3 * servers)]
+            for _ in range(5):
+                await until(lambda before=len(written): len(written) > before + 20)
+                await next(server for server in servers if server.raft.is_leader).raft.transfer_leadership()
+            for writer in writers:
+                writer.cancel()
+        await until(lambda: all(server.fsm.store.kv.entries.get(key) for server in servers for key in written))
+    finally:
+        for server in servers:
+            await server.stop()

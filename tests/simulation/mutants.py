@@ -112,9 +112,7 @@ MUTANTS = {
     "unconfirmed-cache": Mutant(
         "age", SharedReadBarrier._confirm, "await run_read_barrier(self._context)", "pass", "keys", "wake_alone"
     ),
-    "last-contact-as-age": Mutant(
-        "age", _STALENESS, "_age_of(self._current_at)", "last_contact", "keys", "wake_alone"
-    ),
+    "last-contact-as-age": Mutant("age", _STALENESS, "_age_of(self._current_at)", "last_contact", "keys", "wake_alone"),
     "young-after-restart": Mutant(
         "age", _STALENESS, "else UNKNOWN_AGE", "else self.last_contact", "keys", "start_alone"
     ),

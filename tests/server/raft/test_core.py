@@ -96,6 +96,22 @@ def test_a_leader_that_ordered_a_take_over_has_no_lease_any_more() -> None:
     assert asks(nodes["a"]), "the order may still be on its way"
 
 
+def test_a_leader_hands_over_only_when_it_knows_the_outcome_of_its_proposals() -> None:
+    five = Configuration(voters=frozenset("abcde"), addresses=dict.fromkeys("abcde", "x"))
+    nodes = {
+        name: Raft(name, EntryLog(0, 0, []), HardState(0, "", 0), five, 0, 0, lambda n: 0, LEASE) for name in "abcde"
+    }
+    nodes["a"].campaign()
+    settle(nodes, work(nodes["a"]))
+    index = nodes["a"].propose(b"under way")
+    nodes["a"].transfer("b")
+    sent = work(nodes["a"])
+    settle(nodes, sent, lost="cde")
+    assert nodes["a"].is_leader and nodes["b"].log.last_index == index > nodes["a"].commit
+    settle(nodes, [message for message in sent if message.to == "c"], lost="de")
+    assert nodes["b"].is_leader and nodes["a"].applied >= index
+
+
 def request(node: Raft, term: int, transfer: bool = False) -> m.RequestVote:
     return m.RequestVote(node.id, "c", term, 99, 99, pre=False, transfer=transfer)
 
