@@ -19,7 +19,7 @@ VITAL_METHODS = frozenset(
         *("AutoEncrypt.Sign", "ConnectCA.Roots", "ConnectCA.Sign", "Coordinate.Update"),
         # Operators need these to see what happens, and to change limits.
         *("ACL.TokenRead", "Operator.Load", "Operator.RaftGetConfiguration"),
-        *("Status.Leader", "Status.Peers", "Status.Ping", "Status.RaftStats"),
+        *("Status.AppliedIndex", "Status.Leader", "Status.Peers", "Status.Ping", "Status.RaftStats"),
     )
 )
 """No entry limits these, nor reading and writing such entries."""

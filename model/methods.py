@@ -133,6 +133,7 @@ from model.structs.kv import (
     KVSRequest,
 )
 from model.structs.operator import (
+    AppliedIndex,
     AssignVirtualIPsRequest,
     AssignVirtualIPsResponse,
     AutopilotConfig,
@@ -347,6 +348,7 @@ METHODS: dict[str, Method] = {
         Method("Session.List", SessionSpecificRequest, IndexedSessions),
         Method("Session.NodeSessions", NodeSpecificRequest, IndexedSessions),
         Method("Session.Renew", SessionSpecificRequest, IndexedSessions),
+        Method("Status.AppliedIndex", AppliedIndex, AppliedIndex),
         Method("Status.Leader", DCSpecificRequest, str),
         Method("Status.Peers", DCSpecificRequest, list[str]),
         Method("Status.Ping", Empty, Empty),

@@ -82,12 +82,28 @@ class ReadBarrier(Protocol):
         """Call `wake(True)` once the cache reflects all that is committed now, or `wake(False)`: make the call."""
 
 
+class FollowerReads(Protocol):
+    """Lets a server that does not lead answer blocking reads in the default mode."""
+
+    def serve(
+        self, query: CachedQuery, encoder: Encoder[T], index: int, max_query_time: int, done: Callable[[T | None], None]
+    ) -> Waiter | None:
+        """Wait as `CachedQuery.wait` does, then call `done` with the encoded reply, or None: make the call, at once.
+
+        Returns None if the read cannot wait here. Raises RpcError, WouldBlock.
+        """
+
+
 class ReplyCache(Protocol):
     """The cached replies of this agent."""
 
     @property
     def barrier(self) -> ReadBarrier | None:
         """None where consistent reads have to be calls."""
+
+    @property
+    def follower(self) -> FollowerReads | None:
+        """None on a client agent."""
 
     def query(self, method: str, args: Query) -> CachedQuery | None:
         """Return the query of a call; None for one that has to be made each time."""

@@ -139,7 +139,7 @@ class Cache:
     any time, as access control is off. `last_write` returns when the catalog was last written to through this agent.
     """
 
-    barrier = None
+    barrier = follower = None
 
     def __init__(
         self,

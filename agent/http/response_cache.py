@@ -34,7 +34,7 @@ from model.budget import charge
 from model.errors import RpcError
 from model.load import Source
 from model.targets import describe_target
-from rpc.replies import QUERIES, CachedQuery, ReadBarrier, ReplyCache, WouldBlock
+from rpc.replies import QUERIES, CachedQuery, FollowerReads, ReadBarrier, ReplyCache, WouldBlock
 
 log = logging.getLogger("lictor.agent.http")
 
@@ -128,6 +128,8 @@ class ParsedRequest(NamedTuple):
     max_query_time: int
     barrier: ReadBarrier | None = None
     """What a consistent read has to wait for."""
+    follower: FollowerReads | None = None
+    """Where a blocking read in the default mode may wait while this server does not lead."""
 
 
 _SEEN_ONCE = object()
@@ -182,7 +184,13 @@ class ResponseCache:
         encoder = parsed.encoder
         query = encoder.query
         if not query.is_answerable:
-            return False
+            if parsed.follower is None:
+                return False
+            done = WaitingRequest(connection, encoder, self._agent, started).finish
+            served = parsed.follower.serve(query, encoder, index, parsed.max_query_time, done)
+            if served is not None:
+                connection.task = served
+            return served is not None
         if parsed.barrier is not None:
             connection.task = parsed.barrier.wait(WaitingRequest(connection, encoder, self._agent, started).confirm)
             return True
@@ -263,7 +271,8 @@ class ResponseCache:
             keyed = msgspec.structs.replace(incoming, headers=headers)
             encoder = ResponseEncoder(query, read, keyed, prepared.measured, self._responder)
             self._encoders[key] = encoder
-        return ParsedRequest(encoder, args.max_query_time, barrier)
+        follower = self._replies.follower if index and not args.allow_stale else None
+        return ParsedRequest(encoder, args.max_query_time, barrier, follower)
 
     def _remember(self, key: bytes, meaning: Any) -> Any:
         if key not in self._heads:
@@ -293,6 +302,17 @@ class WaitingRequest:
             self.wake()
         else:
             self.encode_long(may_use_cache=False)
+
+    def finish(self, response: Response | None) -> None:
+        """Respond to a read that has waited at a follower; None: with the leader's reply."""
+        if response is None:
+            self.encode_long(may_use_cache=False)
+            return
+        started = time.perf_counter()
+        self._connection.task = None
+        self._encoder.measured.succeeded()
+        self._deliver(response)
+        self._encoder.source.add(self._connection.remote, started, time.perf_counter() - started, len(response.rest))
 
     def wake(self) -> None:
         """Respond to the request."""

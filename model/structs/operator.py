@@ -87,6 +87,12 @@ class RaftStats(Wire, frozen=True):
     clock: Annotated[int, WIRE_OMIT] = 0
 
 
+class AppliedIndex(Wire, frozen=True):
+    """Arguments and reply of `Status.AppliedIndex`: the last entry of the log that the sender has applied."""
+
+    index: int = 0
+
+
 class LoadRequest(Wire, frozen=True):
     """Arguments of `Operator.Load`."""
 

@@ -137,6 +137,9 @@ class Raft(Protocol):
     async def read_barrier(self, timeout: float = 10.0) -> int:
         """Confirm leadership and wait until all committed entries are applied."""
 
+    async def wait_until_applied(self, index: int) -> None:
+        """Wait until a committed entry is applied here."""
+
     async def remove_server(self, server_id: str, timeout: float = 30.0) -> None:
         """Remove a server from the configuration."""
 

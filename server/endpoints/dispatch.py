@@ -131,6 +131,11 @@ async def _dispatch(context: Context, method: str, args: Wire, passed: Forwardin
                 raise _apply_error(error) from None
         if is_stale and raft.leader is None and not passed.final and (survivors := context.survivors()):
             return await _forward_stale_read(context, method, args, survivors, passed)
+        follower = context.replies.follower
+        if not passed.final and await follower.wait(method, args):
+            if (reply := await follower.read(method, args, finish)) is not None:
+                return reply
+            args = msgspec.structs.replace(args, min_query_index=0)
         return await _run_on_leader(context, method, args, passed, finish)
     local_call = LOCAL.get(method)
     if local_call is not None:

@@ -5,8 +5,8 @@ However long a read takes, it does not block the event loop: see `eventloop.offl
 """
 
 import time
-from collections.abc import Callable
-from typing import Any, NamedTuple, TypeVar
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 import msgspec
 
@@ -20,6 +20,9 @@ from model.structs.base import Meta, Query
 from rpc.caller import Finish
 from rpc.replies import QUERIES, WouldBlock
 from server.endpoints.context import READS, Context, confirm_leadership
+
+if TYPE_CHECKING:
+    from server.endpoints.state_cache import StateReply
 
 _SECOND = 1_000_000_000
 SETTLING = 10.0
@@ -59,15 +62,27 @@ async def run_read(context: Context, method: str, args: Query, finish: Finish | 
         cached = await context.replies.wait(method, args, await _may_be_foreign_index(context, args.min_query_index))
         await checkpoint()  # One change may wake thousands.
         await context.acl.prepare(args.token)
+    return await make_reply(context, method, args, cached, finish)
+
+
+def make_reply(
+    context: Context,
+    method: str,
+    args: Query,
+    cached: "StateReply | None",
+    finish: Finish | None,
+    as_leader: bool = False,
+) -> Awaitable[Any]:
+    """Return the present reply to a read, which may be `cached`; with `finish` a Finished. Raises RpcError."""
 
     def compute_reply() -> Any:
         if cached is not None and cached.is_current:
-            reply = cached.with_meta()
+            reply = cached.with_meta(as_leader)
         else:
-            reply = with_meta(context, args, READS[method](context, args, None))
+            reply = with_meta(context, args, READS[method](context, args, None), as_leader)
         return reply if finish is None else Finished(finish(reply))
 
-    return await compute(compute_reply)
+    return compute(compute_reply)
 
 
 async def run_read_barrier(context: Context) -> None:
@@ -77,6 +92,11 @@ async def run_read_barrier(context: Context) -> None:
     _CONSISTENT_READ_TIMES.add((time.perf_counter() - started) * 1000.0)
 
 
+def was_restored_lately(context: Context) -> bool:
+    """Return whether clients may still bring an index from before a restore."""
+    return context.fsm.store.clock() - context.fsm.replaced_at < SETTLING
+
+
 async def _may_be_foreign_index(context: Context, index: int) -> bool:
     """Return whether a client's index may be from before a restore, or from servers that lost their disks.
 
@@ -84,7 +104,7 @@ async def _may_be_foreign_index(context: Context, index: int) -> bool:
     not know yet what was committed.
     """
     raft, fsm = context.raft, context.fsm
-    if fsm.store.clock() - fsm.replaced_at < SETTLING:
+    if was_restored_lately(context):
         return True
     if not can_serve_reads(context) or index <= raft.applied_index + fsm.index_offset:
         return False
@@ -125,8 +145,11 @@ def seconds_to_wait(context: Context, max_query_time: int) -> float:
     return seconds + seconds / 16 * context.random()
 
 
-def with_meta(context: Context, args: Query, reply: Any) -> Any:
-    """Return a read's reply with the metadata about the leader and hidden rows, if its type has metadata."""
+def with_meta(context: Context, args: Query, reply: Any, as_leader: bool = False) -> Any:
+    """Return a read's reply with the metadata about the leader and hidden rows, if its type has metadata.
+
+    `as_leader`: this follower has made sure that the reply is as good as the leader's.
+    """
     if isinstance(reply, Unanswered):
         return reply.reply
     if not isinstance(reply, Meta):
@@ -135,7 +158,7 @@ def with_meta(context: Context, args: Query, reply: Any) -> Any:
     if reply.results_filtered_by_acls and args.token in ("", ANONYMOUS_SECRET):
         # Anonymous callers do not learn that there are hidden rows.
         reply = msgspec.structs.replace(reply, results_filtered_by_acls=False)
-    if raft.is_leader and not raft.staleness:
+    if as_leader or (raft.is_leader and not raft.staleness):
         if reply.index > 0:
             return msgspec.structs.replace(reply, known_leader=True)
         return msgspec.structs.replace(reply, known_leader=True, index=1)

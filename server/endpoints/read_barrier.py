@@ -1,16 +1,12 @@
-"""One proof of leadership for all consistent reads that wait, which are then answered from the cache of replies.
+"""One proof that the state is current for all reads that wait, which are then answered from the cache of replies.
 
 A read joins only a round that begins after it has come: an earlier one says nothing of what was committed meanwhile.
 """
 
 import asyncio
+import contextvars
 import time
-from collections.abc import Callable
-
-from model.errors import RpcError
-from server.endpoints.context import Context
-from server.endpoints.query import run_read_barrier
-from server.raft.errors import RaftError
+from collections.abc import Awaitable, Callable
 
 SLICE = 0.001
 """Seconds of waking after which others get a turn."""
@@ -32,16 +28,17 @@ class _Waiter:
 class SharedReadBarrier:
     """Runs one round after the other while reads wait. Implements `rpc.replies.ReadBarrier`."""
 
-    def __init__(self, context: Context) -> None:
-        self._context = context
+    def __init__(self, confirm: Callable[[], Awaitable[bool]]) -> None:
+        self._confirm = confirm
         self._waiters: list[_Waiter] = []
         self._task: asyncio.Task[None] | None = None
 
     def wait(self, wake: Callable[[bool], None]) -> _Waiter:
-        """Call `wake(True)` once the state has all that is committed now; `wake(False)` if that is not certain."""
+        """Call `wake(True)` once a round that begins from now on has succeeded; else `wake(False)`."""
         self._waiters.append(waiter := _Waiter(wake))
         if self._task is None:
-            self._task = asyncio.create_task(self._run_rounds())
+            # The rounds are nobody's request.
+            self._task = asyncio.create_task(self._run_rounds(), context=contextvars.Context())
         return waiter
 
     async def _run_rounds(self) -> None:
@@ -60,10 +57,3 @@ class SharedReadBarrier:
                         waiter.wake(is_confirmed)
         finally:
             self._task = None
-
-    async def _confirm(self) -> bool:
-        try:
-            await run_read_barrier(self._context)
-        except (RaftError, RpcError):
-            return False
-        return True

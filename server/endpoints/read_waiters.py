@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import heapq
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
@@ -16,7 +16,7 @@ GRAIN = 0.025
 class ReadWaiter:
     """A blocking read that waits for a later index; `store` is the state that it was made on."""
 
-    __slots__ = ("index", "is_due", "query", "store", "tick", "wake")
+    __slots__ = ("index", "is_due", "needs_leader", "query", "store", "tick", "wake")
 
     def __init__(self, query: StateQuery, index: int, wake: Callable[[], None], store: Any) -> None:
         self.query = query
@@ -25,6 +25,8 @@ class ReadWaiter:
         self.store = store
         self.tick = 0
         self.is_due = False
+        self.needs_leader = False
+        """Whether it waits at a follower in the default mode."""
 
     def cancel(self) -> None:
         """Stop waiting."""
@@ -39,6 +41,9 @@ class Deadlines:
     def __init__(self) -> None:
         self._by_tick: dict[int, dict[ReadWaiter, None]] = {}
         self._ticks: list[int] = []
+
+    def __iter__(self) -> Iterator[ReadWaiter]:
+        return (waiter for waiters in self._by_tick.values() for waiter in waiters)
 
     def add(self, waiter: ReadWaiter, deadline: float) -> None:
         """Add a waiter."""

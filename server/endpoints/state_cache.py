@@ -24,21 +24,25 @@ import msgspec
 
 from model.acl.topics import RIGHTS_TOPIC, token_topic
 from model.clock_cache import OVERHEAD, ClockCache
+from model.errors import RpcError
 from model.structs.base import Meta, Query, index_of
 from model.tables import ChangesDuringRead, IndexRead, Topic, Watch
 from rpc.replies import QUERIES, Encoder, T, WouldBlock, bare_query, key_of, size_of
 from server.endpoints.context import FOLLOW_UPS, READS, Context
+from server.endpoints.follower_reads import FollowerReads
 from server.endpoints.query import (
-    SETTLING,
     Unanswered,
     can_serve_reads,
     compute,
     compute_now,
+    run_read_barrier,
     seconds_to_wait,
+    was_restored_lately,
     with_meta,
 )
 from server.endpoints.read_barrier import SharedReadBarrier
 from server.endpoints.read_waiters import Deadlines, ReadWaiter
+from server.raft.errors import RaftError
 
 MAX_BYTES = 96 << 20
 """Bytes that all replies may take, about, with what was encoded of them."""
@@ -103,9 +107,10 @@ class StateReply(Watch):
             self.verified = changes
         return True
 
-    def with_meta(self) -> Any:
+    def with_meta(self, as_leader: bool = False) -> Any:
         """Return the value with the present metadata."""
-        return with_meta(self.query.cache.context, self.query.args, self.value) if self.has_meta else self.value
+        query = self.query
+        return with_meta(query.cache.context, query.args, self.value, as_leader) if self.has_meta else self.value
 
     def fire(self) -> None:
         """Invalidate the reply. Called while a command is applied."""
@@ -148,12 +153,13 @@ class StateQuery:
     @property
     def is_answerable(self) -> bool:
         """Whether this server may answer at this moment."""
-        context = self.cache.context
-        return (
-            can_serve_reads(context)
-            and not context.request_limits.must_count_read(self.method, self.args)
-            and context.acl.is_local(self.args.token)  # Otherwise another datacenter has to resolve it.
-        )
+        return can_serve_reads(self.cache.context) and self.is_cacheable
+
+    @property
+    def is_cacheable(self) -> bool:
+        """Whether no call is needed: to count it, or because another datacenter has to resolve its token."""
+        context, args = self.cache.context, self.args
+        return not context.request_limits.must_count_read(self.method, args) and context.acl.is_local(args.token)
 
     @property
     def is_put_off(self) -> bool:
@@ -172,10 +178,10 @@ class StateQuery:
             return reply
         return self.cache.renew(self)
 
-    def encode(self, encoder: Encoder[T]) -> T:
+    def encode(self, encoder: Encoder[T], as_leader: bool = False) -> T:
         """Return the present reply as encoded by `encoder`, once for each encoder. Raises RpcError, WouldBlock."""
         encoded = self.find_encoded(encoder)
-        return encoded if encoded is not None else self.cache.encode(self.read(), encoder)
+        return encoded if encoded is not None else self.cache.encode(self.read(), encoder, as_leader)
 
     def find_encoded(self, encoder: Encoder[T]) -> T | None:
         """Return what is cached of the present reply as encoded by `encoder`."""
@@ -210,7 +216,8 @@ class StateCache:
 
     def __init__(self, context: Context, max_bytes: int = MAX_BYTES) -> None:
         self.context = context
-        self.barrier = SharedReadBarrier(context)
+        self.barrier = SharedReadBarrier(self._confirm_leadership)
+        self.follower = FollowerReads(self)
         self.kept: ClockCache[StateReply] = ClockCache(max_bytes)
         self.reads = 0
         """How often the state was read for a reply."""
@@ -224,6 +231,13 @@ class StateCache:
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0.0
         self._loop: asyncio.AbstractEventLoop | None = None
+
+    async def _confirm_leadership(self) -> bool:
+        try:
+            await run_read_barrier(self.context)
+        except (RaftError, RpcError):
+            return False
+        return True
 
     # Queries
 
@@ -247,6 +261,11 @@ class StateCache:
             query = self._queries[key] = StateQuery(self, method, bare, key)
         return query
 
+    def find(self, method: str, args: Query) -> StateReply | None:
+        """Return the reply that is cached for a call."""
+        query = self._queries.get(key_of(method, bare_query(args)))
+        return query.reply if query is not None else None
+
     def is_current(self, max_stale: float) -> bool:
         """Return whether this server leads, or had contact with the leader within `max_stale` seconds."""
         raft = self.context.raft
@@ -267,7 +286,9 @@ class StateCache:
         QUERIES.add()
         return await self._read(query, with_value=True)
 
-    async def wait(self, method: str, args: Query, index_is_foreign: bool) -> StateReply:
+    async def wait(
+        self, method: str, args: Query, index_is_foreign: bool, on_hold: Callable[[ReadWaiter], None] | None = None
+    ) -> StateReply:
         """Wait until a blocking read is to return, and return its last reply. Raises RpcError."""
         bare = bare_query(args)
         query, index = self._query(method, bare, key_of(method, bare)), args.min_query_index
@@ -275,6 +296,8 @@ class StateCache:
         if reply.blocks and (reply.index == index or (reply.index < index and not index_is_foreign)):
             woken = asyncio.Event()
             waiter = self.hold(reply, index, args.max_query_time, woken.set)
+            if on_hold is not None:
+                on_hold(waiter)
             try:
                 await woken.wait()
             finally:
@@ -362,16 +385,17 @@ class StateCache:
         if query.waiters:
             self._watch(reply.without_value())
 
-    def encode(self, reply: StateReply, encoder: Encoder[T]) -> T:
+    def encode(self, reply: StateReply, encoder: Encoder[T], as_leader: bool) -> T:
         """Encode a reply, and cache the result with it. Raises WouldBlock."""
         if reply.query.is_put_off:
             raise WouldBlock
         try:
-            encoded, size = compute_now(lambda: encoder.encode(reply.with_meta()))
+            encoded, size = compute_now(lambda: encoder.encode(reply.with_meta(as_leader)))
         except WouldBlock:
             reply.query.put_off()
             raise
-        self._store_encoded(reply, encoder, encoded, size)
+        if as_leader or can_serve_reads(self.context):
+            self._store_encoded(reply, encoder, encoded, size)
         return encoded
 
     async def encode_long(self, query: StateQuery, encoder: Encoder[T]) -> T:
@@ -401,12 +425,13 @@ class StateCache:
             if present is None or not present.is_kept or not present.has_current_index:
                 self._store_reply(reply)
                 present = reply
-            self._store_encoded(present, encoder, encoded, size)
+            if can_serve_reads(context):
+                self._store_encoded(present, encoder, encoded, size)
         return encoded
 
     def _store_encoded(self, reply: StateReply, encoder: Encoder[T], encoded: T, size: int) -> None:
-        # Its metadata about the leader is right only while this server leads.
-        if reply.is_kept and self.kept.has_room_for(reply.query.key, size) and can_serve_reads(self.context):
+        """Cache an encoded reply, which must have the metadata of a leader's: no other stays right."""
+        if reply.is_kept and self.kept.has_room_for(reply.query.key, size):
             reply.encoded[encoder] = encoded
             self.kept.grow(reply, size + OVERHEAD)
 
@@ -446,7 +471,7 @@ class StateCache:
         Raises WouldBlock for one that may be from before a restore: the call finds that out.
         """
         context = self.context
-        if context.fsm.store.clock() - context.fsm.replaced_at < SETTLING:
+        if was_restored_lately(context):
             raise WouldBlock
         if index <= context.raft.applied_index + context.fsm.index_offset:
             return max_query_time
@@ -493,15 +518,21 @@ class StateCache:
     def _on_timer(self) -> None:
         loop = asyncio.get_running_loop()
         self._timer = None
-        due = self._deadlines.due(loop.time())
-        for waiter in due:
+        self._end_waits(self._deadlines.due(loop.time()))
+        self._set_timer(loop)
+
+    def release_waiters(self) -> None:
+        """End the waits that are in the leader's place."""
+        self._end_waits([waiter for waiter in self._deadlines if waiter.needs_leader])
+
+    def _end_waits(self, waiters: list[ReadWaiter]) -> None:
+        for waiter in waiters:
             waiter.is_due = True
             if waiter in waiter.query.waiters:  # Otherwise it is in the queue already.
                 del waiter.query.waiters[waiter]
                 self._wake_queue.append(waiter)
-        if due:
+        if waiters:
             self._schedule_wake()
-        self._set_timer(loop)
 
     def _schedule_wake(self) -> None:
         if not self.is_waking:
@@ -522,7 +553,7 @@ class StateCache:
             waiter = woken.popleft()
             wake = waiter.wake
             if wake is not None and not self._keeps_waiting(waiter):
-                if not is_leading and waiter.query.reply is not None:
+                if not is_leading and not waiter.needs_leader and waiter.query.reply is not None:
                     waiter.query.reply.encoded.clear()  # Its metadata says that this server leads.
                 waiter.cancel()
                 wake()

@@ -1,12 +1,17 @@
 """Status: the leader and the members of Raft."""
 
+import contextlib
+
 import msgspec
 
 from model.durations import SECOND
+from model.errors import NO_LEADER, RpcError
 from model.structs.base import Empty
 from model.structs.catalog_rpc import DCSpecificRequest
-from model.structs.operator import RaftStats
-from server.endpoints.context import Context, local
+from model.structs.operator import AppliedIndex, RaftStats
+from server.endpoints.context import Context, confirm_leadership, local
+from server.endpoints.query import can_serve_reads
+from server.raft.errors import RaftError
 
 
 @local("Status.Ping")
@@ -47,3 +52,14 @@ def local_raft_stats(context: Context) -> RaftStats:
 async def raft_stats(context: Context, args: Empty) -> RaftStats:
     """Return the state of this server's log, and its time."""
     return msgspec.structs.replace(local_raft_stats(context), clock=context.now_nanoseconds() // SECOND)
+
+
+@local("Status.AppliedIndex")
+async def applied_index(context: Context, args: AppliedIndex) -> AppliedIndex:
+    """Return what the leader has applied, which is at least what the follower has. Raises RpcError."""
+    if args.index > context.raft.applied_index:
+        with contextlib.suppress(RaftError):
+            await confirm_leadership(context)
+    if not can_serve_reads(context) or args.index > context.raft.applied_index:
+        raise RpcError(NO_LEADER)
+    return AppliedIndex(index=context.raft.applied_index)

@@ -232,6 +232,12 @@ class RaftNode:
         except (TimeoutError, ProposalTimeout):
             raise ProposalTimeout("leadership to be confirmed") from None
 
+    async def wait_until_applied(self, index: int) -> None:
+        """Return once a committed entry is applied here. Raises Stopped."""
+        applied: asyncio.Future[int] = asyncio.get_running_loop().create_future()
+        self._pending.add_reader(index, self._applier.index, applied)
+        await applied
+
     def _require_leadership(self) -> None:
         if self._stopped:
             raise Stopped

@@ -17,7 +17,7 @@ from kv.session_ttl import SessionTimers
 from rpc.follower import Follower
 from rpc.router import is_retryable
 from server.endpoints import context, dispatch, query, session
-from server.endpoints.read_barrier import SharedReadBarrier
+from server.endpoints.follower_reads import FollowerReads
 from server.endpoints.state_cache import StateCache
 from server.fsm import Fsm
 from server.leader.housekeeping import Housekeeping
@@ -110,7 +110,10 @@ MUTANTS = {
     # The age of responses
     "no-read-barrier": Mutant("age", query.run_read, "args.require_consistent", "False", "keys", "wake_alone"),
     "unconfirmed-cache": Mutant(
-        "age", SharedReadBarrier._confirm, "await run_read_barrier(self._context)", "pass", "keys", "wake_alone"
+        "age", StateCache._confirm_leadership, "await run_read_barrier(self.context)", "pass", "keys", "wake_alone"
+    ),
+    "follower-stays-behind": Mutant(
+        "age", FollowerReads._catch_up, "await raft.wait_until_applied(theirs.index)", "pass", "keys", "pause"
     ),
     "last-contact-as-age": Mutant("age", _STALENESS, "_age_of(self._current_at)", "last_contact", "keys", "wake_alone"),
     "young-after-restart": Mutant(

@@ -342,6 +342,7 @@ CASES: dict[str, list[Case]] = {
     "Session.List": [Case(NOTHING)],
     "Session.NodeSessions": [Case(NOTHING, {"node": OTHER})],
     "Session.Renew": [Case(REFUSED, {"session_id": "{session}"})],
+    "Status.AppliedIndex": [Case(DISCOVERY, unknown=DISCOVERY)],
     "Status.Leader": [Case(DISCOVERY, unknown=DISCOVERY)],
     "Status.Peers": [Case(DISCOVERY, unknown=DISCOVERY)],
     "Status.Ping": [Case(DISCOVERY, unknown=DISCOVERY)],

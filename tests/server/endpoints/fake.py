@@ -57,6 +57,10 @@ class FakeRaft:
         self.barriers += 1
         return self.index
 
+    async def wait_until_applied(self, index: int) -> None:
+        while self.index < index:
+            await asyncio.sleep(0.001)
+
     async def remove_server(self, server_id: str, timeout: float = 30.0) -> None:
         self.servers = [server for server in self.servers if server.id != server_id]
 
