@@ -113,7 +113,7 @@ MUTANTS = {
         "age", StateCache._confirm_leadership, "await run_read_barrier(self.context)", "pass", "keys", "wake_alone"
     ),
     "follower-stays-behind": Mutant(
-        "age", FollowerReads._catch_up, "await raft.wait_until_applied(theirs.index)", "pass", "keys", "pause"
+        "age", FollowerReads._catch_up, "await raft.wait_until_applied(theirs.index)", "pass", "keys"
     ),
     "last-contact-as-age": Mutant("age", _STALENESS, "_age_of(self._current_at)", "last_contact", "keys", "wake_alone"),
     "young-after-restart": Mutant(

@@ -25,6 +25,7 @@ from tests.simulation.model import Key
 from tests.simulation.reads import Read
 from tests.simulation.virtual_time import EPOCH, VirtualLoop, virtual_clocks
 from tests.simulation.workloads import WORKLOADS, Workload, Writer
+from tests.simulation.writes import Write
 
 SEQUENCES = 10
 LONG_EVERY = 250
@@ -156,7 +157,13 @@ class Story:
     def _send_writes(self, workload: Workload) -> None:
         assert workload.write is not None
         for write in workload.write(self._writer):
-            self._spawn(self._clients.write(write))
+            self._spawn(self._write(write, workload))
+
+    async def _write(self, write: Write, workload: Workload) -> None:
+        """Make a write; sometimes a watcher that is behind then asks at once, before all followers know of it."""
+        await self._clients.write(write)
+        if (choices := [read for read in workload.reads if read.blocks]) and self.dice.random() < 0.2:
+            await self._clients.read(self.dice.choice(choices), "", index=1, wait=0.1)
 
     def _send_read(self, workload: Workload) -> None:
         dice, clients, history = self.dice, self._clients, self.history
