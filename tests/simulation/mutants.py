@@ -115,7 +115,7 @@ MUTANTS = {
     "follower-stays-behind": Mutant(
         "age", FollowerReads._catch_up, "await raft.wait_until_applied(theirs.index)", "pass", "keys"
     ),
-    "last-contact-as-age": Mutant("age", _STALENESS, "_age_of(self._current_at)", "last_contact", "keys", "wake_alone"),
+    "last-contact-as-age": Mutant("age", _STALENESS, "_age_of(self._current_at)", "last_contact", "keys", "lose"),
     "young-after-restart": Mutant(
         "age", _STALENESS, "else UNKNOWN_AGE", "else self.last_contact", "keys", "start_alone"
     ),
