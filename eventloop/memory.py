@@ -21,8 +21,11 @@ GROWTH: Final = 2.0
 for it a few times in its life, and garbage takes no more memory than what is in use."""
 BUSY: Final = 0.03
 """Seconds of CPU time after which new objects are looked at in any case."""
+LONG_LOOK: Final = 0.004
+"""Seconds of CPU time from which on the survivors of a second look are frozen: a third takes several times as long."""
 AT_ONCE: Final = 2000
 _OLDEST_GENERATION: Final = 2
+_look_began = 0.0
 
 
 def freeze_startup_objects() -> None:
@@ -35,7 +38,12 @@ def freeze_startup_objects() -> None:
 
 
 def _freeze_survivors(phase: str, info: dict[str, int]) -> None:
-    if phase == "stop" and info["generation"] == _OLDEST_GENERATION:
+    global _look_began
+    if not (generation := info["generation"]):
+        return
+    if phase == "start":
+        _look_began = time.thread_time()
+    elif generation == _OLDEST_GENERATION or time.thread_time() - _look_began >= LONG_LOOK:
         gc.freeze()
 
 

@@ -47,6 +47,17 @@ def test_survivors_are_looked_at_no_more() -> None:
     del kept
 
 
+@pytest.mark.parametrize(("long_look", "is_frozen"), [(0.0, True), (60.0, False)])
+def test_survivors_of_a_long_look_are_frozen_at_once(
+    monkeypatch: pytest.MonkeyPatch, long_look: float, is_frozen: bool
+) -> None:
+    monkeypatch.setattr(memory, "LONG_LOOK", long_look)
+    gc.collect()
+    part = Part()
+    gc.collect(1)
+    assert any(tracked is part for tracked in gc.get_objects()) != is_frozen
+
+
 def test_old_garbage_goes_when_everything_is_looked_at() -> None:
     part = Part()
     gc.collect()
