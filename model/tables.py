@@ -422,9 +422,9 @@ class Indexes:
         if old is not None:
             self._journal.undo.append((self._restore, name, old))
 
-    def items(self) -> list[tuple[str, int]]:
-        """Return all parts and their indexes, sorted by name."""
-        return sorted(self._values.items())
+    def snapshot(self) -> dict[str, int]:
+        """Return all parts and their present indexes."""
+        return self._values.copy()
 
     def highest(self) -> int:
         """Return the highest index of all parts."""

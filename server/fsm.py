@@ -298,6 +298,7 @@ def _identity(value: Any) -> Any:
 def _capture(store: Store, kinds: Iterable[int]) -> Iterator[tuple[int, Iterable[Any], Callable[[Any], Any]]]:
     """Iterate over type, rows and encoder of these kinds of records."""
     records = {record.kind: record for part in store.parts for record in part.records()}
+    indexes = store.indexes.snapshot()
     unknown_records: dict[int, list[Any]] = {}
     for number, value in store.unknown_records:
         unknown_records.setdefault(number, []).append(value)
@@ -307,8 +308,7 @@ def _capture(store: Store, kinds: Iterable[int]) -> Iterator[tuple[int, Iterable
         if record is not None:
             yield kind, record.rows(), record.value
         elif kind == CommandType.INDEX:
-            rows = [{"Key": name, "Value": value} for name, value in store.indexes.items()]
-            yield kind, rows, _identity
+            yield kind, sorted(indexes), lambda name: {"Key": name, "Value": indexes[name]}
         else:
             yield kind, unknown_records.get(kind, []), _identity
 

@@ -46,7 +46,7 @@ MAX_ENTRY_BYTES = 4 << 20
 """Bytes up to which a command is one entry; a larger one is split into chunks."""
 LEADER_WAIT = 4.0
 """Seconds after its start for which a server waits for a leader: on a busy machine, finding one takes a while."""
-REPORT_BYTES = 2 << 20
+REPORT_BYTES = 512 << 10
 """Bytes of applied commands after which progress is reported to the engine, at the latest."""
 UNCONFIRMED = 2.0
 """Seconds without an echo of a majority, of which a leader usually hears each second, after which it answers no reads:

@@ -48,8 +48,8 @@ SERVER_TIMEOUT: Final = 5.0
 """Seconds without a message of the server after which it counts as hung."""
 PULSE: Final = 1.0
 """Seconds between a leader's signs of life to its server."""
-MAX_BYTES_IN_FLIGHT: Final = 16 << 20
-"""Limit of the bytes of committed entries that are on their way to the server."""
+MAX_BYTES_IN_FLIGHT: Final = 4 << 20
+"""Limit of the bytes of committed entries that are on their way to the server, which may decode them in one turn."""
 BATCH_BYTES: Final = 1 << 20
 BATCH_ENTRIES: Final = 2048
 COMMIT_DELAY: Final = 0.005

@@ -97,7 +97,7 @@ def test_a_snapshot_keeps_peers_and_what_came_from_them() -> None:
     assert store.peerings.bundles.rows() == made.fsm.store.peerings.bundles.rows()
     assert list(store.catalog.for_peer("east").service_names()[0]) == ["db"]
     assert list(store.catalog.service_names()[0]) == ["web"]
-    assert store.indexes.items() == made.fsm.store.indexes.items()
+    assert store.indexes.snapshot() == made.fsm.store.indexes.snapshot()
 
 
 def test_with_a_peer_goes_all_that_came_from_it() -> None:
