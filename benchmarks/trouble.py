@@ -155,8 +155,8 @@ async def measure(count: int, seconds: float) -> list[Figure]:
 
 
 async def run(full: bool) -> list[Figure]:
-    """Measure with 300 and with 3,000 watchers, and with `full` a minute for each phase."""
-    return [figure for count in (300, 3000) for figure in await measure(count, 60 if full else 15)]
+    """Measure with 300, 1,000 and 3,000 watchers, and with `full` a minute for each phase."""
+    return [figure for count in (300, 1000, 3000) for figure in await measure(count, 60 if full else 15)]
 
 
 if __name__ == "__main__":
