@@ -17,9 +17,10 @@ pytestmark = pytest.mark.slow
 class Fleet:
     """Agents of one datacenter, each with an address of its own."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, network: int = 141) -> None:
         self.agents: dict[str, Agent] = {}
         self._folder = folder
+        self._network = f"127.0.{network}"
         self._ports = dict(zip(("serf_lan", "server"), free_ports(2), strict=True))
 
     def start(self, name: str, **settings: Any) -> Agent:
@@ -27,14 +28,14 @@ class Fleet:
             "node_name": name,
             "server": True,
             "data_dir": str(self._folder / name / "data"),
-            "retry_join": [f"127.0.141.{number}:{self._ports['serf_lan']}" for number in (1, 2, 3)],
+            "retry_join": [f"{self._network}.{number}:{self._ports['serf_lan']}" for number in (1, 2, 3)],
             "retry_interval": "200ms",
             "ports": dict(self._ports),
             "gossip_lan": {"probe_interval": "500ms", "probe_timeout": "300ms"},
             "performance": {"leave_drain_time": "1s"},
             "autopilot": {"server_stabilization_time": "2s", "last_contact_threshold": "2s"},
         }
-        agent = Agent(self._folder / name, [], defaults | settings, host=f"127.0.141.{len(self.agents) + 1}")
+        agent = Agent(self._folder / name, [], defaults | settings, host=f"{self._network}.{len(self.agents) + 1}")
         self.agents[name] = agent
         agent.start()
         return agent
