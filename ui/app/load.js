@@ -6,7 +6,7 @@ import { place } from "./place.js";
 
 const PAUSE_MS = 3000;
 const MOST = 30;
-const COLUMNS = ["Caller", "Method", "Target", "CPU", "Bytes", "Requests/s"];
+const NAMES = ["Caller", "Method", "Target"], NUMBERS = ["CPU", "Bytes", "Requests/s"];
 
 const share = (part) => `${(100 * part).toFixed(1)} %`;
 const size = (bytes) => (bytes < 1e6 ? `${(bytes / 1e3).toFixed(1)} kB` : `${(bytes / 1e6).toFixed(1)} MB`);
@@ -21,7 +21,8 @@ function draw(body, load) {
     el("p", { class: "soft" }, `The servers use ${load.CPU.toFixed(2)} CPUs for ${count(Math.round(load.RequestsPerSecond), "request")} and ${size(load.BytesPerSecond)} per second.`),
     missing.length ? el("ul", { class: "rows" }, missing.map((server) => el("li", {}, state("critical", "no report"), el("span", { class: "name" }, server.Name), reason(server.Error)))) : "",
     load.Callers.length ? el("div", { class: "scroll", tabIndex: 0, role: "region", "aria-label": "Callers" }, el("table", {},
-      el("thead", {}, el("tr", {}, COLUMNS.map((name) => el("th", { scope: "col" }, name)))), el("tbody", {}, load.Callers.slice(0, MOST).map(row))))
+      el("thead", {}, el("tr", {}, NAMES.map((name) => el("th", { scope: "col" }, name)), NUMBERS.map((name) => el("th", { scope: "col", class: "number" }, name)))),
+      el("tbody", {}, load.Callers.slice(0, MOST).map(row))))
       : empty("Nobody has made a request in the last seconds."));
 }
 
