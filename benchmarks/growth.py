@@ -119,7 +119,7 @@ async def _proxies(server: LictorCluster, sizes: list[int], turns: int) -> Async
             for number in range(start, size):
                 move_upstream(number)
             yield {
-                (f"proxies of a host: change one, {name}", SAME): await _cost(
+                (f"proxy on a host: change one, {name}", SAME): await _cost(
                     pids, lambda: move_upstream(0), turns, 1, 0.1
                 )
                 for name, pids in (("agent", server.pids), ("Envoy", [envoy]))
