@@ -19,7 +19,7 @@ from model.targets import describe_target
 from rpc.caller import Finish
 from rpc.messages import NOT_FORWARDED, ForwardingInfo
 from server.endpoints.context import FOLLOW_UPS, LOCAL, READS, WRITES, Context
-from server.endpoints.query import Finished, can_serve_reads, run_read
+from server.endpoints.query import Deposed, Finished, can_serve_reads, run_read
 from server.raft.errors import LeadershipTransferInProgress, NotLeader, RaftError
 
 ENDPOINTS = (
@@ -273,9 +273,13 @@ async def _run_on_leader(
 async def _execute_read(context: Context, method: str, args: Wire, finish: Finish | None) -> Any:
     """Run a read on this server, and the step that follows it."""
     next_step = FOLLOW_UPS.get(method)
-    if next_step is None:
-        return await run_read(context, method, args, finish)  # type: ignore[arg-type]
-    return await next_step(context, args, await run_read(context, method, args))  # type: ignore[arg-type]
+    try:
+        if next_step is None:
+            return await run_read(context, method, args, finish)  # type: ignore[arg-type]
+        return await next_step(context, args, await run_read(context, method, args))  # type: ignore[arg-type]
+    except Deposed:
+        at_once = msgspec.structs.replace(args, min_query_index=0)
+        return await _run_on_leader(context, method, at_once, NOT_FORWARDED, finish)
 
 
 def _apply_error(error: RaftError) -> RpcError:

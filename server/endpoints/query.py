@@ -42,13 +42,17 @@ class Finished(NamedTuple):
     value: Any
 
 
+class Deposed(Exception):
+    """Another server has become the leader while a read waited here: that one has the reply."""
+
+
 T = TypeVar("T")
 
 
 async def run_read(context: Context, method: str, args: Query, finish: Finish | None = None) -> Any:
     """Run a read on this server, which leads or may return a stale reply.
 
-    Returns the reply, or with `finish` a Finished.
+    Returns the reply, or with `finish` a Finished. Raises Deposed.
 
     A blocking read (`min_query_index` above 0) returns when its index has passed that, or after its time with the
     present reply; up to a sixteenth of the time is added at random, so that watchers do not return in step.
@@ -62,6 +66,8 @@ async def run_read(context: Context, method: str, args: Query, finish: Finish | 
         cached = await context.replies.wait(method, args, await _may_be_foreign_index(context, args.min_query_index))
         await checkpoint()  # One change may wake thousands.
         await context.acl.prepare(args.token)
+        if not args.allow_stale and has_other_leader(context):
+            raise Deposed
     return await make_reply(context, method, args, cached, finish)
 
 
@@ -135,6 +141,11 @@ def can_serve_reads(context: Context) -> bool:
     """
     raft = context.raft
     return raft.is_leader and raft.ready_for_reads and context.acl.ready
+
+
+def has_other_leader(context: Context) -> bool:
+    """Return whether this server knows that another one leads."""
+    return not context.raft.is_leader and context.raft.leader is not None
 
 
 def seconds_to_wait(context: Context, max_query_time: int) -> float:

@@ -35,6 +35,7 @@ from server.endpoints.query import (
     can_serve_reads,
     compute,
     compute_now,
+    has_other_leader,
     run_read_barrier,
     seconds_to_wait,
     was_restored_lately,
@@ -386,8 +387,8 @@ class StateCache:
             self._watch(reply.without_value())
 
     def encode(self, reply: StateReply, encoder: Encoder[T], as_leader: bool) -> T:
-        """Encode a reply, and cache the result with it. Raises WouldBlock."""
-        if reply.query.is_put_off:
+        """Encode a reply, and cache the result with it. Raises WouldBlock, also for what waited at a former leader."""
+        if reply.query.is_put_off or (not as_leader and has_other_leader(self.context)):
             raise WouldBlock
         try:
             encoded, size = compute_now(lambda: encoder.encode(reply.with_meta(as_leader)))

@@ -135,6 +135,18 @@ async def test_a_follower_that_falls_behind_leaves_its_watchers_to_the_leader(
     assert (await watcher).endswith(b"third")
 
 
+async def test_a_former_leader_does_not_answer_its_watchers_while_it_catches_up(pair: Pair) -> None:
+    first, raft = pair.leader.raft.index, pair.follower.raft
+    await pair.write(b"second")
+    await pair.write(b"third")
+    raft.is_leader, raft.last_contact = True, 0.0
+    watcher = await pair.watch(first)
+    raft.is_leader = False
+    del pair.leader.raft.commands[-1]
+    pair.replicate()
+    assert (await watcher).endswith(b"third")
+
+
 async def test_without_a_leader_a_follower_does_not_answer_by_itself(pair: Pair) -> None:
     pair.follower.forward_to = None
     response = await (await pair.watch(pair.leader.raft.index, "20ms"))
