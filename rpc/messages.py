@@ -5,6 +5,7 @@ reply     {Error, Seq, ServiceMethod}  reply, or {} after an error
 """
 
 from collections import deque
+from itertools import islice
 from typing import Any, NamedTuple
 
 import msgpack
@@ -24,6 +25,11 @@ ESTIMATE_THRESHOLD = 64 << 10
 MAX_HEADER = 80
 _METHOD_KEY = pack_builtins("ServiceMethod")
 _URGENT = frozenset(name.encode() for name, method in METHODS.items() if method.is_urgent)
+VALUES_PER_CHARGE = 16
+"""Values of a reply that are decoded for one unit of a budget."""
+MIN_SAMPLED_ROWS = 100
+MAX_SAMPLED = 500
+"""Rows from which on the size of the first is looked at, and how many of its values."""
 MAX_SHARED_ROWS = 2000
 _NO_NODES = pack_builtins({"Nodes": None})[1:]
 _recent_instances: deque[tuple[list[CheckServiceNode], bytes]] = deque(maxlen=4)
@@ -171,11 +177,22 @@ def encode_reply(sequence: int, method: str, error: str, reply: Any) -> bytes:
     return header + (b"\x80" if error else encode_body(reply))
 
 
+def _estimate_cost(rows: list[Any] | dict[Any, Any]) -> float:
+    """Return what decoding rows costs of a budget, if all are like the first: an instance takes as long as 20 keys."""
+    if len(rows) < MIN_SAMPLED_ROWS:
+        return len(rows)
+    values = list(islice(rows.values() if isinstance(rows, dict) else rows, 1))
+    for value in islice(values, MAX_SAMPLED):  # The list grows by what its values contain.
+        if isinstance(value, dict | list):
+            values.extend(islice(value.values() if isinstance(value, dict) else value, MAX_SAMPLED))
+    return len(rows) * max(1.0, len(values) / VALUES_PER_CHARGE)
+
+
 def decode_reply(kind: Any, value: Any) -> Any:
     """Decode a reply of the type that `model.methods` names. Raises WireError."""
     if isinstance(kind, type) and issubclass(kind, Wire):
         if value.__class__ is dict:
-            charge(sum(len(rows) for rows in value.values() if rows.__class__ in (list, dict)))
+            charge(sum(_estimate_cost(rows) for rows in value.values() if rows.__class__ in (list, dict)))
         return from_wire(kind, value)
     origin = getattr(kind, "__origin__", None)
     if origin is list:
@@ -184,7 +201,7 @@ def decode_reply(kind: Any, value: Any) -> Any:
             return []
         if not isinstance(value, list):
             raise WireError("the reply is not a list")
-        charge(len(value))
+        charge(_estimate_cost(value))
         return [from_wire(element, item) if issubclass(element, Wire) else item for item in value]
     if kind in (str, bool) and value is not None and not isinstance(value, kind):
         raise WireError(f"the reply is not a {kind.__name__}")

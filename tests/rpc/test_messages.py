@@ -4,15 +4,26 @@ import contextlib
 import tracemalloc
 
 import msgpack
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from model.codec import pack
+from model.budget import BudgetExceeded, run_within_budget
+from model.codec import pack, to_wire
 from model.methods import METHODS
 from model.structs.base import Empty
-from model.structs.catalog import CheckServiceNode, Node
+from model.structs.catalog import CheckServiceNode, HealthCheck, Node, NodeService
 from model.structs.catalog_rpc import IndexedCheckServiceNodes
-from rpc.messages import OWN_CALL, OutOfData, ValueReader, encode_body, encode_reply, encode_request, is_urgent
+from rpc.messages import (
+    OWN_CALL,
+    OutOfData,
+    ValueReader,
+    decode_reply,
+    encode_body,
+    encode_reply,
+    encode_request,
+    is_urgent,
+)
 
 
 @given(st.lists(st.lists(st.text(max_size=40), max_size=3), max_size=5), st.integers(1, 30))
@@ -53,3 +64,14 @@ def test_urgent_calls_and_replies_are_known_by_their_first_bytes() -> None:
             assert is_urgent(bytearray(message)) == (method.is_urgent and len(name) < 32), name
     assert METHODS["KVS.Apply"].is_urgent and METHODS["Session.Renew"].is_urgent and not METHODS["KVS.Get"].is_urgent
     assert not any(is_urgent(bytearray(data)) for data in (b"", b"\xadServiceMethod", b"\xadServiceMethod\xa9KVS"))
+
+
+def test_a_reply_is_charged_by_the_size_of_its_rows() -> None:
+    def decode(count: int, row: CheckServiceNode) -> int:
+        wire = to_wire(IndexedCheckServiceNodes(nodes=[row] * count))
+        return len(run_within_budget(lambda: decode_reply(IndexedCheckServiceNodes, wire)).nodes)
+
+    instance = CheckServiceNode(node=Node(node="n"), service=NodeService(id="s"), checks=[HealthCheck()] * 2)
+    assert decode(500, instance) == 500 and decode(3000, CheckServiceNode(node=Node(node="n"))) == 3000
+    with pytest.raises(BudgetExceeded):
+        decode(3000, instance)
