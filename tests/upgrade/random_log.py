@@ -33,7 +33,7 @@ KEPT = 60
 NAMES = ("a", "B", "b", "c", "d")
 PROTOCOLS = ("", "tcp", "http", "http", "grpc")
 COMMANDS = 80
-VERSIONS = {"69b4e61": "1.14.0"} | dict.fromkeys(("e5ce09d", "331ffd0", "6da0f63", "dfc10b0"), "1.16.4")
+VERSIONS = {"69b4e61": "1.14.0"} | dict.fromkeys(("e5ce09d", "331ffd0", "6da0f63", "dfc10b0", "e3535cd"), "1.16.4")
 """What the servers of each release call themselves."""
 
 

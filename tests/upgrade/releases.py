@@ -12,7 +12,14 @@ import pytest
 
 from tests.support.tools import ROOT, lacking
 
-RELEASES = {"69b4e61": "0.1.0", "e5ce09d": "0.1.0", "331ffd0": "0.2.0", "6da0f63": "0.3.0", "dfc10b0": "0.4.0"}
+RELEASES = {
+    "69b4e61": "0.1.0",
+    "e5ce09d": "0.1.0",
+    "331ffd0": "0.2.0",
+    "6da0f63": "0.3.0",
+    "dfc10b0": "0.4.0",
+    "e3535cd": "0.5.0",
+}
 """Versions by commit, the oldest first. Whoever makes a release adds it, and raises the version."""
 
 
