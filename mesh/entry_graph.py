@@ -61,17 +61,20 @@ def check_change(lookup: Lookup, entries: Iterable[Any], kind: str, name: str, e
     kinds = (*_CHAIN_KINDS, "proxy-defaults", "ingress-gateway", "service-intentions", "exported-services")
     if kind not in kinds:
         return
-    after = [other for other in entries if (kind_of(other), getattr(other, "name", "")) != (kind, name)]
-    if entry is not None:
-        after.append(entry)
 
     def lookup_after(wanted_kind: str, wanted_name: str) -> Any:
         return entry if (wanted_kind, wanted_name) == (kind, name) else lookup(wanted_kind, wanted_name)
 
+    if kind == "service-intentions":
+        check_protocols(lookup_after, (entry,), (name,))
+        return
+    after = [other for other in entries if (kind_of(other), getattr(other, "name", "")) != (kind, name)]
+    if entry is not None:
+        after.append(entry)
     if kind == "exported-services":
         check_exports(lookup_after, after, None, datacenter)
         return
-    if kind in ("service-intentions", "service-defaults"):
+    if kind == "service-defaults":
         check_protocols(lookup_after, after, (name,))
     elif kind == "proxy-defaults":
         # An intention may be wrong already, after a change of a service to which its own redirects. This is asked each
@@ -79,8 +82,6 @@ def check_change(lookup: Lookup, entries: Iterable[Any], kind: str, name: str, e
         check_protocols(lookup_after, after, {getattr(item, "name", "") for item in after})
         if common_protocol(lookup_after) == common_protocol(lookup):
             return  # Nothing else in them can make a chain invalid, and they touch every one there is.
-    if kind == "service-intentions":
-        return
     protocols: dict[str, str] = {}
     affected = _affected_services(kind, name, after)
     if kind in _CHAIN_KINDS:

@@ -1,5 +1,6 @@
 """Intention: reads intentions, and writes them to service-intentions entries."""
 
+from collections.abc import Iterable
 from typing import Any
 
 from mesh import intentions as logic
@@ -32,6 +33,11 @@ def all_intentions(store: Store, watch: Watch | None = None) -> tuple[list[Inten
     """Return all intentions in order, and the index to wait from."""
     entries, index = store.config_entries.list_kind(KIND, watch)
     return logic.intentions_of(entries), index
+
+
+def _intentions_to(store: Store, names: Iterable[str], watch: Watch | None) -> tuple[list[Intention], int]:
+    """Return what `all_intentions` does, but only those that can apply to calls to these services."""
+    return logic.intentions_of(store.config_entries.intentions_to(names, watch)), store.config_entries.index
 
 
 @read("Intention.List")
@@ -68,9 +74,9 @@ def _require_write(context: Context, token: str, destination: str) -> None:
 def get(context: Context, args: IntentionQueryRequest, watch: Watch | None) -> IndexedIntentions:
     """Return one intention, by ID or by its two names. Raises RpcError when there is none."""
     authz = authorizer(context, args.token)
-    intentions, index = all_intentions(context.fsm.store, watch)
     if args.exact is not None:
         exact = args.exact
+        intentions, index = _intentions_to(context.fsm.store, (exact.destination_name,), watch)
         if not _can_read(authz, exact):
             raise RpcError(PERMISSION_DENIED)
         matches = [
@@ -81,6 +87,10 @@ def get(context: Context, args: IntentionQueryRequest, watch: Watch | None) -> I
         ]
     else:
         _check_id(args.intention_id)
+        entries = context.fsm.store.config_entries
+        if watch is not None:
+            watch.track(("config", KIND))
+        intentions, index = logic.intentions_of(entries.intentions_with_id(args.intention_id)), entries.index
         matches = [intention for intention in intentions if intention.id == args.intention_id]
     if not matches:
         raise RpcError(INTENTION_NOT_FOUND)
@@ -102,11 +112,11 @@ def match(context: Context, args: IntentionQueryRequest, watch: Watch | None) ->
     authz = authorizer(context, args.token)
     for entry in args.match.entries or ():
         authz.require("intention", "read", entry.name)
-    intentions, index = all_intentions(context.fsm.store, watch)
-    select = logic.for_source if args.match.type == "source" else logic.for_destination
-    return IndexedIntentionMatches(
-        matches=[select(intentions, name.name) for name in args.match.entries or ()], index=index
-    )
+    store, names = context.fsm.store, [entry.name for entry in args.match.entries or ()]
+    by_source = args.match.type == "source"
+    intentions, index = all_intentions(store, watch) if by_source else _intentions_to(store, names, watch)
+    select = logic.for_source if by_source else logic.for_destination
+    return IndexedIntentionMatches(matches=[select(intentions, name) for name in names], index=index)
 
 
 @read("Intention.Check")
@@ -117,7 +127,7 @@ def check(context: Context, args: IntentionQueryRequest, watch: Watch | None) ->
         raise RpcError("Check must be specified on args")
     authz = authorizer(context, args.token)
     authz.require("service", "read", query.destination_name)
-    intentions, _ = all_intentions(context.fsm.store, watch)
+    intentions, _ = _intentions_to(context.fsm.store, (query.destination_name,), watch)
     relevant = logic.for_destination(intentions, query.destination_name)
     decision = logic.decide(
         relevant, query.source_name, query.destination_name, context.acl.settings.allows_connections
@@ -134,7 +144,7 @@ async def apply(context: Context, args: IntentionRequest) -> str:
     if intention.destination_name:
         _require_write(context, args.token, intention.destination_name)
     if args.op in ("update", "delete") and intention.id:  # The ID identifies it, whatever name the request has.
-        entries, _ = context.fsm.store.config_entries.list_kind(KIND)
+        entries = context.fsm.store.config_entries.intentions_with_id(intention.id)
         entry, _ = find(entries, intention.id, "modify" if args.op == "update" else "delete")
         _require_write(context, args.token, entry.name)
         if args.op == "update" and intention.destination_name != entry.name:

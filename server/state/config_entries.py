@@ -3,19 +3,21 @@
 The leader checks that an entry is consistent with the others, before the log (`server.endpoints.entry_changes`).
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Hashable, Iterable
 from hashlib import blake2b
 from typing import Any
 
 import msgspec
 
 from mesh.intention_changes import KIND, apply_change, skip_check
+from mesh.intentions import WILDCARD
 from model.codec import pack_builtins, to_wire
 from model.commands import Command, CommandType, Record
 from model.errors import RpcError
 from model.structs.api_gateway import BoundAPIGatewayConfigEntry
+from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.config_rpc import ConfigEntry, ConfigEntryRequest, kind_of
-from model.structs.intentions import IntentionRequest
+from model.structs.intentions import IntentionMutation, IntentionRequest
 from model.tables import Indexes, Journal, Table, Watch
 from server.state import earlier_rules
 from server.state.releases import Release
@@ -45,6 +47,15 @@ def with_hash(entry: ConfigEntry) -> ConfigEntry:
     return msgspec.structs.replace(entry, hash=content_hash(entry))
 
 
+def _intention_keys(entry: Any) -> list[Hashable]:
+    """Return what intentions are found by: their destination in lower case, their IDs, and whether they are many."""
+    if not isinstance(entry, ServiceIntentionsConfigEntry):
+        return []
+    sources = entry.sources or ()
+    ids = {source.legacy_id for source in sources} - {""}
+    return [("to", entry.name.lower()), ("many", len(sources) >= MANY_INTENTIONS), *ids]
+
+
 class ConfigEntries:
     """All configuration entries. `release` returns the release whose rules apply to entries without `judged_at`."""
 
@@ -59,7 +70,10 @@ class ConfigEntries:
         self.on_change: list[Callable[[int, str, str], None]] = []
         """Called with index, kind and name of an entry that was written or removed."""
         self.rows: Table[Any] = Table(
-            journal, lambda row: (kind_of(row), entry_name(row)), kind=lambda r: (kind_of(r),)
+            journal,
+            lambda row: (kind_of(row), entry_name(row)),
+            kind=lambda r: (kind_of(r),),
+            intention=_intention_keys,
         )
 
     def commands(self) -> list[Command]:
@@ -119,6 +133,22 @@ class ConfigEntries:
             watch.track(("config", kind) if kind else ("config",))
         return self.rows.find_by("kind", kind) if kind else self.rows.rows(), self._indexes.get(INDEX)
 
+    def intentions_to(self, names: Iterable[str], watch: Watch | None = None) -> list[ServiceIntentionsConfigEntry]:
+        """Return the entries with the intentions to some services, in any case of letters, and to all."""
+        folded = dict.fromkeys((WILDCARD, *(name.lower() for name in names)))
+        if watch is not None:
+            watch.track(*(("intentions", name) for name in folded))
+        return [entry for name in folded for entry in self.rows.find_by("intention", ("to", name))]
+
+    def intentions_with_id(self, identifier: str) -> list[ServiceIntentionsConfigEntry]:
+        """Return the entries that have an intention with this ID."""
+        return self.rows.find_by("intention", identifier)
+
+    def changed_by(self, change: IntentionMutation) -> list[ServiceIntentionsConfigEntry]:
+        """Return the entries that a change of an intention can be about, by name."""
+        entries = (*self.intentions_with_id(change.id), self.rows.get((KIND, change.destination.name)))
+        return sorted(filter(None, entries), key=entry_name)
+
     def apply(self, index: int, request: ConfigEntryRequest) -> bool:
         """Apply a command; return whether it took effect (a cas that does not match does not).
 
@@ -155,7 +185,7 @@ class ConfigEntries:
         if request.mutation is None:
             raise RpcError("intentions are written as changes of service-intentions entries")
         check = skip_check if request.judged_at else earlier_rules.check_intention
-        entry = apply_change(self.list_kind(KIND)[0], request.op, request.mutation, check)
+        entry = apply_change(self.changed_by(request.mutation), request.op, request.mutation, check)
         if entry is None:
             return None
         return ConfigEntryRequest("upsert" if entry.sources else "delete", request.datacenter, entry, request.judged_at)
@@ -167,7 +197,7 @@ class ConfigEntries:
         earlier_rules.check_change(self._release(), lookup, self.rows.rows(), kind, name, entry, datacenter)
 
     def _has_large_entry(self) -> bool:
-        return any(len(entry.sources or ()) >= MANY_INTENTIONS for entry in self.rows.find_by("kind", KIND))
+        return self.rows.exists_by("intention", ("many", True))
 
     def _prepare_change(self, request: IntentionRequest) -> None:
         """Prepare `change_intention` in a thread, while nothing else is written."""
@@ -207,5 +237,7 @@ class ConfigEntries:
     def _mark_changed(self, index: int, kind: str, name: str) -> None:
         self._indexes.set(index, INDEX)
         self._journal.touch(("config",), ("config", kind), ("config", kind, name))
+        if kind == KIND:
+            self._journal.touch(("intentions", name.lower()))
         for hook in self.on_change:
             hook(index, kind, name)
