@@ -2,6 +2,7 @@
 
 import signal
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -68,6 +69,11 @@ def assert_written(agent: Agent, load: Load) -> None:
     assert set(agent.json("GET", "/v1/kv/load/?keys&consistent")) >= set(load.written) != set()
 
 
+def count_waiting_reads(server: Agent) -> float:
+    gauges = server.json("GET", "/v1/agent/metrics")["Gauges"]
+    return sum(gauge["Value"] for gauge in gauges if gauge["Name"].endswith("rpc.queries_blocking"))
+
+
 def test_a_zone_is_lost_and_returns(fleet: Fleet, capsys: pytest.CaptureFixture[str]) -> None:
     for zone in "abc":
         fleet.start(f"{zone}1", bootstrap_expect=3, node_meta={"zone": zone})
@@ -104,6 +110,12 @@ def test_a_zone_is_lost_and_returns(fleet: Fleet, capsys: pytest.CaptureFixture[
     assert_written(client, load)
     key = max(load.written)
     replica.until(lambda: replica.request("GET", f"/v1/kv/{key}?raw&stale") == (200, load.written[key]))
+    index = replica.json("GET", f"/v1/kv/{key}")[0]["ModifyIndex"]
+    with ThreadPoolExecutor(1) as pool:
+        waiting = pool.submit(replica.request, "GET", f"/v1/kv/{key}?raw&index={index}&wait=1m")
+        replica.until(lambda: count_waiting_reads(replica) == 1)
+        assert client.request("PUT", f"/v1/kv/{key}", b"anew")[0] == 200
+        assert waiting.result() == (200, b"anew")
 
 
 def test_a_new_fleet_replaces_the_old_one(fleet: Fleet, capsys: pytest.CaptureFixture[str]) -> None:
