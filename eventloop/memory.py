@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import sys
 import time
 from typing import Any, Final
 
@@ -15,10 +16,10 @@ THRESHOLDS: Final = (3000, 2, 2)
 """New objects, looks at them, and looks at their survivors, before the next older ones are looked at. Lower than
 Python's own, so that no look takes long."""
 CHECK_INTERVAL: Final = 600.0
-"""Seconds between two counts of the frozen objects."""
+"""Seconds between two counts of the objects. The first comes when a program has its state and its clients."""
 GROWTH: Final = 2.0
-"""By how much they must have grown since all were looked at, or that is not done again. So an agent that grows pauses
-for it a few times in its life, and garbage takes no more memory than what is in use."""
+"""By how much they must have grown since then, or since all were looked at, for a look at all. So an agent that grows
+pauses for it a few times in its life, and garbage takes no more memory than what is in use."""
 BUSY: Final = 0.03
 """Seconds of CPU time after which new objects are looked at in any case."""
 LONG_LOOK: Final = 0.004
@@ -48,16 +49,17 @@ def _freeze_survivors(phase: str, info: dict[str, int]) -> None:
 
 
 async def keep_collecting() -> None:
-    """Collect the frozen objects, too, once a day if there are many more of them; never returns.
+    """Collect the frozen objects, too, if there are many more than there were; never returns.
 
     That is a pause of 0.1 s or more. It is for unforeseen garbage: what is created by the thousand leaves none.
     """
-    last_count = gc.get_freeze_count()
+    await asyncio.sleep(CHECK_INTERVAL)
+    last_count = sys.getallocatedblocks()  # `gc.get_freeze_count` would visit each.
     while True:
         await asyncio.sleep(CHECK_INTERVAL)
-        if gc.get_freeze_count() > GROWTH * last_count:
+        if sys.getallocatedblocks() > GROWTH * last_count:
             collect()
-            last_count = gc.get_freeze_count()
+            last_count = sys.getallocatedblocks()
 
 
 async def keep_young_few() -> None:

@@ -69,20 +69,27 @@ def test_old_garbage_goes_when_everything_is_looked_at() -> None:
     assert seen() is None
 
 
-async def test_old_garbage_goes_by_itself_once_there_is_much_of_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(memory, "CHECK_INTERVAL", 0.01)
-    collecting = asyncio.create_task(memory.keep_collecting())
-    await asyncio.sleep(0)  # It has counted what is there now.
+@pytest.mark.parametrize(("counts", "is_collected"), [((100, 150, 201), True), ((900, 1000, 1800), False)])
+async def test_old_garbage_goes_by_itself_once_the_program_has_doubled(
+    monkeypatch: pytest.MonkeyPatch, counts: tuple[int, ...], is_collected: bool
+) -> None:
+    """What it had after its first minutes counts: else each large server would pause soon after its start."""
     part = Part()
     seen = weakref.ref(part)
-    kept = [[number] for number in range(2 * gc.get_freeze_count())]
     gc.collect()
     del part
-    async with asyncio.timeout(60):
-        while seen() is not None:
-            await asyncio.sleep(0.01)
-    collecting.cancel()
-    assert len(kept) > 0
+    sizes, size = iter(counts), 1
+
+    async def grow(seconds: float) -> None:
+        nonlocal size
+        if not (size := next(sizes, 0)):
+            raise EOFError
+
+    monkeypatch.setattr(memory.asyncio, "sleep", grow)
+    monkeypatch.setattr(memory.sys, "getallocatedblocks", lambda: size)
+    with pytest.raises(EOFError):
+        await memory.keep_collecting()
+    assert (seen() is None) == is_collected
 
 
 async def test_new_objects_are_looked_at_although_as_many_old_ones_go(monkeypatch: pytest.MonkeyPatch) -> None:
