@@ -3,6 +3,7 @@
     cli/         the command line, a thin layer over the HTTP API
     lifecycle    starts and stops an agent
     agent        creates its parts; the other modules beside the packages support both
+    server_role  the parts that only a server has
     http/ dns/   the two interfaces
     proxies/     the configuration of this host's proxies
     watches/     the `watches` of the configuration

@@ -7,9 +7,9 @@ import random
 import ssl
 import time
 from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 from agent import config_reload, remote_exec
-from agent.bootstrap_entries import write_entries
 from agent.cluster.cache import Cache
 from agent.cluster.client import Client
 from agent.cluster.events import Event, Events
@@ -18,8 +18,7 @@ from agent.config.acl import check_policies
 from agent.config.settings import Config
 from agent.config.version import CONSUL_VERSION
 from agent.data_dir import DataDir
-from agent.delegates import create_delegate, to_snapshot_timing
-from agent.dns.grpc import dns_calls
+from agent.delegates import create_client
 from agent.dns.packet_cache import PacketCache
 from agent.dns.recursors import split_address
 from agent.dns.server import DnsServer
@@ -35,8 +34,8 @@ from agent.proxies.xds_server import ACCESS_LOG_METHOD, XdsServer
 from agent.proxies.xds_server import METHOD as ENVOYS
 from agent.remote_exec import RemoteExec
 from agent.security.access import TokenAccess, server_acl_settings
-from agent.security.auto_config import AutoConfigResult, StoredAutoConfig, auto_config_offer
-from agent.security.auto_encrypt import AgentCertificate, TlsManager, request_first_certificate, signing_offer
+from agent.security.auto_config import AutoConfigResult, StoredAutoConfig
+from agent.security.auto_encrypt import AgentCertificate, TlsManager, request_first_certificate
 from agent.security.leaf_certificates import LeafCertificates
 from agent.security.tls_contexts import check_tls_for_checks, grpc_context, rpc_rules
 from agent.security.tokens import AgentTokens, TokenCaller
@@ -61,9 +60,9 @@ from rpc.caller import Caller
 from rpc.grpc.server import Method
 from rpc.security import Security, TlsRules
 from server.acl.remote import RemoteTokens
-from server.endpoints.dataplane_grpc import fair_share
-from server.endpoints.public_calls import public_calls
-from server.server import Server
+
+if TYPE_CHECKING:
+    from agent.server_role import ServerRole
 
 log = logging.getLogger("lictor.agent")
 
@@ -103,8 +102,9 @@ class Agent:
         # Access to the cluster.
         self.security = Security(rpc_rules(config))
         self.tokens = tokens = AgentTokens(config.acl, data.path)
-        self.delegate = create_delegate(config, data, self.security, tokens)
-        self.server = server = self.delegate if isinstance(self.delegate, Server) else None
+        self.server_role = role = self._create_server_role() if config.server else None
+        self.server = server = role.server if role is not None else None
+        self.delegate = server if server is not None else create_client(config, data, self.security)
         self.agent_caller = TokenCaller(self.delegate, lambda: tokens.agent)
         self.default_caller = TokenCaller(self.delegate, lambda: tokens.default)
         self.as_dns = TokenCaller(self.delegate, lambda: tokens.dns)
@@ -151,27 +151,32 @@ class Agent:
             self.access,
             self.all_proxies.catalogued,
             self.local,
-            lambda: fair_share(server.fsm.store) if server is not None else math.inf,
+            role.fair_share if role is not None else lambda: math.inf,
         )
         self.proxy_inspector = ProxyInspector(
             self.delegate, config.node_name, self.proxies, self.all_proxies, self.envoys
         )
-        peers = server.peer_port if server is not None else None
         grpc_methods: dict[str, Method] = {
             ENVOYS: self.envoys.open_stream,
             PODS: lambda call: self.envoys.open_stream(call, PodProxiesStream),
             ACCESS_LOG_METHOD: self.envoys.open_access_log,
         }
-        if server is not None:
-            grpc_methods |= public_calls(server)
-            grpc_methods |= dns_calls(server, lambda: self.config, lambda: tokens.dns)
-        self.grpc = GrpcPorts({**grpc_methods, **(peers.handlers if peers is not None else {})}, peers)
+        if role is not None:
+            grpc_methods |= role.grpc_methods(lambda: self.config)
+        self.grpc = GrpcPorts(grpc_methods, server.peer_port if server is not None else None)
         self.watches = WatchRunner(self.http.ask)
         self.telemetry = TelemetryDriver(config.telemetry, self._update_gauges)
         tokens.on_change.append(self._on_tokens_change)
 
+    def _create_server_role(self) -> "ServerRole":
+        from agent.server_role import ServerRole
+
+        return ServerRole(self.config, self.data, self.security, self.tokens, self.tasks)
+
     def _update_gauges(self, metrics: Metrics) -> None:
-        update_agent_gauges(self.local, self.cache, self.delegate, self.security.rules, metrics)
+        update_agent_gauges(self.local, self.cache, self.delegate.gossip, self.security.rules, metrics)
+        if self.server_role is not None:
+            self.server_role.update_gauges(metrics)
         self.leafs.update_gauges(metrics)
         self.http.update_gauges(metrics)
 
@@ -295,11 +300,8 @@ class Agent:
         """Apply limits and the HTTPS context to new connections."""
         limits = config.limits
         self.security.handshake_timeout = limits.rpc_handshake_timeout
-        if self.server is not None:
-            self.server.auto_encrypt = signing_offer(config)
-            self.server.auto_config = auto_config_offer(config, self.server.gossip_key, self.server.join_addresses)
-            requests = config.request_limits
-            self.server.request_limits.configure(requests.mode, requests.read_rate, requests.write_rate)
+        if self.server_role is not None:
+            self.server_role.apply_limits(config)
         max_request_size = max(config.txn_max_req_len, config.kv_max_value_size)
         self.delegate.set_limits(max(0, limits.rpc_max_conns_per_client), limits.rpc_client_timeout, max_request_size)
         self.http.apply(limits, https)
@@ -363,20 +365,12 @@ class Agent:
         if config.acl.tokens != previous.acl.tokens:
             self.tokens.configure(config.acl)
         self.watches.reload(config.watches)
-        if isinstance(self.delegate, Server):
-            self.delegate.set_snapshot_timing(to_snapshot_timing(config.raft))
-        else:
+        if self.server_role is not None:
+            self.server_role.reload(config, previous)
+        if isinstance(self.delegate, Client):
             self.delegate.limit_calls(config.rpc_limit.rate, config.rpc_limit.burst)
         if config.node_meta != previous.node_meta:
             self.local.replace_node(self._compose_node())
-        if config.config_entries != previous.config_entries:
-            self.write_entries()
-
-    def write_entries(self) -> None:
-        """Write the configuration entries of the files to the cluster, if this is a server."""
-        if self.server is not None and self.config.config_entries:
-            task = write_entries(self.server, self.config.config_entries)
-            self.tasks.run("writing the configuration entries of the files", task)
 
 
 def _recursor_endpoints(config: Config) -> tuple[Endpoint, ...]:

@@ -13,7 +13,6 @@ from agent.config.settings import Config, ConfigError
 from model.durable import write_atomically
 from model.goerrors import go_text
 from server.raft.directory import raft_directory
-from server.raft.recovery import read_server_id
 
 log = logging.getLogger("lictor.agent")
 
@@ -87,13 +86,22 @@ def resolve_node_id(directory: Path, configured_id: str) -> str:
             return str(uuid.UUID(stored))
         except ValueError:
             raise ConfigError(f"{path} does not hold a node ID: {stored[:64]!r}") from None
-    raft_id = read_server_id(raft_directory(directory))
+    raft_id = _read_raft_id(directory)
     identifier = raft_id or configured_id or str(uuid.uuid4())
     if stored is not None:
         source = "that of its Raft state" if raft_id else "the configured one" if configured_id else "a new one"
         log.warning("%s is empty or incomplete: the node's ID is %s, %s", path, identifier, source)
     write_atomically(path, identifier.encode(), 0o644)
     return identifier
+
+
+def _read_raft_id(directory: Path) -> str:
+    """Return the ID in the Raft state, if there is one."""
+    if not (raft := raft_directory(directory)).exists():
+        return ""
+    from server.raft.recovery import read_server_id  # Client agents do without Raft's modules.
+
+    return read_server_id(raft)
 
 
 def derive_host_id() -> str:

@@ -1,27 +1,18 @@
 """The gauges of an agent, which are read at the end of each metrics interval."""
 
-import logging
-import math
 import time
 
 from agent.cluster.cache import Cache
-from agent.cluster.client import Client
 from agent.config.version import CONSUL_VERSION
 from agent.services.local_state import LocalState
 from agent.telemetry.logs import internal_errors
-from gossip.core import EventKind, MemberEvent, Status, UserEvent
-from gossip.driver import Event
+from gossip.core import EventKind, MemberEvent, UserEvent
+from gossip.driver import Event, Gossip
 from model.metrics import METRICS, Metrics
 from rpc.security import TlsRules
-from server.certificate_authority.roots import find_issuer
-from server.server import Server
-
-log = logging.getLogger("lictor.agent")
 
 
-def update_agent_gauges(
-    local: LocalState, cache: Cache, delegate: Server | Client, rules: TlsRules, metrics: Metrics
-) -> None:
+def update_agent_gauges(local: LocalState, cache: Cache, gossip: Gossip, rules: TlsRules, metrics: Metrics) -> None:
     """Set the gauges of an agent."""
     version, _, pre = CONSUL_VERSION.partition("-")
     metrics.set_gauge("version", 1.0, version=version, pre_release=pre)
@@ -29,69 +20,10 @@ def update_agent_gauges(
     metrics.set_gauge("agent.checks", float(len(local.checks)))
     metrics.set_gauge("agent.internal_errors", float(internal_errors.count))
     metrics.set_gauge("cache.entries_count", float(len(cache)))
-    metrics.set_gauge("memberlist.health.score", float(delegate.gossip.core.health_score), network="lan")
+    metrics.set_gauge("memberlist.health.score", float(gossip.core.health_score), network="lan")
     if rules.certificate_expiry:
         labels = {"datacenter": local.node.datacenter, "node": local.node.node}
         metrics.set_gauge("agent.tls.cert.expiry", float(round(rules.certificate_expiry - time.time())), **labels)
-    if isinstance(delegate, Server):
-        _update_server_gauges(delegate, metrics)
-
-
-def _update_server_gauges(server: Server, metrics: Metrics) -> None:
-    raft = server.raft
-    is_leader = raft.is_leader
-    store = server.fsm.store
-    metrics.set_gauge("server.isLeader", float(is_leader))
-    metrics.set_gauge("raft.peers", float(len(raft.servers)))
-    metrics.set_gauge("raft.applied_index", float(raft.applied_index))
-    metrics.set_gauge("raft.last_index", float(raft.last_index))
-    metrics.set_gauge("rpc.queries_blocking", float(store.watches.waiting_reads))
-    health = server.autopilot.health(server.config.node_id) if is_leader else None
-    metrics.set_gauge("autopilot.healthy", float(health.healthy) if health is not None else math.nan)
-    metrics.set_gauge(
-        "autopilot.failure_tolerance", float(health.failure_tolerance) if health is not None else math.nan
-    )
-    if is_leader:
-        _update_leader_gauges(server, metrics)
-
-
-def _update_leader_gauges(server: Server, metrics: Metrics) -> None:
-    """Set the gauges of the cluster, which only the leader reports."""
-    datacenter = server.datacenter
-    store = server.fsm.store
-    servers = sum(member.status is Status.ALIVE for member in server.lan_servers())
-    metrics.set_gauge("members.servers", float(servers), datacenter=datacenter)
-    metrics.set_gauge("members.clients", float(max(0, server.gossip.size - servers)), datacenter=datacenter)
-    catalog = store.catalog
-    for name, count in (
-        ("nodes", len(catalog.nodes)),
-        ("services", len(catalog.instances.index_values("name"))),
-        ("service_instances", len(catalog.instances)),
-        ("kv_entries", len(store.kv.entries)),
-    ):
-        metrics.set_gauge(f"state.{name}", float(count), datacenter=datacenter)
-    _update_peering_gauges(server, metrics)
-    metrics.set_gauge("session_ttl.active", float(len(server.session_timers)))
-    root = store.connect_ca.active_root()
-    if root is not None:
-        seconds_left = float(round(root.not_after.unix - time.time()))
-        metrics.set_gauge("mesh.active-root-ca.expiry", seconds_left)
-        issuer = find_issuer(root)
-        signing_seconds_left = (
-            seconds_left if issuer is None else float(round(issuer.not_valid_after_utc.timestamp() - time.time()))
-        )
-        metrics.set_gauge("mesh.active-signing-ca.expiry", signing_seconds_left)
-
-
-def _update_peering_gauges(server: Server, metrics: Metrics) -> None:
-    peerings, _ = server.fsm.store.peerings.list_all()
-    metrics.set_gauge("state.peerings", float(len(peerings)), datacenter=server.datacenter)
-    for peering in peerings:
-        status = server.peer_streams.get(peering.id)
-        labels = {"peer_id": peering.id, "peer_name": peering.name}
-        exported = len(status.exported_services or ()) if status is not None else 0
-        metrics.set_gauge("peering.exported_services", float(exported), **labels)
-        metrics.set_gauge("peering.healthy", float(status is not None), **labels)
 
 
 _MEMBER_COUNTERS = {

@@ -12,9 +12,8 @@ from pathlib import Path
 
 from agent import config_reload, data_dir
 from agent.agent import Agent
-from agent.bootstrap_entries import set_feature_gates
 from agent.cluster.coordinates import report_coordinates
-from agent.cluster.join import Join, Plan, find_primary_gateways, has_servers, join_pool, plans_of, stay_joined
+from agent.cluster.join import Join, Plan, has_servers, join_pool, plans_of, stay_joined
 from agent.config.definitions.services import DefinitionError
 from agent.config.load import list_config_paths, load_config
 from agent.config.settings import Config, ConfigError
@@ -213,13 +212,9 @@ def _start_tasks(agent: Agent, systemd: SystemdNotifier) -> None:
         tasks.keep("telling systemd that the agent is alive", systemd.notify_watchdog_forever)
     lan, wan = plans_of(config)
     tasks.run("joining the cluster", _join(agent, lan, delegate.join, systemd.notify_ready))
-    if agent.server is not None:
-        if (gateways := agent.server.gateway_transport) is not None:
-            tasks.run("finding gateways", find_primary_gateways(config.gossip, gateways.set_primary_gateways))
+    if agent.server_role is not None:
+        agent.server_role.start_tasks(config)
         tasks.run("joining the WAN pool", _join(agent, wan, delegate.join_wan))
-        if config.feature_gates:
-            tasks.run("setting the feature gates", set_feature_gates(agent.server, config.feature_gates))
-    agent.write_entries()
 
 
 async def _join(agent: Agent, plan: Plan, join: Join, on_join: Callable[[], None] = lambda: None) -> None:

@@ -2,7 +2,7 @@
 
 `obtain_auto_config` runs before the agent's parts are created, which depend on the configuration. It returns defaults
 for the agent's own settings, and the first certificate. Both are stored in the data directory, as the token is often
-valid for one start only. `auto_config_offer` returns the settings of the server side.
+valid for one start only. The servers' side is in `offers`.
 """
 
 import asyncio
@@ -10,7 +10,6 @@ import base64
 import logging
 import os
 import time
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -18,7 +17,7 @@ import msgspec
 
 from agent.cluster.join import discovered
 from agent.config.settings import Config, ConfigError
-from agent.config.tls import VERSIONS, to_current_version_name
+from agent.config.tls import to_current_version_name
 from agent.security.auto_encrypt import (
     INITIAL_TRUST_DOMAIN,
     InitialCertificate,
@@ -26,16 +25,10 @@ from agent.security.auto_encrypt import (
     certificate_request,
     server_address,
 )
-from agent.security.tls_contexts import configured_roots
 from model.codec import WireError, pack, unpack
 from model.durable import write_atomically
-from model.durations import SECOND, format_duration
 from model.goerrors import go_text
-from model.structs.acl import ACLAuthMethod
 from model.structs.auto_config import (
-    AutoConfigAcl,
-    AutoConfigEncryption,
-    AutoConfigGossip,
     AutoConfigRequest,
     AutoConfigResponse,
     AutoConfigSettings,
@@ -43,8 +36,6 @@ from model.structs.auto_config import (
 )
 from model.structs.connect import IndexedCARoots, IssuedCert
 from rpc.dialing import Dialer
-from server.acl.login.jwt_settings import JWT
-from server.endpoints.context import AutoConfigOffer
 
 log = logging.getLogger("lictor.agent.auto_config")
 
@@ -54,7 +45,7 @@ TOKEN_VARIABLE = "CONSUL_INTRO_TOKEN"
 MAX_TOKEN = 64 << 10
 TOKEN_INTERVAL = 5.0
 """Seconds between two attempts to read the file with the token."""
-AUTH_METHOD_NAME = "auto_config authorization"
+
 """The name of the JWT settings in logs; no auth method can have this name."""
 
 
@@ -266,54 +257,3 @@ def to_settings(config: AutoConfigSettings) -> dict[str, Any]:
 def _drop_empty(settings: dict[str, Any]) -> dict[str, Any]:
     cleaned = {key: _drop_empty(value) if isinstance(value, dict) else value for key, value in settings.items()}
     return {key: value for key, value in cleaned.items() if value not in ("", [], {})}
-
-
-def auto_config_offer(
-    config: Config, gossip_key: Callable[[], bytes], join_addresses: Callable[[], list[str]]
-) -> AutoConfigOffer | None:
-    """Return the settings with which a server handles `auto_config` requests; None if that is disabled.
-
-    `gossip_key` returns the key of the datacenter's pool (b"": none), `join_addresses` the addresses to join.
-    """
-    authorization = config.auto_config.authorization
-    if authorization is None:
-        return None
-    tls = config.tls.internal_rpc
-    acl = config.acl
-
-    def settings() -> AutoConfigSettings:
-        return AutoConfigSettings(
-            datacenter=config.datacenter,
-            primary_datacenter=config.primary_datacenter,
-            acl=AutoConfigAcl(
-                default_policy=acl.default_policy,
-                down_policy=acl.down_policy,
-                enable_key_list_policy=acl.enable_key_list_policy,
-                enable_token_persistence=acl.enable_token_persistence,
-                enabled=acl.enabled,
-                policy_ttl=_format_seconds(acl.policy_ttl),
-                role_ttl=_format_seconds(acl.role_ttl),
-                token_ttl=_format_seconds(acl.token_ttl),
-            ),
-            gossip=AutoConfigGossip(
-                encryption=AutoConfigEncryption(
-                    base64.b64encode(gossip_key()).decode(),
-                    config.gossip.lan.verify_incoming,
-                    config.gossip.lan.verify_outgoing,
-                ),
-                retry_join=join_addresses(),
-            ),
-            tls=AutoConfigTls(
-                cipher_suites=",".join(tls.cipher_suites),
-                min_version=VERSIONS[tls.min_version],
-                verify_outgoing=tls.verify_outgoing,
-                verify_server_hostname=config.tls.verify_server_hostname,
-            ),
-        )
-
-    method = ACLAuthMethod(name=AUTH_METHOD_NAME, type=JWT, config=authorization.settings)
-    return AutoConfigOffer(method, tuple(authorization.assertions), configured_roots(config), settings)
-
-
-def _format_seconds(seconds: float) -> str:
-    return format_duration(round(seconds * SECOND))

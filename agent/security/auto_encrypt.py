@@ -20,7 +20,6 @@ from agent.security.tls_contexts import (
     NO_CREDENTIALS,
     AutoTlsCredentials,
     auto_tls_context,
-    configured_roots,
     https_context,
     rpc_rules,
 )
@@ -36,7 +35,6 @@ from rpc.dialing import Dialer
 from rpc.follower import Follower
 from rpc.insecure import call_insecure
 from rpc.security import Security
-from server.endpoints.context import AutoEncryptOffer
 
 log = logging.getLogger("lictor.agent.auto_encrypt")
 
@@ -234,13 +232,6 @@ class TlsManager:
         self.credentials = given
         self._security.rules = rules
         self._use_https(https)
-
-
-def signing_offer(config: Config) -> AutoEncryptOffer | None:
-    """Return the settings for client agents that request a certificate; None if that is disabled."""
-    if not config.auto_encrypt.allow_tls:
-        return None
-    return AutoEncryptOffer(configured_roots(config), config.tls.verify_server_hostname)
 
 
 async def follow_roots(caller: Caller, datacenter: str, take: OnCredentials) -> None:

@@ -3,7 +3,7 @@
 import contextlib
 from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache, partial
-from typing import NamedTuple, Protocol
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from eventloop.offload import Unanswered, run_or_offload
 from model.acl.decisions import RuleEvaluator
@@ -17,7 +17,9 @@ from model.gotext import go_quote
 from model.structs.acl import ACLPolicy, ACLReplicationStatus, ACLRole, ACLToken
 from server.acl.settings import AclSettings
 from server.state.acl import Acl, is_expired
-from server.state.store import Store
+
+if TYPE_CHECKING:  # Client agents resolve tokens, too, and have no state.
+    from server.state.store import Store
 
 _MAX_CACHED_TOKENS = 4096
 """Limit of the cached authorizers, which the next change of the ACL tables discards."""
@@ -143,7 +145,7 @@ class Resolver:
         self,
         settings: AclSettings,
         datacenter: str,
-        store: Callable[[], Store],
+        store: Callable[[], "Store"],
         now: Callable[[], int],
         replication_secret: Callable[[], str] = lambda: "",
         remote_tokens: RemoteTokenSource | None = None,

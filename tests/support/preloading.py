@@ -27,7 +27,14 @@ _libc = ctypes.CDLL(None)
 
 def serve(orders: socket.socket) -> None:
     """Fork a process for each connection, and for each listener with its caller, that arrives at a socket."""
-    for module in ("agent.cli.run", "agent.cli.server", "agent.lifecycle", "server.raft.engine", "uvloop"):
+    for module in (
+        "agent.cli.run",
+        "agent.cli.server",
+        "agent.lifecycle",
+        "agent.server_role",
+        "server.raft.engine",
+        "uvloop",
+    ):
         importlib.import_module(module)
     load_http_server()
     gc.freeze()

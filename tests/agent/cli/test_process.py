@@ -75,3 +75,10 @@ def test_internal_errors_are_one_line(monkeypatch: pytest.MonkeyPatch, capsys: p
     monkeypatch.setenv(TRACEBACK_VARIABLE, "1")
     with pytest.raises(KeyError):
         run_here(["keygen"])
+
+
+def test_a_client_agent_does_without_the_modules_of_servers() -> None:
+    done = run(f"{sys.executable} -X importtime -c 'import agent.cli.server, agent.lifecycle'")
+    imported = {line.rpartition(b"|")[2].strip().decode() for line in done.stderr.splitlines()}
+    assert "agent.agent" in imported
+    assert not imported & {"server.endpoints", "server.raft.log", "server.state.store"}

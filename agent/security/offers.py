@@ -1,0 +1,79 @@
+"""What a server offers to client agents that come with `auto_encrypt` or `auto_config`."""
+
+import base64
+from collections.abc import Callable
+
+from agent.config.settings import Config
+from agent.config.tls import VERSIONS
+from agent.security.tls_contexts import configured_roots
+from model.durations import SECOND, format_duration
+from model.structs.acl import ACLAuthMethod
+from model.structs.auto_config import (
+    AutoConfigAcl,
+    AutoConfigEncryption,
+    AutoConfigGossip,
+    AutoConfigSettings,
+    AutoConfigTls,
+)
+from server.acl.login.jwt_settings import JWT
+from server.endpoints.context import AutoConfigOffer, AutoEncryptOffer
+
+AUTH_METHOD_NAME = "auto_config authorization"
+
+
+def signing_offer(config: Config) -> AutoEncryptOffer | None:
+    """Return the settings for client agents that request a certificate; None if that is disabled."""
+    if not config.auto_encrypt.allow_tls:
+        return None
+    return AutoEncryptOffer(configured_roots(config), config.tls.verify_server_hostname)
+
+
+def auto_config_offer(
+    config: Config, gossip_key: Callable[[], bytes], join_addresses: Callable[[], list[str]]
+) -> AutoConfigOffer | None:
+    """Return the settings with which a server handles `auto_config` requests; None if that is disabled.
+
+    `gossip_key` returns the key of the datacenter's pool (b"": none), `join_addresses` the addresses to join.
+    """
+    authorization = config.auto_config.authorization
+    if authorization is None:
+        return None
+    tls = config.tls.internal_rpc
+    acl = config.acl
+
+    def settings() -> AutoConfigSettings:
+        return AutoConfigSettings(
+            datacenter=config.datacenter,
+            primary_datacenter=config.primary_datacenter,
+            acl=AutoConfigAcl(
+                default_policy=acl.default_policy,
+                down_policy=acl.down_policy,
+                enable_key_list_policy=acl.enable_key_list_policy,
+                enable_token_persistence=acl.enable_token_persistence,
+                enabled=acl.enabled,
+                policy_ttl=_format_seconds(acl.policy_ttl),
+                role_ttl=_format_seconds(acl.role_ttl),
+                token_ttl=_format_seconds(acl.token_ttl),
+            ),
+            gossip=AutoConfigGossip(
+                encryption=AutoConfigEncryption(
+                    base64.b64encode(gossip_key()).decode(),
+                    config.gossip.lan.verify_incoming,
+                    config.gossip.lan.verify_outgoing,
+                ),
+                retry_join=join_addresses(),
+            ),
+            tls=AutoConfigTls(
+                cipher_suites=",".join(tls.cipher_suites),
+                min_version=VERSIONS[tls.min_version],
+                verify_outgoing=tls.verify_outgoing,
+                verify_server_hostname=config.tls.verify_server_hostname,
+            ),
+        )
+
+    method = ACLAuthMethod(name=AUTH_METHOD_NAME, type=JWT, config=authorization.settings)
+    return AutoConfigOffer(method, tuple(authorization.assertions), configured_roots(config), settings)
+
+
+def _format_seconds(seconds: float) -> str:
+    return format_duration(round(seconds * SECOND))

@@ -1,0 +1,135 @@
+"""All that an agent has because it is a server. A client agent does not import it, which saves it 8 MB."""
+
+from collections.abc import Callable
+
+import msgspec
+
+from agent.bootstrap_entries import set_feature_gates, write_entries
+from agent.cluster.join import find_primary_gateways
+from agent.config.settings import Config, RaftLimits
+from agent.data_dir import DataDir
+from agent.delegates import BUILD
+from agent.dns.grpc import dns_calls
+from agent.security.access import server_acl_settings
+from agent.security.offers import auto_config_offer, signing_offer
+from agent.security.tokens import AgentTokens
+from agent.server_gauges import update_server_gauges
+from eventloop.tasks import Tasks
+from model.metrics import Metrics
+from rpc.grpc.server import Method
+from rpc.security import Security
+from server.endpoints.context import Limits
+from server.endpoints.dataplane_grpc import fair_share
+from server.endpoints.public_calls import public_calls
+from server.server import Server
+from server.server_config import ServerConfig, SnapshotTiming
+
+
+class ServerRole:
+    """A server, and what the agent does for it."""
+
+    def __init__(self, config: Config, data: DataDir, security: Security, tokens: AgentTokens, tasks: Tasks) -> None:
+        self.server = _create_server(config, data, security, tokens)
+        self._tokens = tokens
+        self._tasks = tasks
+
+    def grpc_methods(self, config: Callable[[], Config]) -> dict[str, Method]:
+        """Return the methods for dataplanes and peers, by name."""
+        server = self.server
+        return public_calls(server) | dns_calls(server, config, lambda: self._tokens.dns) | server.peer_port.handlers
+
+    def fair_share(self) -> float:
+        """Return how many streams of proxies this server should have at most."""
+        return fair_share(self.server.fsm.store)
+
+    def update_gauges(self, metrics: Metrics) -> None:
+        """Set the gauges of the server."""
+        update_server_gauges(self.server, metrics)
+
+    def apply_limits(self, config: Config) -> None:
+        """Apply the limits of requests, and what client agents are offered."""
+        server, requests = self.server, config.request_limits
+        server.auto_encrypt = signing_offer(config)
+        server.auto_config = auto_config_offer(config, server.gossip_key, server.join_addresses)
+        server.request_limits.configure(requests.mode, requests.read_rate, requests.write_rate)
+
+    def reload(self, config: Config, previous: Config) -> None:
+        """Apply the other settings that can change at run time."""
+        self.server.set_snapshot_timing(_to_snapshot_timing(config.raft))
+        if config.config_entries != previous.config_entries:
+            self._write_entries(config)
+
+    def start_tasks(self, config: Config) -> None:
+        """Begin to look for the primary datacenter's gateways, and to write what the files say to the cluster."""
+        if (gateways := self.server.gateway_transport) is not None:
+            self._tasks.run("finding gateways", find_primary_gateways(config.gossip, gateways.set_primary_gateways))
+        if config.feature_gates:
+            self._tasks.run("setting the feature gates", set_feature_gates(self.server, config.feature_gates))
+        self._write_entries(config)
+
+    def _write_entries(self, config: Config) -> None:
+        if config.config_entries:
+            task = write_entries(self.server, config.config_entries)
+            self._tasks.run("writing the configuration entries of the files", task)
+
+
+def _create_server(config: Config, data: DataDir, security: Security, tokens: AgentTokens) -> Server:
+    return Server(
+        ServerConfig(
+            node_name=config.node_name,
+            node_id=data.node_id,
+            datacenter=config.datacenter,
+            domain=config.domain,
+            build=BUILD,
+            bind=config.bind_addr,
+            advertise=config.advertise_addr,
+            rpc_port=config.ports.server,
+            gossip_port=config.ports.serf_lan,
+            wan_port=config.ports.serf_wan,
+            lan=config.gossip.lan,
+            wan=config.gossip.wan,
+            data_dir=data.path,
+            use_consul_data=config.use_consul_data,
+            bootstrap=config.bootstrap,
+            bootstrap_expect=config.bootstrap_expect,
+            raft_multiplier=config.raft_multiplier,
+            lease_reads=config.lease_reads,
+            snapshots=_to_snapshot_timing(config.raft),
+            fast=config.dev,
+            limits=Limits(
+                config.default_query_time, config.max_query_time, config.rpc_hold_timeout, config.session_ttl_min
+            ),
+            connect_enabled=config.connect_enabled,
+            peering_enabled=config.peering_enabled,
+            wan_by_gateways=config.gossip.by_gateways,
+            ca_provider=config.ca_provider,
+            ca_config=config.ca_config,
+            autopilot=config.autopilot,
+            extra_tags=_extra_tags(config, security),
+            security=security,
+            acl=server_acl_settings(config.acl, config.primary_datacenter, data.path),
+            replication_secret=lambda: tokens.replication,
+        )
+    )
+
+
+def _to_snapshot_timing(limits: RaftLimits) -> SnapshotTiming:
+    """Convert the limits of Raft's snapshots to a server's settings."""
+    return SnapshotTiming(*msgspec.structs.astuple(limits))
+
+
+def _extra_tags(config: Config, security: Security) -> dict[str, str]:
+    """Return a server's additional gossip tags, mainly its gRPC ports."""
+    ports = config.ports
+    tags = {}
+    if ports.grpc > 0:
+        tags["grpc_port"] = str(ports.grpc)
+    if ports.grpc_tls > 0:
+        tags["grpc_tls_port"] = str(ports.grpc_tls)
+    if security.rules.accept is not None:
+        tags["use_tls"] = "1"
+    if config.acl.enabled:
+        tags["acls"] = "1"
+    if config.read_replica:
+        tags["read_replica"] = tags["nonvoter"] = "1"
+    return tags
