@@ -251,9 +251,10 @@ class EtcdCluster(Cluster):
     name = "etcd"
     program = os.environ.get("ETCD") or shutil.which("etcd") or ""
 
-    def __init__(self, members: int = 3) -> None:
+    def __init__(self, members: int = 3, flags: tuple[str, ...] = ()) -> None:
         super().__init__(members)
         self.peers = free_ports(members)
+        self._flags = flags
 
     @classmethod
     def installed(cls) -> bool:
@@ -274,7 +275,7 @@ class EtcdCluster(Cluster):
             *("--listen-client-urls", client, "--advertise-client-urls", client),
             *("--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer),
             *("--initial-cluster", cluster, "--initial-cluster-state", "new", "--logger", "zap"),
-            *("--log-level", "error"),
+            *("--log-level", "error", *self._flags),
         ]
 
     def put(self, key: str, value: bytes) -> bytes:

@@ -5,7 +5,9 @@ event loop that a 1 ms ticker sees while `RaftNode.snapshot` runs beside it in t
 """
 
 import asyncio
+import base64
 import itertools
+import json
 import tempfile
 import time
 from collections.abc import Coroutine
@@ -14,6 +16,7 @@ from typing import Any
 
 from benchmarks.clusters import Cluster, EtcdCluster, LictorCluster, eventually, request, running, value_of
 from benchmarks.data_folder import add_log_entries, make_snapshot, puts
+from benchmarks.grpc_load import PutClient, put_request
 from benchmarks.http_load import load
 from benchmarks.measure import Figure, percentile, resident_bytes
 from server.fsm import Fsm
@@ -22,6 +25,7 @@ from server.raft.engine_host import EmbeddedEngine
 from server.raft.node_config import RaftConfig, Server
 
 KEYS = 100_000
+LOG_KEYS = 10_000
 MB = 1_000_000
 
 
@@ -56,7 +60,25 @@ def _seconds_to_answer(cluster: LictorCluster, key: str, seconds: float) -> floa
     return time.perf_counter() - begin
 
 
-def _restarts(entries: int, snapshot_bytes: int) -> list[Figure]:
+async def _restart_of_etcd(entries: int) -> float:
+    """Write to an etcd that takes no snapshot, and return the seconds from its next start to a linearizable read."""
+    numbers, body = itertools.count(), json.dumps({"key": base64.b64encode(b"bench/0").decode()}).encode()
+
+    def next_request() -> bytes:
+        number = next(numbers)
+        return put_request(f"bench/{number % LOG_KEYS}", value_of(number))
+
+    with running(EtcdCluster(1, ("--snapshot-count", str(2 * entries)))) as cluster:
+        await load(cluster.http, next_request, entries, 256, PutClient)
+        cluster.stop(0)
+        begin = time.perf_counter()
+        cluster.start(0)
+        eventually(lambda: b"kvs" in request(cluster.http[0], "POST", "/v3/kv/range", body)[1], "etcd to answer", 300)
+        return time.perf_counter() - begin
+
+
+async def _restarts(entries: int, snapshot_bytes: int) -> list[Figure]:
+    theirs = await _restart_of_etcd(entries) if EtcdCluster.installed() else None
     figures = []
     cluster = LictorCluster(1)
     try:
@@ -66,9 +88,9 @@ def _restarts(entries: int, snapshot_bytes: int) -> list[Figure]:
         cluster.stop(0)
         figures.append(Figure("restart with nothing in the log", _seconds_to_answer(cluster, "bench/0", 60), "s"))
         cluster.stop(0)
-        add_log_entries(cluster.data(0), entries, keys=10_000)
-        last = f"bench/{(entries - 1) % 10_000}"
-        figures.append(Figure(f"restart with {entries:,} log entries", _seconds_to_answer(cluster, last, 300), "s"))
+        add_log_entries(cluster.data(0), entries, keys=LOG_KEYS)
+        ours = _seconds_to_answer(cluster, f"bench/{(entries - 1) % LOG_KEYS}", 300)
+        figures.append(Figure(f"restart with {entries:,} log entries", ours, "s", theirs, "etcd", "at most etcd's"))
     finally:
         cluster.close()
     cluster = LictorCluster(1)
@@ -128,6 +150,6 @@ async def _lateness(work: Coroutine[Any, Any, None]) -> list[float]:
 async def run(full: bool) -> list[Figure]:
     """Memory, restarts, pauses; `full` takes a log of 1,000,000 entries and a snapshot of 500 MB."""
     figures = [await _memory()]
-    figures += _restarts(1_000_000 if full else 200_000, 500 * MB if full else 100 * MB)
+    figures += await _restarts(1_000_000 if full else 200_000, 500 * MB if full else 100 * MB)
     figures += await pauses(1_000_000 if full else 200_000)
     return figures
