@@ -11,6 +11,16 @@ from typing import Any
 
 from eventloop.supervisor import supervise
 
+MAX_VISITED = 5000
+"""Tasks up to which `count_tasks` looks at each, for a microsecond."""
+
+
+def count_tasks() -> int:
+    """Return the number of the process's tasks; of thousands, also those that have ended and are still referred to."""
+    # Before Python 3.14, the only public way goes through all of them in Python.
+    known = sum(len(getattr(asyncio.tasks, name, ())) for name in ("_all_tasks", "_scheduled_tasks"))
+    return known if known > MAX_VISITED else len(asyncio.all_tasks())
+
 
 class Tasks:
     """The background tasks of one owner, which end with it; failures go to `log`."""

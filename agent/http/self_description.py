@@ -1,6 +1,5 @@
 """An agent's description of itself: identity, configuration and statistics."""
 
-import asyncio
 import os
 import platform
 from typing import Any
@@ -10,6 +9,7 @@ from agent.config.version import CONSUL_VERSION, VERSION
 from agent.http.context import AgentContext
 from agent.http.debug_config import debug_config
 from agent.telemetry.logs import internal_errors
+from eventloop.tasks import count_tasks
 from gossip.core import Member
 from model.codec import Wire
 from model.gojson import to_json
@@ -92,7 +92,7 @@ def stats(agent: AgentContext) -> dict[str, dict[str, str]]:
         "runtime": {
             "arch": platform.machine(),
             "cpu_count": str(os.cpu_count()),
-            "goroutines": str(len(asyncio.all_tasks())),
+            "goroutines": str(count_tasks()),
             "os": platform.system().lower(),
             "version": f"python{platform.python_version()}",
         },

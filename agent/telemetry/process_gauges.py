@@ -1,11 +1,11 @@
 """Gauges of the agent's process: memory, tasks, garbage collections."""
 
-import asyncio
 import gc
 import logging
 import os
 from pathlib import Path
 
+from eventloop.tasks import count_tasks
 from model.metrics import Metrics
 
 log = logging.getLogger("lictor.agent")
@@ -21,5 +21,5 @@ def update_process_gauges(metrics: Metrics) -> None:
         metrics.set_gauge("runtime.sys_bytes", float(virtual) * _PAGE_SIZE)
     except (OSError, ValueError):  # No /proc, or one of another process namespace.
         log.debug("cannot read the memory usage from /proc/self/statm")
-    metrics.set_gauge("runtime.num_goroutines", float(len(asyncio.all_tasks())))
+    metrics.set_gauge("runtime.num_goroutines", float(count_tasks()))
     metrics.set_gauge("runtime.total_gc_runs", float(sum(generation["collections"] for generation in gc.get_stats())))

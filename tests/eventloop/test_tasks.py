@@ -2,10 +2,11 @@
 
 import asyncio
 import logging
+import sys
 
 import pytest
 
-from eventloop import supervisor
+from eventloop import supervisor, tasks
 from eventloop.tasks import Tasks
 
 log = logging.getLogger("lictor.test")
@@ -81,3 +82,16 @@ async def test_a_task_may_close_its_own_group() -> None:
     own.run("closing", last())
     async with asyncio.timeout(60):
         await closed.wait()
+
+
+async def test_thousands_of_tasks_are_counted_without_a_look_at_each(monkeypatch: pytest.MonkeyPatch) -> None:
+    own, before = Tasks(log), tasks.count_tasks()
+    for _ in range(20):
+        own.keep("waiting", asyncio.Event().wait)
+    assert tasks.count_tasks() == before + 20
+    monkeypatch.setattr(tasks, "MAX_VISITED", 10)
+    if sys.version_info < (3, 14):
+        monkeypatch.setattr(asyncio, "all_tasks", None)
+    assert tasks.count_tasks() >= before + 20
+    monkeypatch.undo()
+    await own.close()
