@@ -6,7 +6,7 @@ touched one of them is finished, the watch fires. Other changes do not wake it.
 """
 
 import asyncio
-from collections.abc import Callable, Hashable, Iterable, Iterator
+from collections.abc import Callable, Container, Hashable, Iterable, Iterator
 from typing import Any, Generic, TypeVar
 from weakref import WeakValueDictionary
 
@@ -299,6 +299,10 @@ class Table(Generic[Row]):
     def exists_by(self, index: str, value: Hashable) -> bool:
         """Return whether an index has rows with a value."""
         return value in self._indexes[index]
+
+    def index(self, index: str) -> Container[Hashable]:
+        """Return the values of an index, to ask whether one is among them."""
+        return self._indexes[index]
 
     def index_values(self, index: str) -> list[Any]:
         """Return all values of an index."""

@@ -174,7 +174,7 @@ async def create_token(context: Context, token: ACLToken, from_login: bool = Fal
     token = msgspec.structs.replace(
         token,
         accessor_id=accessor or generate_id(context, acl.tokens),
-        secret_id=secret or generate_id(context, acl.tokens.index_values("secret")),
+        secret_id=secret or generate_id(context, acl.tokens.index("secret")),
         create_time=GoTime.from_unix_nanoseconds(now),
     )
     stored = await _store(context, msgspec.structs.replace(_with_expiration(context, token, now), modify_index=0))
@@ -350,7 +350,7 @@ async def bootstrap(context: Context, args: ACLInitialTokenBootstrapRequest) -> 
     reset_index = _consume_reset_index(context) if last_index else 0
     if last_index and not reset_index:
         raise RpcError(f"{BOOTSTRAP_NOT_ALLOWED} (reset index: {last_index})")
-    secret = custom_secret or generate_id(context, acl.tokens.index_values("secret"))
+    secret = custom_secret or generate_id(context, acl.tokens.index("secret"))
     token = management_token(context.uuid(), secret, _BOOTSTRAP_TOKEN, context.now_nanoseconds())
     created = await propose(
         context, CommandType.ACL_BOOTSTRAP, ACLTokenBootstrapRequest(token=token, reset_index=reset_index)

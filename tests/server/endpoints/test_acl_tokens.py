@@ -255,3 +255,12 @@ async def test_names_in_rules_of_identities_cannot_break_out() -> None:
         fields = {"service_identities": [ACLServiceIdentity(service_name=name)]}
         assert "Service identity" in await refusal(set_token(server, **fields))
     assert json.dumps([row.description for row in server.store.acl.all_tokens()[0]]).count("Token") == 2
+
+
+async def test_a_new_token_costs_the_same_among_many(monkeypatch: pytest.MonkeyPatch) -> None:
+    server, charges = await acl_server(), list[float]()
+    for _ in range(50):
+        await set_token(server)
+    monkeypatch.setattr("model.tables.charge", charges.append)
+    await set_token(server)
+    assert sum(charges) < 50
