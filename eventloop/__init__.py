@@ -3,6 +3,7 @@
     offload    answers a question about the state on the loop, or in a child process when it is long (`model.budget`)
     child      the forked process that answers a long one
     fairness   lets short work that is due at the same moment take turns
+    retries    lets calls that wait for the same thing try less often, the more they are
     task_group thousands of tasks that begin and end together
     watchdog   reports code that blocks the loop
     memory     garbage collection, and the release of large lists

@@ -11,6 +11,7 @@ from typing import IO, Any
 
 from agent.cluster.stale_reads import StaleReads
 from eventloop.offload import run_or_offload
+from eventloop.retries import pause_before_retry
 from gossip.consul import check_admission, client_tags, parse_server
 from gossip.core import LAN, LOCAL, EventKind, Member, MemberEvent, Status
 from gossip.driver import Event, Gossip, JoinError
@@ -174,7 +175,7 @@ class Client:
                 if loop.time() >= deadline or not is_retryable(error, is_read):
                     raise _to_rpc_error(error) from None
                 args = reset_index(args, error)
-            await asyncio.sleep(hold / 16 * random.random())
+            await pause_before_retry(hold / 16 * random.random(), deadline - loop.time())
 
     async def _stale_call(self, method: str, args: Query, finish: Finish | None) -> Any:
         """Make a read that any server may answer, or return the last reply when none can. Raises RpcError."""

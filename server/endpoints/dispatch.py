@@ -1,6 +1,5 @@
 """Dispatch calls to endpoints: here, on the leader, or in another datacenter."""
 
-import asyncio
 import importlib
 import time
 from collections.abc import Coroutine
@@ -9,6 +8,7 @@ from typing import Any
 import msgspec
 
 from eventloop.offload import run_or_offload
+from eventloop.retries import pause_before_retry
 from model.codec import Wire
 from model.errors import CONNECT_NOT_ENABLED, NO_LEADER, NO_PATH_TO_DATACENTER, UNKNOWN_METHOD, RpcError
 from model.load import USAGE
@@ -211,7 +211,7 @@ async def _is_current(context: Context) -> bool:
     while not raft.has_caught_up:
         if not raft.applied_index or raft.leader is not None:
             return False
-        await asyncio.sleep(0.02)
+        await pause_before_retry(0.02)
     return True
 
 
@@ -265,9 +265,9 @@ async def _run_on_leader(
             except ConnectionError as error:
                 if method not in READS:
                     raise RpcError(f"rpc error making call: {error}") from None
-        if time.monotonic() >= deadline:
+        if (time_left := deadline - time.monotonic()) <= 0:
             raise RpcError(NO_LEADER)
-        await asyncio.sleep(context.limits.hold_timeout / 64 * (0.5 + context.random()))
+        await pause_before_retry(context.limits.hold_timeout / 64 * (0.5 + context.random()), time_left)
 
 
 async def _execute_read(context: Context, method: str, args: Wire, finish: Finish | None) -> Any:

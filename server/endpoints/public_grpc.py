@@ -9,6 +9,7 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from eventloop.fairness import checkpoint
+from eventloop.retries import pause_before_retry
 from model.acl.topics import RIGHTS_TOPIC, token_topic
 from model.errors import (
     ACL_NOT_FOUND,
@@ -65,7 +66,7 @@ async def require_current(context: Context, name: str) -> None:
     try:
         async with asyncio.timeout(context.limits.hold_timeout):
             while not (context.raft.has_caught_up and context.acl.ready):
-                await asyncio.sleep(0.05)
+                await pause_before_retry(0.05)
     except TimeoutError:
         raise RpcError(NO_LEADER) from None
 
@@ -99,4 +100,4 @@ async def read_settled(context: Context, token: str, read: Callable[[Authorizer]
             missing = error.contains(ACL_NOT_FOUND) if isinstance(error, RpcError) else error.code is Code.NOT_FOUND
             if not missing or context.raft.is_leader or loop.time() >= deadline:
                 raise
-        await asyncio.sleep(0.05)
+        await pause_before_retry(0.05, deadline - loop.time())
