@@ -5,6 +5,7 @@ that home-made authorities sign need not have every extension that RFC 5280 want
 ciphers of TLS 1.2 are supported. Python's own defaults refuse all three, each version of it more.
 """
 
+import functools
 import ssl
 from collections.abc import Sequence
 from pathlib import Path
@@ -61,7 +62,17 @@ def trusting_context(ca_file: str = "", ca_path: str = "", pem: str = "") -> ssl
 
 def can_choose_groups(groups: Sequence[str]) -> bool:
     """Return whether this Python can limit the key exchange to some groups: before 3.15 only to a single, older one."""
-    return hasattr(ssl.SSLContext, "set_groups") or (len(groups) == 1 and groups[0] in _CURVES)
+    return hasattr(ssl.SSLContext, "set_groups") or (len(groups) == 1 and _can_choose_curve(groups[0]))
+
+
+@functools.cache
+def _can_choose_curve(group: str) -> bool:
+    """Return whether a group can be the only one. Some builds refuse X25519, such as that of Debian 12."""
+    try:
+        server_context().set_ecdh_curve(_CURVES[group])
+    except (KeyError, ValueError, ssl.SSLError):
+        return False
+    return True
 
 
 def choose_groups(context: ssl.SSLContext, groups: Sequence[str]) -> None:

@@ -60,7 +60,8 @@ def find_ignored_groups(config: Config) -> list[str]:
     """Return a warning for every interface whose key exchange this Python cannot limit."""
     interfaces = {"grpc": config.tls.grpc, "https": config.tls.https, "internal_rpc": config.tls.internal_rpc}
     return [
-        f"tls_ecdh_curves has no effect on tls.{name}: before Python 3.15 it can only be one group, and not {HYBRID}; "
+        f"tls_ecdh_curves has no effect on tls.{name}: before Python 3.15 it can only be one group, and not "
+        f"{HYBRID if can_choose_groups(['X25519']) else f'{HYBRID} or X25519'}; "
         f"{ssl.OPENSSL_VERSION} uses its defaults"
         for name, interface in interfaces.items()
         if interface.groups and not can_choose_groups(interface.groups)

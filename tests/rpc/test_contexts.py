@@ -173,7 +173,7 @@ def test_nobody_else_makes_contexts() -> None:
     assert found == []
 
 
-@pytest.mark.parametrize(("accepted", "offered", "agree"), [("X25519", "X25519", True), ("P-384", "X25519", False)])
+@pytest.mark.parametrize(("accepted", "offered", "agree"), [("P-384", "P-384", True), ("P-384", "P-256", False)])
 def test_the_key_exchange_is_limited_to_a_group(accepted: str, offered: str, agree: bool, tmp_path: Path) -> None:
     signed = sign("server")
     key = signed.key.private_bytes(
@@ -203,4 +203,5 @@ def test_a_python_without_a_choice_leaves_the_groups_to_openssl() -> None:
     hybrid_first = ["X25519MLKEM768", "X25519"]
     if not can_choose_groups(hybrid_first):  # Others may fail here, for want of a newer OpenSSL.
         choose_groups(client_context(), hybrid_first)
+    choose_groups(client_context(), ["X25519"])
     assert can_choose_groups(["P-256"])
