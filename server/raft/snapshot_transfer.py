@@ -25,6 +25,8 @@ CHUNK_BYTES: Final = 1 << 20
 """Bytes of state in a message."""
 ACK_TIMEOUT: Final = 30.0
 """Seconds to wait for the acknowledgement of a chunk."""
+REFUSAL_PAUSE: Final = 1.0
+"""Seconds before the next attempt: a full disk stays full for a while."""
 MAX_SNAPSHOT_BYTES: Final = 16 << 30
 """Bytes of the largest snapshot that is accepted."""
 
@@ -66,6 +68,7 @@ class SnapshotSender:
                 ack = await reply
             if ack.refused:
                 log.warning("a server refused the snapshot: server=%s error=%s", peer, ack.refused)
+                await asyncio.sleep(REFUSAL_PAUSE)
                 return False
             offset = ack.offset
             if offset >= snapshot.size:

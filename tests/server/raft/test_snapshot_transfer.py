@@ -4,13 +4,21 @@ import asyncio
 import hashlib
 from pathlib import Path
 from typing import BinaryIO
+from unittest.mock import AsyncMock
 
 import msgspec
+import pytest
 
 from server.raft import messages as m
 from server.raft.messages import SnapshotMeta
 from server.raft.snapshot import DiskSnapshots, MemorySnapshots, StoredSnapshot
-from server.raft.snapshot_transfer import CHUNK_BYTES, MAX_SNAPSHOT_BYTES, SnapshotReceiver, SnapshotSender
+from server.raft.snapshot_transfer import (
+    CHUNK_BYTES,
+    MAX_SNAPSHOT_BYTES,
+    REFUSAL_PAUSE,
+    SnapshotReceiver,
+    SnapshotSender,
+)
 
 DATA = bytes(range(256)) * 12000
 META = SnapshotMeta(7, 2)
@@ -50,7 +58,10 @@ async def test_a_snapshot_arrives_in_chunks_and_goes_on_where_it_broke_off(tmp_p
     assert target.latest() == kept[0] and target.open(kept[0]).read() == DATA
 
 
-async def test_a_refused_snapshot_has_not_arrived() -> None:
+async def test_a_refused_snapshot_has_not_arrived_and_is_not_sent_again_at_once(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(asyncio, "sleep", sleep := AsyncMock())
     source = MemorySnapshots()
     source.create(META, write)
     refusal = m.SnapshotAck("a", "b", 3, 7, 0, "no")
@@ -60,6 +71,7 @@ async def test_a_refused_snapshot_has_not_arrived() -> None:
 
     sender = SnapshotSender("a", source, refuse)
     assert not await sender.send("b", 3)
+    sleep.assert_awaited_once_with(REFUSAL_PAUSE)
     assert not await SnapshotSender("a", MemorySnapshots(), print).send("b", 3)
 
 
