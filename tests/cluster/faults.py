@@ -187,6 +187,9 @@ class Faults:
     def disk_lost(self) -> str:
         """A server comes back with nothing, and autopilot gives it a vote once it has caught up."""
         server = self.chance.choice(self.cluster.servers[1:])
+        usage = shutil.disk_usage(self.disk.folder)
+        if usage.used > usage.free:  # It is smaller than a segment of the log, and would be full for good.
+            server = self.cluster.servers[0]
         with frozen(server):
             server.stop(signal.SIGKILL)
         shutil.rmtree(server.folder / "data" / "raft")
