@@ -16,6 +16,7 @@ import pytest
 
 from tests.clients.fetch import fetch, run
 from tests.support import process
+from tests.support.archives import extract
 from tests.support.tools import need_program, need_root
 
 VERSION = "1.8.0"
@@ -33,7 +34,7 @@ def unpack_suite(folder: Path) -> Path:
     pip = (sys.executable, "-m", "pip", "download", "--quiet", "--disable-pip-version-check")
     fetch((*pip, "--no-deps", "--no-binary=:all:", "--require-hashes", "-r", wanted), folder)
     with tarfile.open(folder / f"py_consul-{VERSION}.tar.gz") as archive:
-        archive.extractall(folder, filter="data")
+        extract(archive, folder)
     root = folder / f"py_consul-{VERSION}"
     shutil.copy(Path(__file__).with_name("py_consul_conftest.py"), root / "conftest.py")
     shutil.copy(process.__file__, root / "lictor_process.py")

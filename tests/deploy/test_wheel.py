@@ -14,6 +14,7 @@ from agent.cli.shell_completion import SCRIPTS
 from agent.config.version import PACKAGES, VERSION
 from deploy.wheel import build
 from tests.deploy.conftest import NAMESAKES, add_namesakes
+from tests.support.archives import extract
 from tests.support.process import Agent
 from tests.support.tools import ROOT, need_program
 from tests.upgrade.releases import RELEASES, checkout
@@ -27,7 +28,7 @@ pytestmark = [pytest.mark.xdist_group("packages"), pytest.mark.timeout(900)]
 
 def test_the_same_tree_gives_the_same_bytes(built: tuple[Path, Path], tmp_path: Path) -> None:
     with tarfile.open(built[1]) as archive:
-        archive.extractall(tmp_path, filter="data")
+        extract(archive, tmp_path)
     unpacked = build(tmp_path / "unpacked", tmp_path / f"lictor-{VERSION}")
     assert unpacked[0].read_bytes() == built[0].read_bytes(), "the wheel from the source distribution"
     assert build(tmp_path / "again")[1].read_bytes() == built[1].read_bytes()

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.archives import extract
 from tests.support.tools import ROOT, lacking
 
 RELEASES = {
@@ -43,7 +44,7 @@ def checkout(commit: str) -> Path:
     with tempfile.TemporaryDirectory(dir=CACHE) as temporary:
         made = Path(temporary) / commit
         with tarfile.open(fileobj=io.BytesIO(done.stdout)) as archive:
-            archive.extractall(made, filter="data")
+            extract(archive, made)
         # Else each agent of a cluster would compile the modules again.
         subprocess.run([sys.executable, "-m", "compileall", "-q", "-x", "tests/", str(made)], check=False)
         with contextlib.suppress(OSError):  # Another test may have been faster.

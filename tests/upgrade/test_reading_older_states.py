@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from tests.support.archives import extract
 from tests.support.process import Agent
 from tests.upgrade.kept import NAMES, TOKEN, agent_of, answer, ask, losses, running
 from tests.upgrade.state import STATES
@@ -22,7 +23,7 @@ RESTORED = re.compile(r"s1 (config|connect|acl|query|kv/app|catalog/node-service
 def old(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
     """The unpacked state of a release."""
     with tarfile.open(STATES / f"{request.param}.tar.gz") as archive:
-        archive.extractall(tmp_path, filter="data")
+        extract(archive, tmp_path)
     return tmp_path
 
 
