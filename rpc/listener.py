@@ -302,6 +302,7 @@ class Listener:
                             handling = self._handle_call(sequence, method, body, passed, allowed)
                             reply, is_open = await account_for(usage, handling, lambda result: len(result[0]))
                     await write(reply)
+                del reply, body  # The next call may come, or return, only in minutes, on each of thousands of streams.
                 if not is_open:
                     return
         except EOFError:

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import tracemalloc
 from collections.abc import Callable
 from typing import Any
 
@@ -128,6 +129,20 @@ async def test_calls_over_a_real_socket() -> None:
     with pytest.raises(ConnectionError):
         await pool.call(address, "KVS.Get", KeyRequest(key="a"))
     await pool.close()
+
+
+async def test_idle_streams_do_not_keep_their_last_replies() -> None:
+    listener, pool = Listener(_dispatch, _nothing, _nothing), Pool()
+    address = f"127.0.0.1:{await listener.start('127.0.0.1', 0)}"
+    tracemalloc.start()
+    try:
+        await asyncio.gather(*(pool.call(address, "KVS.Get", KeyRequest(key="k"), bool) for _ in range(20)))
+        kept = tracemalloc.get_traced_memory()[0]
+    finally:
+        tracemalloc.stop()
+    await pool.close()
+    await listener.stop()
+    assert kept < 10 * 500_000
 
 
 async def test_a_large_list_of_entries_is_not_decoded_here(monkeypatch: pytest.MonkeyPatch) -> None:
