@@ -84,9 +84,9 @@ def measure(real: int, others: int, seconds: float = STEADY_SECONDS, outage: flo
     with contextlib.closing(cluster), contextlib.ExitStack() as stack:
         for member in range(SERVERS):
             cluster.start(member)
-        leader = cluster.leader()
+        cluster.leader()
         time.sleep(3)
-        empty = resident_bytes(cluster.pid(leader))
+        empty = sum(map(resident_bytes, cluster.pids))
         many = stack.enter_context(many_clients(others, cluster.seeds))
         eventually(lambda: ask(many)["synced"] >= settled(others), "the many to register", TIMEOUT)
         for member in clients:
@@ -100,14 +100,12 @@ def measure(real: int, others: int, seconds: float = STEADY_SECONDS, outage: flo
         time.sleep(seconds)
         scale = 1000 / (time.monotonic() - began)
         cpu = [(precise_cpu_seconds(cluster.pid(member)) - before[member]) * scale for member in members]
-        leader = cluster.leader()
-        memory = resident_bytes(cluster.pid(leader))
-        figures = [
-            Figure("CPU of the leader", cpu[leader], "ms/s"),
-            Figure("CPU of the leader for each agent", cpu[leader] * 1000 / size, "us/s"),
-            Figure("CPU of a follower", (sum(cpu[:SERVERS]) - cpu[leader]) / (SERVERS - 1), "ms/s"),
-            Figure("memory of the leader", memory / 1e6, "MB"),
-            Figure("memory of the leader for each agent", (memory - empty) / 1000 / size, "kB"),
+        memory = [resident_bytes(cluster.pid(member)) for member in range(SERVERS)]
+        figures = [  # Agents begin with the server that they hear of first, and spread only within minutes.
+            Figure("CPU of the busiest server", max(cpu[:SERVERS]), "ms/s"),
+            Figure("CPU of all servers for each agent", sum(cpu[:SERVERS]) * 1000 / size, "us/s"),
+            Figure("memory of the largest server", max(memory) / 1e6, "MB"),
+            Figure("memory of all servers for each agent", (sum(memory) - empty) / 1000 / size, "kB"),
             Figure("CPU of a client agent", sum(cpu[SERVERS:]) / real, "ms/s"),
             Figure("memory of a client agent", memory_together([cluster.pid(clients[0])]) / 1e6, "MB"),
             Figure("from an agent's start until it knows the pool", _time_to_join(cluster, newcomer, size), "s"),

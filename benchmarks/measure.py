@@ -45,6 +45,11 @@ def cpu_seconds(pids: Iterable[int]) -> float:
     return total / TICKS
 
 
+def stolen_seconds() -> float:
+    """Return the CPU time for which the host of a virtual machine has let it wait, since its start."""
+    return int(Path("/proc/stat").read_text().split()[8]) / os.sysconf("SC_CLK_TCK")
+
+
 def precise_cpu_seconds(pid: int) -> float:
     """Time that the threads of a process, and of those that it has started, have been running so far, to the ns."""
     total = 0

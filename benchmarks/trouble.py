@@ -18,7 +18,7 @@ from unittest import mock
 import uvloop
 
 from benchmarks.clusters import LictorCluster, running, value_of
-from benchmarks.measure import Figure, percentile
+from benchmarks.measure import Figure, percentile, stolen_seconds
 
 PREFIXES, KEYS = 50, 20
 QUIET_RATE, CHURN_RATE = 20, 200
@@ -130,6 +130,7 @@ async def measure(count: int, seconds: float) -> list[Figure]:
             return max(int(cluster.json(member, "/v1/agent/self")["Stats"]["raft"]["term"]) for member in range(3))
 
         await write(cluster, 500, PREFIXES * KEYS / 500, numbers)
+        began, stolen = time.monotonic(), stolen_seconds()
         first_term, quiet = term(), percentile(await write(cluster, QUIET_RATE, seconds, numbers), 0.99)
         phases = {}
         async with watchers(cluster, count, 2, waits):
@@ -144,6 +145,7 @@ async def measure(count: int, seconds: float) -> list[Figure]:
                     cluster, CHURN_RATE, seconds, numbers
                 )
         elections = term() - first_term
+        stolen = (stolen_seconds() - stolen) / (time.monotonic() - began)
     return [
         *(
             Figure(f"write p99: {name}", percentile(times, 0.99) * 1000, "ms", quiet * 1000, "quiet", "below 10 times")
@@ -151,6 +153,7 @@ async def measure(count: int, seconds: float) -> list[Figure]:
         ),
         Figure("a watcher's wait for its next response, p99", max(waits), "s"),
         Figure("elections", elections, "", goal="none"),
+        Figure("CPU time that the host withheld, which adds to all of these", stolen * 1000, "ms/s"),
     ]
 
 

@@ -23,7 +23,7 @@ async def test_the_overhead_of_proxies_is_measured() -> None:
 
 
 async def test_all_phases_of_trouble_are_measured() -> None:
-    *phases, wait, _ = await trouble.measure(30, 1)
+    *phases, wait, _, _ = await trouble.measure(30, 1)
     assert len(phases) == 3 and all(figure.value > 0 for figure in (*phases, wait))
 
 
