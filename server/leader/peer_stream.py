@@ -213,7 +213,9 @@ class PeerStream:
                 tasks.create_task(self._export_addresses())
                 tasks.create_task(self._export_services())
                 tasks.create_task(self._export_tasks.failure())
-        except* (CallError, Terminated, RpcError, RaftError) as group:
+        except ExceptionGroup as group:  # Before Python 3.11.4, `except*` wraps what it raises in another group.
+            if group.split((CallError, Terminated, RpcError, RaftError))[1] is not None:
+                raise
             raise _first_exception(group) from None
         finally:
             self._exporting.clear()
