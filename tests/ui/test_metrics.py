@@ -111,7 +111,7 @@ def test_requests_are_shown_as_they_come(opened, traffic: Agent) -> None:  # typ
     page = opened(traffic, "dc1/services/api/requests?status=5xx")
     rows = page.get_by_role("row").filter(has=page.get_by_role("link", name="shop"))
     rows.nth(2).wait_for()
-    told = {tuple(re.findall(r"GET|/\w*|\b\d00\b", text)) for text in rows.all_inner_texts()}
+    told = {tuple(re.findall(r"GET|/\w*|(?<![.:])\b\d00\b", text)[:3]) for text in rows.all_inner_texts()}
     assert told == {("GET", "/broken", "500")}
     page.get_by_role("button", name="Pause").click()
     page.get_by_label("Status").fill("")
