@@ -21,6 +21,7 @@ from typing import NamedTuple, cast
 from benchmarks.clusters import Cluster, ConsulCluster, LictorCluster, request, running, value_of
 from benchmarks.http import BELOW, LIMITS, PUT, cost, counterpart, put, single_servers
 from benchmarks.measure import Figure, precise_cpu_seconds, resident_bytes
+from eventloop.open_files import RESERVED
 
 KEY = "/v1/kv/watched"
 PER_ADDRESS = 10_000
@@ -279,7 +280,7 @@ def most(wanted: int) -> int:
     """How many connections of those wanted the limit on open files allows a process, with some for other things."""
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-    allowed = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard - 200)
+    allowed = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard - 2 * RESERVED)
     if allowed < wanted:
         print(f"the hard limit on open files is {hard:,}: {allowed:,} watchers are held, not {wanted:,} (ulimit -Hn)")
     return allowed
