@@ -3,20 +3,27 @@
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
+
+import pytest
 
 from tests.support.tools import lacking, required
 
 FETCH_SECONDS = 240.0
 ATTEMPTS = 4
 """How often a registry is asked where it must be in reach: a connection may break, or a proxy be busy."""
+_REFUSED = re.compile(r"(\S+@\S+): reading \S+: (403 Forbidden|410 Gone)")
 
 
-def fetch(command: Sequence[str | Path], folder: Path, **environment: str) -> None:
-    """Run a registry tool in a folder; when it fails, the registry is out of reach and the test is skipped."""
+def fetch(command: Sequence[str | Path], folder: Path, *, may_be_refused: bool = False, **environment: str) -> None:
+    """Run a registry tool in a folder; when it fails, the registry is out of reach and the test is skipped.
+
+    `may_be_refused`: not every proxy of Go modules serves these, so a refusal skips even where tools are required.
+    """
     deadline = time.monotonic() + FETCH_SECONDS
     attempts = ATTEMPTS if required() else 1
     while True:
@@ -26,6 +33,8 @@ def fetch(command: Sequence[str | Path], folder: Path, **environment: str) -> No
         except subprocess.TimeoutExpired:
             lacking(f"needs its registry: {command[0]} {command[1]} took more than {FETCH_SECONDS:.0f} s")
             raise
+        if may_be_refused and done.returncode and (refused := _REFUSED.search(done.stdout)):
+            pytest.skip(f"needs {refused[1]}, which the registry refuses: {refused[2]}")
         if done.returncode == 0 or attempts == 0:
             break
         time.sleep(5)

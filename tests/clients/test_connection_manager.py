@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.clients.fetch import fetch, run
+from tests.clients.fetch import run
+from tests.clients.go_build import build
 from tests.conformance.dataplane.replay import load
 from tests.support.process import denying, free_ports
-from tests.support.tools import need_program
 
 PROGRAM = Path(__file__).with_name("connection_manager")
 ROOT = "00000000-0000-0000-0000-00000000aaaa"
@@ -18,12 +18,7 @@ ROOT = "00000000-0000-0000-0000-00000000aaaa"
 @pytest.mark.slow
 @pytest.mark.timeout(1000)
 def test_it_logs_in_asks_for_a_proxy_and_logs_out(tmp_path: Path) -> None:
-    go = need_program("go")
-    fixed = {"GOTOOLCHAIN": "local", "GOFLAGS": "-mod=readonly -buildvcs=false", "CGO_ENABLED": "0"}
-    fetch((go, "list", "-deps", "."), PROGRAM, **fixed)
-    binary = tmp_path / "client"
-    built = run([go, "build", "-o", binary, "."], PROGRAM, fixed, 500)
-    assert built.returncode == 0, built.stdout[-3000:]
+    binary = build(PROGRAM, ".", tmp_path / "client", may_be_refused=True)
     (port,) = free_ports(1)
     tokens = {"tokens": {"initial_management": ROOT, "agent": ROOT}}
     with denying(tmp_path / "agent", tokens, ports={"grpc": port}) as agent:

@@ -10,9 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.clients.fetch import fetch, run
+from tests.clients.go_build import build
 from tests.support.process import Agent, dev_agent
-from tests.support.tools import need_program
 
 PROGRAM = Path(__file__).with_name("consul_template")
 MODULE = "github.com/hashicorp/consul-template"
@@ -35,13 +34,7 @@ DEDUPLICATED = """{{ range service "web" }}{{ .ID }} {{ end }}"""
 @pytest.fixture(scope="module")
 def program(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """consul-template, built from its module."""
-    go = need_program("go")
-    fixed = {"GOTOOLCHAIN": "local", "GOFLAGS": "-mod=readonly -buildvcs=false", "CGO_ENABLED": "0"}
-    fetch((go, "list", "-deps", MODULE), PROGRAM, **fixed)
-    binary = tmp_path_factory.mktemp("built") / "consul-template"
-    built = run([go, "build", "-o", binary, MODULE], PROGRAM, fixed, 500)
-    assert built.returncode == 0, built.stdout[-3000:]
-    return binary
+    return build(PROGRAM, MODULE, tmp_path_factory.mktemp("built") / "consul-template")
 
 
 def stop(process: subprocess.Popen[bytes]) -> None:

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.clients.fetch import fetch, run
+from tests.clients.fetch import run
+from tests.clients.go_build import build
 from tests.support.process import denying, dev_agent, free_ports
-from tests.support.tools import need_program
 
 PROGRAM = Path(__file__).with_name("go")
 MANAGEMENT = "10000000-0000-4000-8000-000000000001"
@@ -17,13 +17,7 @@ MANAGEMENT = "10000000-0000-4000-8000-000000000001"
 @pytest.mark.slow
 @pytest.mark.timeout(1000)
 def test_the_go_client(tmp_path: Path) -> None:
-    go = need_program("go")
-    # The toolchain that is there, and exactly the modules that go.sum names.
-    fixed = {"GOTOOLCHAIN": "local", "GOFLAGS": "-mod=readonly -buildvcs=false", "CGO_ENABLED": "0"}
-    fetch((go, "mod", "download"), PROGRAM, **fixed)
-    binary = tmp_path / "client.test"
-    built = run([go, "test", "-c", "-o", binary, "."], PROGRAM, fixed, 500)
-    assert built.returncode == 0, built.stdout[-3000:]
+    binary = build(PROGRAM, ".", tmp_path / "client.test", tests=True)
     # Without a pool of servers nothing is known of where datacenters are.
     (wan,) = free_ports(1)
     with dev_agent(tmp_path / "agent", ports={"serf_wan": wan}) as agent:

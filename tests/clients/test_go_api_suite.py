@@ -12,16 +12,15 @@ from pathlib import Path
 
 import pytest
 
-from tests.clients.fetch import fetch, run
+from tests.clients.fetch import run
+from tests.clients.go_build import build
 from tests.support.netns import ports_of_its_own
 from tests.support.preloaded import preloaded_command
-from tests.support.tools import need_program
 
 PROGRAM = Path(__file__).with_name("go_api_suite")
 MODULE = "github.com/hashicorp/consul/api"
 PACKAGES = {MODULE: 228, f"{MODULE}/watch": 22, f"{MODULE}/v2": 227, f"{MODULE}/v2/watch": 22}
 """The packages with tests, and how many tests ran at least, so that none goes missing unnoticed."""
-FIXED = {"GOTOOLCHAIN": "local", "GOFLAGS": "-mod=readonly -buildvcs=false", "CGO_ENABLED": "0"}
 
 NOT_YET = {
     **dict.fromkeys(
@@ -34,12 +33,6 @@ NOT_YET = {
 }
 """The tests that fail, each with its reason."""
 _OUTCOME = re.compile(r"^--- (PASS|FAIL|SKIP): (\w+) ", re.MULTILINE)
-
-
-def build(package: str, target: Path) -> None:
-    """Build a package's own tests."""
-    built = run([need_program("go"), "test", "-c", "-o", target, package], PROGRAM, FIXED, 240)
-    assert built.returncode == 0, built.stdout[-3000:]
 
 
 def make_files(folder: Path, command: Path) -> Path:
@@ -89,10 +82,8 @@ def run_all(binary: Path, here: Path) -> tuple[dict[str, str], set[str], str]:
 @pytest.mark.xdist_group("kubernetes")  # Both take much of the machine, so never at the same time.
 @pytest.mark.parametrize("package", PACKAGES)
 def test_its_own_suite_passes(tmp_path: Path, package: str) -> None:
-    go = need_program("go")
-    fetch((go, "list", "-deps", "-test", *PACKAGES), PROGRAM, **FIXED)
-    binary, command = tmp_path / "suite.test", tmp_path / "bin" / "consul"
-    build(package, binary)
+    binary = build(PROGRAM, package, tmp_path / "suite.test", tests=True, may_be_refused="/v2" in package)
+    command = tmp_path / "bin" / "consul"
     command.parent.mkdir()
     # The tests take hundreds of ports in turn: no agent of another test may miss one of them when it restarts.
     with ports_of_its_own(), preloaded_command(command):

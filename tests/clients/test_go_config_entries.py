@@ -7,14 +7,15 @@ from __future__ import annotations
 
 import json
 import re
+from pathlib import Path
 
 import pytest
 
 from model.config_entry_input import parse_entry
 from model.weak_decode import WeakError
-from tests.clients.fetch import fetch, run
-from tests.clients.test_go_api_suite import FIXED, PROGRAM
-from tests.support.tools import need_program
+from tests.clients.fetch import run
+from tests.clients.go_build import build
+from tests.clients.test_go_api_suite import PROGRAM
 
 _ENTERPRISE = "Consul Enterprise only"
 UNSUPPORTED_KINDS = {
@@ -53,10 +54,8 @@ def unknown_fields(entry: dict[str, object]) -> set[str]:
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-def test_every_field_is_known() -> None:
-    go = need_program("go")
-    fetch((go, "list", "-deps", "./entries"), PROGRAM, **FIXED)
-    written = run((go, "run", "./entries"), PROGRAM, FIXED, 500)
+def test_every_field_is_known(tmp_path: Path) -> None:
+    written = run([build(PROGRAM, "./entries", tmp_path / "entries")], tmp_path, {}, 60)
     assert written.returncode == 0, written.stdout[-3000:]
     entries = {entry["Kind"]: entry for entry in map(json.loads, written.stdout.splitlines())}
     assert len(entries) == 19

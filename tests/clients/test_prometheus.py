@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from tests.clients.fetch import fetch, run
+from tests.clients.go_build import build
 from tests.support.process import Agent, dev_agent, free_ports
 from tests.support.tools import need_program
 
@@ -73,14 +73,8 @@ class Discovery:
 @contextmanager
 def discovery(folder: Path, jobs: list[dict[str, Any]]) -> Iterator[Discovery]:
     """Discovery for some jobs; it ends with the block."""
-    go = need_program("go")
-    fixed = {"GOTOOLCHAIN": "local", "GOFLAGS": "-mod=readonly -buildvcs=false", "CGO_ENABLED": "0"}
     folder.mkdir()
-    binary = folder / "discovery"
-    # What is not there yet comes from the module proxy while it builds: all that go.mod names would be far more.
-    fetch((go, "list", "-deps", "."), PROGRAM, **fixed)
-    built = run([go, "build", "-o", binary, "."], PROGRAM, fixed, 500)
-    assert built.returncode == 0, built.stdout[-3000:]
+    binary = build(PROGRAM, ".", folder / "discovery")
     config = folder / "config.yml"
     config.write_text(json.dumps({"scrape_configs": jobs}))  # JSON is YAML.
     found = Discovery(folder)

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.clients.fetch import fetch, run
+from tests.clients.fetch import run
+from tests.clients.go_build import build
 from tests.support.process import dev_agent, free_ports
-from tests.support.tools import need_program
 
 PROGRAM = Path(__file__).with_name("serf")
 KEY = "pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s="
@@ -17,12 +17,7 @@ KEY = "pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s="
 @pytest.mark.slow
 @pytest.mark.timeout(1000)
 def test_a_real_serf_in_our_pool(tmp_path: Path) -> None:
-    go = need_program("go")
-    fixed = {"GOTOOLCHAIN": "local", "GOFLAGS": "-mod=readonly -buildvcs=false", "CGO_ENABLED": "0"}
-    fetch((go, "mod", "download"), PROGRAM, **fixed)
-    binary = tmp_path / "serf.test"
-    built = run([go, "test", "-c", "-o", binary, "."], PROGRAM, fixed, 500)
-    assert built.returncode == 0, built.stdout[-3000:]
+    binary = build(PROGRAM, ".", tmp_path / "serf.test", tests=True)
     with dev_agent(tmp_path / "agent", encrypt=KEY) as agent:
         where = {
             "LICTOR_HTTP": f"127.0.0.1:{agent.ports['http']}",
