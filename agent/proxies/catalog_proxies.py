@@ -12,7 +12,6 @@ from typing import NamedTuple
 
 import msgspec
 
-from eventloop.fairness import checkpoint
 from mesh.localities import locality_of
 from mesh.snapshot.compose import PROXY_KINDS
 from model.structs.catalog import CheckServiceNode, Node, NodeService
@@ -95,7 +94,6 @@ class CatalogProxies:
         """Forget proxies that nobody uses and whose token is gone, or it would be asked with for as long as they are
         known."""
         for key in list(self._expiry_timers):
-            await checkpoint()
             if await is_gone(self.find_token(key)) and key in self._expiry_timers:
                 self._expiry_timers[key].cancel()
                 self._forget(key)

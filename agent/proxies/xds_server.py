@@ -133,12 +133,9 @@ class XdsServer:
             await asyncio.sleep(TOKEN_CHECK_INTERVAL)
             self.shed()
             await self.catalogued.forget_logged_out(self._is_gone)
-            end = time.thread_time() + TIME_SLICE
             for stream in list(self.streams):
+                await checkpoint()  # On a server, the check does not await anything.
                 await stream.recheck_token()
-                if time.thread_time() >= end:  # On a server, the check does not await anything.
-                    await asyncio.sleep(0)
-                    end = time.thread_time() + TIME_SLICE
 
     def shed(self) -> None:
         """End some of the streams that others should have. They come back elsewhere, so not all of them at once."""
@@ -154,6 +151,7 @@ class XdsServer:
         self.remote_streams.add(stream)
 
     async def _is_gone(self, token: str) -> bool:
+        await checkpoint()
         try:
             await self.tokens.authorizer(token)
         except RpcError as error:

@@ -9,7 +9,7 @@ import logging
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Protocol, cast
 
-from eventloop.fairness import defer, is_time_left
+from eventloop.fairness import checkpoint, defer, is_time_left
 from rpc.grpc.connection import MAX_CALLS, Aborted, Connection, HalfClosed, Message, Opened, ReadConfirmed
 from rpc.grpc.status import CallError, Code
 
@@ -65,9 +65,10 @@ class Call:
         return self._connection.http.unsent(self._number)
 
     async def drain(self) -> None:
-        """Wait while too much is queued for the client."""
+        """Wait while too much is queued for the client, and for a turn with time left: a change wakes thousands."""
         while self.unsent > HIGH_WATER:
             await self._connection.wait_for_progress()
+        await checkpoint()
 
     def pause_reading(self) -> None:
         """Pause reading the client's connection; at most `READ_SLICE` bytes that were received still come."""

@@ -8,7 +8,6 @@ import asyncio
 from collections.abc import Callable
 from typing import TypeVar
 
-from eventloop.fairness import checkpoint
 from eventloop.retries import pause_before_retry
 from model.acl.topics import RIGHTS_TOPIC, token_topic
 from model.errors import (
@@ -44,7 +43,6 @@ def stream(context: Context, name: str, read: Callable[[Request, Watch], bytes])
             await read_settled(context, request.token, require_token(context, request.token))
             while True:
                 await call.drain()
-                await checkpoint()  # One change may wake thousands.
                 await context.acl.prepare(request.token)
                 authorizer(context, request.token)
                 store, watch = context.fsm.store, Watch()

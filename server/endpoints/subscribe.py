@@ -150,7 +150,6 @@ class _Subscription:
     async def _send(self, index: int, events: Iterable[bytes]) -> None:
         self._call.send(int_field(1, index) + bytes_field(4, b"".join(bytes_field(1, event) for event in events)))
         await self._call.drain()
-        await asyncio.sleep(0)
 
 
 def _key(row: CheckServiceNode) -> _Key:
