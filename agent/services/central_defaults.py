@@ -7,7 +7,7 @@ from mesh.central import PROXY_KINDS, defaults_name, upstreams_of, with_defaults
 from model.structs.catalog import NodeService, ServiceID
 from model.structs.config_rpc import ServiceConfigRequest, ServiceConfigResponse
 from rpc.caller import Caller
-from rpc.follower import Follower
+from rpc.follower import Follower, Pace
 
 HOLD_REASON = "its central defaults"
 MAX_HOLD = 3.0
@@ -58,6 +58,7 @@ class CentralDefaults:
             apply_defaults,
             f"the central defaults of {registered.id}",
             lambda error: self._local.release(registered.id, HOLD_REASON),
+            Pace(least=0.0),  # Scripts write the defaults, and at once make Envoy's bootstrap from them.
         )
         follower.start()
         return follower

@@ -70,6 +70,15 @@ async def test_a_proxy_is_shown_with_its_defaults_and_follows_them(cluster: Clus
     assert local.registered["p"] == proxy()
 
 
+async def test_a_change_right_after_another_one_waits_for_no_timer(cluster: Cluster, local: LocalState) -> None:
+    local.put_service(proxy())
+    for mode in ("remote", "none", "local"):
+        cluster.change(mode)
+        for _ in range(20):
+            await asyncio.sleep(0)
+        assert local.services["p"].proxy.mesh_gateway.mode == mode
+
+
 async def test_a_registration_anew_asks_anew(cluster: Cluster, local: LocalState) -> None:
     local.put_service(proxy())
     await until(lambda: len(cluster.asked) > 1)
