@@ -95,7 +95,7 @@ def measure(real: int, others: int, seconds: float = STEADY_SECONDS, outage: flo
         eventually(lambda: cluster.count_healthy() >= settled(size - 1), "all to be in the catalog", TIMEOUT)
 
         time.sleep(seconds / 2)  # Until the queries of all have caught up.
-        members = [*range(SERVERS), *clients]
+        members, at_start = [*range(SERVERS), *clients], ask(many)["suspected"]
         before, began = [precise_cpu_seconds(cluster.pid(member)) for member in members], time.monotonic()
         time.sleep(seconds)
         scale = 1000 / (time.monotonic() - began)
@@ -109,7 +109,9 @@ def measure(real: int, others: int, seconds: float = STEADY_SECONDS, outage: flo
             Figure("CPU of a client agent", sum(cpu[SERVERS:]) / real, "ms/s"),
             Figure("memory of a client agent", memory_together([cluster.pid(clients[0])]) / 1e6, "MB"),
             Figure("from an agent's start until it knows the pool", _time_to_join(cluster, newcomer, size), "s"),
-            Figure("living agents that were suspected", ask(many)["accusations"], ""),
+            Figure("living agents that were suspected while the others started", at_start, ""),
+            Figure("living agents that were suspected afterwards", ask(many)["suspected"] - at_start, ""),
+            Figure("living agents that were called dead", ask(many)["called dead"], ""),
             Figure("from the first leader until all are served again", _outage(cluster, many, others, outage), "s"),
             Figure("longest turn of any event loop above 50 ms", cluster.longest_hold(), "ms"),
         ]

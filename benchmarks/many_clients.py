@@ -65,7 +65,7 @@ class Speaker(Gossip):
         super().__init__(Settings("speaker", HOST, 0, client_tags(str(uuid.uuid4()), "dc1", "1.16.4")), HOST)
         self.claims: dict[str, AliveClaim] = {}
         self.real: set[str] = set()
-        self.accusations = 0
+        self.accusations = {"suspected": 0, "called dead": 0}
         self._news: list[bytes] = []
 
     async def start(self) -> None:
@@ -75,17 +75,17 @@ class Speaker(Gossip):
         core.pool.claims, core.pool.intents = Echo(self._news), Echo(self._news, bytes((wire.USER,)))
         on_ping, table = core.prober.on_ping, core.table
         core.prober.on_ping = lambda fields, sender: on_ping({**fields, "Node": ""}, sender)  # type: ignore[method-assign]
-        table.on_suspect = self._refuting(table.on_suspect)  # type: ignore[method-assign]
-        table.on_dead = self._refuting(table.on_dead)  # type: ignore[method-assign]
+        table.on_suspect = self._refuting(table.on_suspect, "suspected")  # type: ignore[method-assign]
+        table.on_dead = self._refuting(table.on_dead, "called dead")  # type: ignore[method-assign]
         self.on_event(self._note_real)
 
-    def _refuting(self, handle: Any) -> Any:
+    def _refuting(self, handle: Any, kind: str) -> Any:
         def on_accusation(fields: dict[str, Any]) -> None:
             claim = self.claims.get(fields["Node"])
             if claim is None:
                 handle(fields)
             elif fields["Incarnation"] >= claim.incarnation:
-                self.accusations += 1
+                self.accusations[kind] += 1
                 self.announce(msgspec.structs.replace(claim, incarnation=fields["Incarnation"] + 1))
 
         return on_accusation
@@ -214,13 +214,13 @@ class Fleet:
                 agent.client.router.update(self._servers)
 
     def report(self, line: bytes) -> dict[str, int]:
-        """Return how many agents are in the catalog and have had a reply, and how often one was suspected."""
+        """Return how many agents are in the catalog and have had a reply, and how often one was accused."""
         if line.strip() == b"mark":
             self._mark = time.monotonic()
         return {
             "synced": sum(agent.local.synced.is_set() for agent in self.agents),
             "served": sum(agent.served_at > self._mark for agent in self.agents),
-            "accusations": self.speaker.accusations,
+            **self.speaker.accusations,
         }
 
 
