@@ -104,11 +104,11 @@ async def run(full: bool) -> list[Figure]:
     programs = (LictorCluster.program, program(checkout(commit)))
     with contextlib.ExitStack() as stack:
 
-        def start(servers: int, clients: int, command: Sequence[str]) -> LictorCluster:
-            return stack.enter_context(running(LictorCluster(servers, clients, command, **http.LIMITS)))
+        def start(servers: int, clients: int, command: Sequence[str], **settings: str) -> LictorCluster:
+            return stack.enter_context(running(LictorCluster(servers, clients, command, **http.LIMITS, **settings)))
 
         _, port = stack.enter_context(http.counterpart("bare"))
-        resting = [rest.Rest(start(1, 1, command), port) for command in programs]
+        resting = [rest.Rest(start(1, 1, command, retry_interval=rest.RETRY_INTERVAL), port) for command in programs]
         ours, theirs = (_list_measures(start(1, 0, command), start(3, 0, command)) for command in programs)
         for cluster in resting:
             eventually(cluster.is_healthy, "passing checks")

@@ -13,6 +13,8 @@ from benchmarks.http import counterpart, put
 from benchmarks.measure import Figure, precise_cpu_seconds, resident_bytes
 
 SERVICES = 5
+RETRY_INTERVAL = "30s"
+"""The default. The other benchmarks' 200 ms would wake lictor's agents that often, to see whether they have servers."""
 ROWS = (
     ("server at rest, CPU for each second", "ms", "3"),
     ("server at rest, memory", "MB", "70"),
@@ -54,8 +56,10 @@ async def run(full: bool) -> list[Figure]:
     """The table, over one minute; with `full` over five."""
     with contextlib.ExitStack() as stack:
         _, port = stack.enter_context(counterpart("bare"))
-        kinds = [LictorCluster, ConsulCluster] if ConsulCluster.installed() else [LictorCluster]
-        resting = [Rest(stack.enter_context(running(kind(1, 1))), port) for kind in kinds]
+        clusters = [LictorCluster(1, 1, retry_interval=RETRY_INTERVAL)]
+        if ConsulCluster.installed():
+            clusters.append(ConsulCluster(1, 1))
+        resting = [Rest(stack.enter_context(running(cluster)), port) for cluster in clusters]
         for rest in resting:
             eventually(rest.is_healthy, "passing checks")
         for rest in resting:
