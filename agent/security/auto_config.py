@@ -46,8 +46,6 @@ MAX_TOKEN = 64 << 10
 TOKEN_INTERVAL = 5.0
 """Seconds between two attempts to read the file with the token."""
 
-"""The name of the JWT settings in logs; no auth method can have this name."""
-
 
 class AutoConfigResult(msgspec.Struct, frozen=True):
     """The servers' reply, packed in `response`, and the key (PEM) of the agent's certificate."""

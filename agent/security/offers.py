@@ -19,6 +19,7 @@ from server.acl.login.jwt_settings import JWT
 from server.endpoints.context import AutoConfigOffer, AutoEncryptOffer
 
 AUTH_METHOD_NAME = "auto_config authorization"
+"""The name of the JWT settings in logs; no auth method can have this name."""
 
 
 def signing_offer(config: Config) -> AutoEncryptOffer | None:
