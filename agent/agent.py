@@ -285,7 +285,7 @@ class Agent:
         """Handle an event of the datacenter's gossip pool."""
         count_gossip_event(event)
         if isinstance(event, UserEvent):
-            self.events.gossiped(event)
+            self.events.on_gossip(event)
         elif isinstance(event, QueryReceived):
             if event.name == PROXY_QUERY:
                 self.tasks.run("a query about proxies", self.proxy_inspector.respond(event))

@@ -153,13 +153,13 @@ def with_documented_services(
                 claimant = service.metadata.creation_timestamp, namespace
                 claims[name] = min(claims.get(name, claimant), claimant)
 
-    def found(service: str, namespace: str) -> str:
+    def find_owner(service: str, namespace: str) -> str:
         if consumer := consumer_namespace(service):
             return "" if namespace in (consumer, home) else consumer
         first = claims[service][1] if service in claims and namespace != home else namespace
         return owner_of(service, namespace) or ("" if first == namespace else first)
 
-    return found
+    return find_owner
 
 
 def routed_addresses(

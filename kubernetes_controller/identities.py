@@ -71,7 +71,7 @@ class ServiceOwners:
         self._namespaces = namespaces
         self._accounts = accounts
         self._home = home
-        self._owners = self._reserved()
+        self._owners = self._reserved_names()
         """Namespaces by service, also those of other clusters: a namespace is the same one everywhere."""
         self._on_claim = on_claim
         self._granted: set[Grant] = set()
@@ -79,7 +79,7 @@ class ServiceOwners:
         self._unwritten: set[Grant] = set()
         self._lock = asyncio.Lock()
 
-    def _reserved(self) -> dict[str, set[str]]:
+    def _reserved_names(self) -> dict[str, set[str]]:
         """Return the names that only the controller's own namespace may use."""
         return {"consul": {self._home}, "*": {self._home, ISTIO_ROOT}} if self.method else {}
 
@@ -143,7 +143,7 @@ class ServiceOwners:
             return await self._refresh()
 
     async def _refresh(self) -> bool:
-        owners = self._reserved()
+        owners = self._reserved_names()
         granted = set()
         withdrawn = []
         rules = await self._cluster.get("/v1/acl/binding-rules") or ()

@@ -1,6 +1,6 @@
 """The text output of `acl token read -expanded`: all rules of a token, and the agent's defaults."""
 
-from agent.cli.acl_output import Row, format_datacenters, format_token_fields, templated
+from agent.cli.acl_output import Row, format_datacenters, format_templated_policy, format_token_fields
 
 _LAYER = "Authorizer Layer"
 _DEFAULTS = f"{_LAYER} 2: Agent Configuration Defaults (Inherited)"
@@ -61,7 +61,7 @@ def _format_grants(row: Row, policies: dict[str, Row], indent: str) -> list[str]
     if row.get("TemplatedPolicies"):
         lines.append(f"{indent}Templated Policies:")
         for item in row["TemplatedPolicies"]:
-            lines.append(f"{indent}\t{templated(item)}")
+            lines.append(f"{indent}\t{format_templated_policy(item)}")
             description = f"synthetic policy generated from templated policy: {item['TemplateName']}"
             lines += _format_synthetic_policy(
                 policies, description, indent, (item.get("TemplateVariables") or {}).get("Name", "")

@@ -130,11 +130,11 @@ def _format_identities(row: Row) -> list[str]:
         ]
     if row.get("TemplatedPolicies"):
         lines.append("Templated Policies:")
-        lines += [f"   {templated(identity)}" for identity in row["TemplatedPolicies"]]
+        lines += [f"   {format_templated_policy(identity)}" for identity in row["TemplatedPolicies"]]
     return lines
 
 
-def templated(row: Row) -> str:
+def format_templated_policy(row: Row) -> str:
     """Return a templated policy in a line."""
     name = (row.get("TemplateVariables") or {}).get("Name")
     return f"{row['TemplateName']} ({f'Name: {name}, ' if name else ''}Datacenters: {format_datacenters(row)})"

@@ -36,7 +36,7 @@ class SourceDocument(NamedTuple):
         """Return the location of a field as `FILE:LINE`."""
         return self.file if self.line_of is None else f"{self.file}:{self.line_of(field)}"
 
-    def nested(self, path: str, value: Any) -> "SourceDocument":
+    def child(self, path: str, value: Any) -> "SourceDocument":
         """Return a document nested in this one."""
         find = self.line_of
         return self._replace(
@@ -82,7 +82,7 @@ def _flatten(document: SourceDocument) -> Iterator[SourceDocument]:
         yield document
         return
     for number, item in enumerate(value):
-        yield from _flatten(document.nested(f"{path}[{number}]", item))
+        yield from _flatten(document.child(f"{path}[{number}]", item))
 
 
 def read_directory(directory: str) -> list[SourceDocument]:

@@ -53,7 +53,7 @@ def openapi(flags: Flags) -> int:
     from agent.http.server import MODULES  # The import registers all routes.
 
     assert described in MODULES
-    return _write_document(flags, described.rendered())
+    return _write_document(flags, described.render_document())
 
 
 def _write_document(flags: Flags, rendered: bytes) -> int:

@@ -39,7 +39,7 @@ class Event(msgspec.Struct, frozen=True):
         )
         return packed
 
-    def shown(self) -> dict[str, Any]:
+    def to_api(self) -> dict[str, Any]:
         """Return the event in the form of the HTTP API."""
         return {
             "ID": self.id,
@@ -119,7 +119,7 @@ class Events:
                 raise ValueError(f"Invalid {filter_kind} filter: {error}") from None
         return Event(str(uuid.uuid4()), name, payload, node, service, tag)
 
-    def gossiped(self, message: Gossiped) -> None:
+    def on_gossip(self, message: Gossiped) -> None:
         """Handle a gossip event."""
         event = decode(message)
         if event is None or not self._is_for_this_node(event):
@@ -143,16 +143,16 @@ class Events:
             for service, tags in self._services()
         )
 
-    def named(self, name: str) -> list[Event]:
+    def find(self, name: str) -> list[Event]:
         """Return the events with a name, or all; oldest first."""
         return [event for event in self._recent if not name or event.name == name]
 
-    async def listed(self, name: str, index: int, seconds: float) -> tuple[list[Event], int]:
+    async def list_blocking(self, name: str, index: int, seconds: float) -> tuple[list[Event], int]:
         """Return the events (with a name) and their index; while that is `index`, wait for another one."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + seconds
         while True:
-            events = self.named(name)
+            events = self.find(name)
             current_index = _index_of(events[-1]) if events else 1
             if not index or current_index != index or loop.time() >= deadline:
                 return events, current_index

@@ -50,7 +50,7 @@ async def find_primary_gateways(gossip: GossipConfig, found: Callable[[list[str]
     """Report the addresses of the primary datacenter's mesh gateways, and again when cloud queries return others."""
     last_addresses: list[str] = []
     while True:
-        targets = await discovered("primary gateways", gossip.primary_gateways)
+        targets = await discover_addresses("primary gateways", gossip.primary_gateways)
         addresses = [format_address(*split_target(target, GATEWAY_PORT)) for target in targets]
         if addresses and addresses != last_addresses:
             last_addresses = addresses
@@ -124,13 +124,13 @@ def pauses_between(interval: float) -> Iterator[tuple[float, bool]]:
 
 async def _resolve_addresses(plan: Plan) -> list[str]:
     """Return the addresses to join now. Raises JoinError when there are none."""
-    addresses = await discovered(plan.pool, plan.addresses)
+    addresses = await discover_addresses(plan.pool, plan.addresses)
     if not addresses:
         raise JoinError("No servers to join")
     return addresses
 
 
-async def discovered(pool: str, places: list[str]) -> list[str]:
+async def discover_addresses(pool: str, places: list[str]) -> list[str]:
     """Replace cloud queries among addresses by their results, which are queried anew each time."""
     resolved: list[str] = []
     for address in places:

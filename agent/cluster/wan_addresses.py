@@ -73,7 +73,7 @@ def _translate_node_services(found: NodeServices, own: str, for_dns: bool) -> No
     return replace(found, node=_translate_node(found.node, own, for_dns), services=services)
 
 
-def translated(reply: Any, own: str, for_dns: bool = False) -> Any:
+def translate_addresses(reply: Any, own: str, for_dns: bool = False) -> Any:
     """Return a reply with WAN addresses for what is outside the datacenter `own`; other replies stay as they are."""
     if isinstance(reply, IndexedNodes):
         return replace(reply, nodes=[_translate_node(row, own, for_dns) for row in reply.nodes or ()])

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from agent.cluster.cache import Cache, CacheControl, FollowedReply
-from agent.cluster.wan_addresses import translated
+from agent.cluster.wan_addresses import translate_addresses
 from agent.config.settings import Config, DnsConfig
 from agent.dns import names, records, recursors, wire
 from agent.dns.records import Rotation, valid_ttl
@@ -318,7 +318,11 @@ class Resolver:
     def _value_of(self, reply: CachedReply) -> Any:
         """Return the value of a reply, with WAN addresses if they are to be translated."""
         config = self.config
-        return translated(reply.value, config.datacenter, for_dns=True) if config.translate_wan_addrs else reply.value
+        return (
+            translate_addresses(reply.value, config.datacenter, for_dns=True)
+            if config.translate_wan_addrs
+            else reply.value
+        )
 
     # Services
 

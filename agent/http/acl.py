@@ -5,7 +5,7 @@ from typing import Any
 
 import msgspec
 
-from agent.http.acl_routes import acl_route, deleted, not_found, read_options, shown
+from agent.http.acl_routes import acl_route, deletion_result, not_found, read_options, read_response
 from agent.http.described import READ, WRITE, Operation, Param
 from agent.http.routing import SMALL_BODY, ApiRequest, HttpError
 from model.acl.rule_report import report_rules
@@ -91,7 +91,7 @@ async def policies(request: ApiRequest) -> Any:
     return await request.answer(
         "ACL.PolicyList",
         ACLPolicyListRequest(**read_options(request)),
-        lambda reply: shown(request, reply.policies or [], reply),
+        lambda reply: read_response(request, reply.policies or [], reply),
     )
 
 
@@ -120,7 +120,7 @@ async def _read_policy(request: ApiRequest, **which: Any) -> Any:
     reply = await request.call("ACL.PolicyRead", ACLPolicyGetRequest(**which, **read_options(request)))
     if reply.policy is None:
         raise not_found("policy")
-    return shown(request, reply.policy, reply)
+    return read_response(request, reply.policy, reply)
 
 
 @acl_route(
@@ -140,7 +140,7 @@ async def policy(request: ApiRequest) -> Any:
         raise HttpError(400, "Missing policy ID")
     if request.method == "DELETE":
         args = ACLPolicyDeleteRequest(policy_id=request.rest, datacenter=request.datacenter)
-        return deleted("policy", await request.call("ACL.PolicyDelete", args))
+        return deletion_result("policy", await request.call("ACL.PolicyDelete", args))
     return await _read_policy(request, policy_id=request.rest)
 
 
@@ -155,7 +155,7 @@ async def policy(request: ApiRequest) -> Any:
 async def roles(request: ApiRequest) -> Any:
     """All roles."""
     args = ACLRoleListRequest(policy=request.param("policy"), **read_options(request))
-    return await request.answer("ACL.RoleList", args, lambda reply: shown(request, reply.roles or [], reply))
+    return await request.answer("ACL.RoleList", args, lambda reply: read_response(request, reply.roles or [], reply))
 
 
 @acl_route("PUT", "/v1/acl/role", Operation(query=WRITE, body=ACLRole, answer=ACLRole))
@@ -189,7 +189,7 @@ async def _read_role(request: ApiRequest, **which: Any) -> Any:
     reply = await request.call("ACL.RoleRead", ACLRoleGetRequest(**which, **read_options(request)))
     if reply.role is None:
         raise not_found("role")
-    return shown(request, reply.role, reply)
+    return read_response(request, reply.role, reply)
 
 
 @acl_route(
@@ -213,7 +213,7 @@ async def role(request: ApiRequest) -> Any:
         raise HttpError(400, "Missing role ID")
     if request.method == "DELETE":
         args = ACLRoleDeleteRequest(role_id=request.rest, datacenter=request.datacenter)
-        return deleted("role", await request.call("ACL.RoleDelete", args))
+        return deletion_result("role", await request.call("ACL.RoleDelete", args))
     return await _read_role(request, role_id=request.rest)
 
 
@@ -245,7 +245,7 @@ async def tokens(request: ApiRequest) -> Any:
         auth_method=request.param("authmethod"),
         **read_options(request),
     )
-    return await request.answer("ACL.TokenList", args, lambda reply: shown(request, reply.tokens or [], reply))
+    return await request.answer("ACL.TokenList", args, lambda reply: read_response(request, reply.tokens or [], reply))
 
 
 @acl_route("PUT", "/v1/acl/token", Operation(query=WRITE, body=ACLToken, answer=ACLToken))
@@ -275,7 +275,7 @@ async def _read_token(request: ApiRequest, identifier: str, kind: str) -> Any:
     reply = await request.call("ACL.TokenRead", args)
     if reply.token is None:
         raise RpcError(TOKEN_NOT_FOUND)
-    return shown(request, _expand_token(reply) if args.expanded else reply.token, reply)
+    return read_response(request, _expand_token(reply) if args.expanded else reply.token, reply)
 
 
 def _expand_token(reply: ACLTokenResponse) -> dict[str, Any]:
@@ -320,7 +320,7 @@ async def token(request: ApiRequest) -> Any:
         raise HttpError(400, "Missing token AccessorID")
     if request.method == "DELETE":
         delete_args = ACLTokenDeleteRequest(token_id=request.rest, datacenter=request.datacenter)
-        return deleted("token", await request.call("ACL.TokenDelete", delete_args))
+        return deletion_result("token", await request.call("ACL.TokenDelete", delete_args))
     return await _read_token(request, request.rest, "accessor")
 
 
@@ -331,7 +331,7 @@ async def token(request: ApiRequest) -> Any:
 )
 async def authorize(request: ApiRequest) -> Any:
     """Which of the given permissions the token has."""
-    authorizations = await request.parsed(_decode_authorizations, SMALL_BODY)
+    authorizations = await request.parse_body(_decode_authorizations, SMALL_BODY)
     if len(authorizations) > MAX_AUTHORIZATIONS:
         raise HttpError(400, f"Refusing to process more than {MAX_AUTHORIZATIONS} authorizations at once")
     if not authorizations:

@@ -4,7 +4,7 @@ from typing import Any
 
 import msgspec
 
-from agent.http.acl_routes import acl_route, deleted, not_found, read_options, shown
+from agent.http.acl_routes import acl_route, deletion_result, not_found, read_options, read_response
 from agent.http.described import DC, READ, WRITE, Operation, Param
 from agent.http.routing import SMALL_BODY, ApiRequest, HttpError
 from model.structs.acl import (
@@ -42,7 +42,7 @@ async def list_methods(request: ApiRequest) -> Any:
     return await request.answer(
         "ACL.AuthMethodList",
         ACLAuthMethodListRequest(**read_options(request)),
-        lambda reply: shown(request, reply.auth_methods or [], reply),
+        lambda reply: read_response(request, reply.auth_methods or [], reply),
     )
 
 
@@ -82,14 +82,14 @@ async def read_method(request: ApiRequest) -> Any:
     reply = await request.call("ACL.AuthMethodRead", args)
     if reply.auth_method is None:
         raise not_found("auth method")
-    return shown(request, reply.auth_method, reply)
+    return read_response(request, reply.auth_method, reply)
 
 
 @acl_route("DELETE", "/v1/acl/auth-method/", Operation("{name}", query=WRITE, answer=bool), prefix=True)
 async def delete_method(request: ApiRequest) -> Any:
     """Delete an auth method, its binding rules and the tokens of its logins."""
     args = ACLAuthMethodDeleteRequest(auth_method_name=_method_name(request), datacenter=request.datacenter)
-    return deleted("auth method", await request.call("ACL.AuthMethodDelete", args))
+    return deletion_result("auth method", await request.call("ACL.AuthMethodDelete", args))
 
 
 @acl_route(
@@ -101,7 +101,7 @@ async def list_rules(request: ApiRequest) -> Any:
     """All binding rules."""
     args = ACLBindingRuleListRequest(auth_method=request.param("authmethod"), **read_options(request))
     return await request.answer(
-        "ACL.BindingRuleList", args, lambda reply: shown(request, reply.binding_rules or [], reply)
+        "ACL.BindingRuleList", args, lambda reply: read_response(request, reply.binding_rules or [], reply)
     )
 
 
@@ -140,14 +140,14 @@ async def read_rule(request: ApiRequest) -> Any:
     reply = await request.call("ACL.BindingRuleRead", args)
     if reply.binding_rule is None:
         raise not_found("binding rule")
-    return shown(request, reply.binding_rule, reply)
+    return read_response(request, reply.binding_rule, reply)
 
 
 @acl_route("DELETE", "/v1/acl/binding-rule/", Operation("{id}", query=WRITE, answer=bool), prefix=True)
 async def delete_rule(request: ApiRequest) -> Any:
     """Remove a binding rule."""
     args = ACLBindingRuleDeleteRequest(binding_rule_id=_rule_id(request), datacenter=request.datacenter)
-    return deleted("binding rule", await request.call("ACL.BindingRuleDelete", args))
+    return deletion_result("binding rule", await request.call("ACL.BindingRuleDelete", args))
 
 
 @acl_route("POST", "/v1/acl/login", Operation(query=(DC,), body=ACLLoginParams, answer=ACLToken))
@@ -165,7 +165,7 @@ async def oidc_methods(request: ApiRequest) -> Any:
     return await request.answer(
         "ACL.OIDCAuthMethods",
         ACLAuthMethodListRequest(**read_options(request)),
-        lambda reply: shown(request, reply.auth_methods or [], reply),
+        lambda reply: read_response(request, reply.auth_methods or [], reply),
     )
 
 

@@ -50,13 +50,13 @@ def not_found(what: str) -> HttpError:
     return HttpError(404, f"Requested {what} does not exist: {ACL_NOT_FOUND}")
 
 
-def deleted(what: str, known: object) -> bool:
+def deletion_result(what: str, known: object) -> bool:
     """Return True for a deleted "policy", "role" …; raise HttpError 404 if `known` is false: it did not exist."""
     if not known:
         raise HttpError(404, f"Cannot find {what} to delete")
     return True
 
 
-def shown(request: ApiRequest, value: Any, meta: Meta, status: int = 200) -> Any:
+def read_response(request: ApiRequest, value: Any, meta: Meta, status: int = 200) -> Any:
     """Return the response of a read, with its headers."""
     return request.json(value, meta, consistency=False, status=status)

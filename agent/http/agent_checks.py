@@ -3,7 +3,7 @@
 from typing import Any
 
 from agent.config.definitions.services import STATUSES, DefinitionError, create_check_row, validate_check
-from agent.http.agent_shown import filtered, unknown
+from agent.http.agent_shown import filter_rows, unknown
 from agent.http.described import FILTER, NOTE, Operation
 from agent.http.routing import JSON, ApiRequest, ApiResponse, HttpError, route
 from model.acl.authorizer import Authorizer
@@ -37,7 +37,7 @@ async def checks(request: ApiRequest) -> Any:
         }
         headers = request.filtered_headers(len(visible) < len(rows))
         if request.param("filter"):
-            visible = filtered(request.param("filter"), HealthCheck, rows, visible)
+            visible = filter_rows(request.param("filter"), HealthCheck, rows, visible)
         return ApiResponse(encode_json(visible, request.pretty), 200, JSON, headers)
 
     return respond

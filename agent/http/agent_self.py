@@ -3,7 +3,7 @@
 from typing import Any
 
 from agent.config.version import CONSUL_VERSION
-from agent.http.agent_shown import filtered
+from agent.http.agent_shown import filter_rows
 from agent.http.described import FILTER, Operation, Param
 from agent.http.host import host_info
 from agent.http.routing import JSON, ApiRequest, ApiResponse, HttpError, route
@@ -58,7 +58,7 @@ async def members(request: ApiRequest) -> Any:
         visible = {member.name: shown_member(member) for member in pool if authz.node_read(member.name)}
         headers = request.filtered_headers(len(visible) < len(pool))
         if request.param("filter"):
-            visible = filtered(request.param("filter"), AgentMember, visible, visible)
+            visible = filter_rows(request.param("filter"), AgentMember, visible, visible)
         return ApiResponse(encode_json(list(visible.values()), request.pretty), 200, JSON, headers)
 
     return await run_or_offload(respond)

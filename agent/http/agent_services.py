@@ -6,7 +6,7 @@ from functools import partial
 from typing import Any
 
 from agent.config.definitions.services import DefinitionError, expand, validate_address, validate_statuses
-from agent.http.agent_shown import FALSE, filtered, shown_service, unknown
+from agent.http.agent_shown import FALSE, filter_rows, shown_service, unknown
 from agent.http.described import FILTER, HASH, WAIT, Operation, Param
 from agent.http.routing import JSON, ApiRequest, ApiResponse, HttpError, route
 from agent.services.content_hash import compute_content_hash
@@ -32,7 +32,7 @@ async def services(request: ApiRequest) -> Any:
         headers = request.filtered_headers(len(visible) < len(rows))
         shown = {key: shown_service(row, agent.config.datacenter) for key, row in visible.items()}
         if request.param("filter"):
-            shown = filtered(request.param("filter"), NodeService, rows, shown)
+            shown = filter_rows(request.param("filter"), NodeService, rows, shown)
         return ApiResponse(encode_json(shown, request.pretty), 200, JSON, headers)
 
     return respond

@@ -60,7 +60,7 @@ def _proxy_row(service: NodeService) -> dict[str, Any]:
     return proxy
 
 
-def filtered(expression: str, cls: Any, rows: dict[str, Any], shown: dict[str, Any]) -> dict[str, Any]:
+def filter_rows(expression: str, cls: Any, rows: dict[str, Any], shown: dict[str, Any]) -> dict[str, Any]:
     """Return the shown rows whose structs match a filter expression."""
     try:
         passes = compile_filter(expression, cls)

@@ -56,7 +56,7 @@ class ConnectionLimiter:
         """Return the number of a client's connections."""
         return self._open[address]
 
-    def flooded(self, address: str) -> bool:
+    def is_flooding(self, address: str) -> bool:
         """Return whether a client has so many connections that not even an error response is worth the effort."""
         return bool(self.limit and address) and self._open[address] > 2 * self.limit
 

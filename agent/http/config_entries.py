@@ -5,7 +5,7 @@ from typing import Any
 import msgspec
 
 from agent.http.described import CAS, DC, ROWS, Operation
-from agent.http.numbers import unsigned
+from agent.http.numbers import parse_unsigned
 from agent.http.routing import ApiRequest, ApiResponse, HttpError, meta_headers, route
 from model.budget import charge
 from model.config_entry_input import parse_entry
@@ -26,7 +26,7 @@ _ENTRY_COST = 80
 """Of the event loop's budget, for each entry in a list."""
 
 
-def shown(entry: Any) -> Any:
+def entry_to_json(entry: Any) -> Any:
     """Return an entry as JSON, with its kind, which some structs lack."""
     body = to_json(entry)
     if "Kind" not in body:
@@ -38,13 +38,13 @@ def shown(entry: Any) -> Any:
 async def apply(request: ApiRequest) -> bool:
     """Write an entry."""
     try:
-        entry = await request.parsed(lambda raw: parse_entry(parse_json(raw)))
+        entry = await request.parse_body(lambda raw: parse_entry(parse_json(raw)))
     except (JsonError, WeakError) as error:
         raise HttpError(400, f"Request decoding failed: {error}") from None
     op = "upsert"
     if request.has("cas"):
         op = "upsert-cas"
-        entry = msgspec.structs.replace(entry, modify_index=unsigned(request.param("cas")))
+        entry = msgspec.structs.replace(entry, modify_index=parse_unsigned(request.param("cas")))
     return bool(await request.call("ConfigEntry.Apply", ConfigEntryRequest(op=op, entry=entry)))
 
 
@@ -87,14 +87,14 @@ async def read(request: ApiRequest) -> ApiResponse:
         if reply.entry is None:
             message = f'Config entry not found for "{kind}" / "{name}"'
             raise HttpError(404, message, meta_headers(reply, request))
-        return request.json(shown(reply.entry), reply)
+        return request.json(entry_to_json(reply.entry), reply)
 
     return await request.answer("ConfigEntry.Get", ConfigEntryQuery(kind=kind, name=name, **options), respond)
 
 
 def _shown_list(entries: list[Any]) -> list[Any]:
     charge(_ENTRY_COST * len(entries))
-    return [shown(entry) for entry in entries]
+    return [entry_to_json(entry) for entry in entries]
 
 
 @route(
@@ -119,6 +119,6 @@ async def delete(request: ApiRequest) -> Any:
     op = "delete"
     if request.has("cas"):
         op = "delete-cas"
-        fields["modify_index"] = unsigned(request.param("cas"))
+        fields["modify_index"] = parse_unsigned(request.param("cas"))
     reply = await request.call("ConfigEntry.Delete", ConfigEntryRequest(op=op, entry=cls(**fields)))
     return reply.deleted if op == "delete-cas" else {}

@@ -46,7 +46,7 @@ async def fire(request: ApiRequest) -> Any:
         "Internal.EventFire",
         EventFireRequest(name=event.name, payload=event.encode(), datacenter=request.datacenter),
     )
-    return event.shown()
+    return event.to_api()
 
 
 @route(
@@ -61,8 +61,8 @@ async def list_events(request: ApiRequest) -> ApiResponse:
     index = options.get("min_query_index", 0)
     wait = request.hold()
     await request.authorizer()  # Reject an unknown token before waiting.
-    events, current_index = await agent.events.listed(request.param("name"), index, wait)
+    events, current_index = await agent.events.list_blocking(request.param("name"), index, wait)
     authz = await request.authorizer()
     visible = [event for event in events if authz.allowed("event", "read", event.name)]
-    body = encode_json([event.shown() for event in visible], request.pretty)
+    body = encode_json([event.to_api() for event in visible], request.pretty)
     return ApiResponse(body, 200, JSON, {"X-Consul-Index": str(current_index)})

@@ -18,7 +18,7 @@ from multidict import CIMultiDict
 
 from agent.http.clients import Bodies
 from agent.http.fast_path import HttpConnection, Incoming, Outgoing
-from agent.http.heads import escaped, origin_form
+from agent.http.heads import escape_target, origin_form
 from agent.http.routing import TEXT, HttpError
 
 log = logging.getLogger("lictor.agent.http")
@@ -72,7 +72,7 @@ class Connection(web.RequestHandler):
         begins = bool(data) and not self._in_head and (self._body is None or self._body.is_eof())
         if begins:
             line, end, remainder = data.partition(b"\n")
-            data = escaped(line) + end + remainder
+            data = escape_target(line) + end + remainder
         message_count = len(self._messages)
         super().data_received(data)
         self._in_head = (begins or self._in_head) and len(self._messages) == message_count

@@ -182,7 +182,7 @@ class HttpConnection(asyncio.Protocol):
             return
         if not is_within_limit:
             log.debug("refused a connection, too many from one address: address=%s", self.remote)
-            if clients.flooded(self.remote):
+            if clients.is_flooding(self.remote):
                 self._refused = True
                 self._transport.abort()
             else:

@@ -44,7 +44,7 @@ def plain_head(buffer: bytes | bytearray, max_head: int = MAX_HEAD) -> Plain | N
     parsed = _parse_lines(lines)
     if parsed is None:
         return None
-    return Plain(method.decode(), escaped(target).decode(), parsed[0], match.end(), parsed[1])
+    return Plain(method.decode(), escape_target(target).decode(), parsed[0], match.end(), parsed[1])
 
 
 @lru_cache(256)
@@ -71,7 +71,7 @@ def _parse_lines(lines: bytes) -> tuple[CIMultiDictProxy[str], int] | None:
     return CIMultiDictProxy(headers), length
 
 
-def escaped(target: bytes) -> bytes:
+def escape_target(target: bytes) -> bytes:
     """Escape a target's bytes beyond ASCII as `%XX`. Clients should do that; many do not, and Go accepts both."""
     return target if target.isascii() else _NON_ASCII.sub(lambda byte: b"%%%02X" % byte[0][0], target)
 

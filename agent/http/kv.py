@@ -4,7 +4,7 @@ from typing import Any
 from urllib.parse import urlencode
 
 from agent.http.described import ASK, CAS, DC, READ, NoBody, Operation, Param, Raw
-from agent.http.numbers import unsigned
+from agent.http.numbers import parse_unsigned
 from agent.http.reads import Asked, read_route
 from agent.http.routing import JSON, ApiRequest, ApiResponse, HttpError, meta_headers, route
 from model.bare_json import to_bare_json
@@ -110,10 +110,10 @@ async def write(request: ApiRequest) -> bool:
         raise HttpError(400, f"Conflicting flags: {shown_flags(request)}")
     if "release" not in params:
         _check_key(request, key)
-    flags = unsigned(request.param("flags")) if "flags" in params else 0
+    flags = parse_unsigned(request.param("flags")) if "flags" in params else 0
     op, session, index = "set", "", 0
     if "cas" in params:
-        op, index = "cas", unsigned(request.param("cas"))
+        op, index = "cas", parse_unsigned(request.param("cas"))
     elif "acquire" in params:
         op, session = "lock", request.param("acquire")
     elif "release" in params:
@@ -169,7 +169,7 @@ async def delete(request: ApiRequest) -> bool:
         raise HttpError(400, "Missing key name")
     op, index = "delete-tree" if recurse else "delete", 0
     if request.has("cas"):
-        op, index = "delete-cas", unsigned(request.param("cas"))
+        op, index = "delete-cas", parse_unsigned(request.param("cas"))
     entry = DirEntry(key=key, modify_index=index)
     result = await request.call("KVS.Apply", KVSRequest(op=op, dir_ent=entry, datacenter=request.datacenter))
     return bool(result) if op == "delete-cas" else True
@@ -268,7 +268,7 @@ async def transaction(request: ApiRequest) -> ApiResponse:
     limit = max(request.agent.config.txn_max_req_len, request.agent.config.kv_max_value_size)
     max_value = request.agent.config.kv_max_value_size
     try:
-        ops = await request.parsed(lambda raw: _parse_operations(raw, max_value), limit, "txn_max_req_len")
+        ops = await request.parse_body(lambda raw: _parse_operations(raw, max_value), limit, "txn_max_req_len")
     except JsonError as error:
         raise HttpError(400, f"Failed to parse body: {error}") from None
     for op in ops:

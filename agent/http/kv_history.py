@@ -9,7 +9,7 @@ import msgspec
 
 from agent.http.described import ASK, CAS, DC, READ, NoBody, Operation, Param
 from agent.http.kv import RAW, RECURSE, compose_entries
-from agent.http.numbers import unsigned
+from agent.http.numbers import parse_unsigned
 from agent.http.routing import SMALL_BODY, ApiRequest, ApiResponse, HttpError, route
 from model.errors import HISTORY_UNAVAILABLE, RpcError
 from model.structs.catalog_rpc import DCSpecificRequest
@@ -62,7 +62,11 @@ async def history(request: ApiRequest) -> ApiResponse:
 
 
 def _read_number(request: ApiRequest, name: str, default: int) -> int:
-    return min(_MAX_NUMBER, unsigned(request.param(name), 400, f"Invalid {name}: ")) if request.has(name) else default
+    return (
+        min(_MAX_NUMBER, parse_unsigned(request.param(name), 400, f"Invalid {name}: "))
+        if request.has(name)
+        else default
+    )
 
 
 @route("GET", "/v1/operator/retention", Operation(query=ASK, answer=Retention))

@@ -31,7 +31,7 @@ class SecureConnection(TlsProtocol):
         self._client = peer_host(transport.get_extra_info("peername"))
         self._clients.acquire(self._client)
         super().connection_made(transport)
-        if self._clients.flooded(self._client):
+        if self._clients.is_flooding(self._client):
             self.raw_transport.abort()
 
     def _release_client(self) -> None:

@@ -44,12 +44,12 @@ class MeasuredRoute:
         if self._requests is not None:
             self._requests.add()
 
-    def succeeded(self) -> None:
+    def count_success(self) -> None:
         """Count a request that succeeded."""
         if self._requests is not None:
             self._succeeded.add()
 
-    def refused(self) -> None:
+    def count_refusal(self) -> None:
         """Count a request that the cluster refused."""
         if self._requests is not None:
             self._refused.add()

@@ -9,7 +9,7 @@ _TRUE = frozenset(("1", "t", "T", "true", "TRUE", "True"))
 _FALSE = frozenset(("0", "f", "F", "false", "FALSE", "False"))
 
 
-def unsigned(text: str, status: int = 500, prefix: str = "") -> int:
+def parse_unsigned(text: str, status: int = 500, prefix: str = "") -> int:
     """Parse a number from 0 up to 2**64-1. Raises HttpError."""
     if not re.fullmatch(r"[0-9]+", text, re.ASCII):
         _refuse("ParseUint", text, "invalid syntax", status, prefix)
@@ -19,7 +19,7 @@ def unsigned(text: str, status: int = 500, prefix: str = "") -> int:
     return value
 
 
-def signed(text: str, status: int = 500, prefix: str = "") -> int:
+def parse_signed(text: str, status: int = 500, prefix: str = "") -> int:
     """Parse a signed number of 64 bits. Raises HttpError."""
     if not re.fullmatch(r"[+-]?[0-9]+", text, re.ASCII):
         _refuse("Atoi", text, "invalid syntax", status, prefix)

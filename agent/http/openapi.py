@@ -184,7 +184,7 @@ def _success_response(operation: Operation, schemas: Schemas) -> dict[str, Any]:
     return {"description": "The response.", "content": content}
 
 
-def rendered() -> bytes:
+def render_document() -> bytes:
     """Return the contents of `docs/openapi.json`: the document, indented, with a line break at the end."""
     return encode_json(document(), pretty=True)
 

@@ -7,7 +7,7 @@ import msgspec
 
 from agent.http.autopilot_state import format_health, format_state
 from agent.http.described import ASK, CAS, DC, READ, Operation, Param
-from agent.http.numbers import unsigned
+from agent.http.numbers import parse_unsigned
 from agent.http.reads import Asked, read_route
 from agent.http.routing import JSON, SMALL_BODY, TEXT, ApiRequest, ApiResponse, HttpError, meta_fields, route
 from model.codec import Wire
@@ -127,7 +127,7 @@ async def set_autopilot(request: ApiRequest) -> bool:
         raise HttpError(400, f"Error parsing autopilot config: {error}") from None
     args = AutopilotSetConfigRequest(config=config, datacenter=request.datacenter, token=request.token)
     if request.has("cas"):
-        index = unsigned(request.param("cas"), 400, "Error parsing cas value: ")
+        index = parse_unsigned(request.param("cas"), 400, "Error parsing cas value: ")
         args = msgspec.structs.replace(args, config=msgspec.structs.replace(config, modify_index=index), cas=True)
     return bool(await request.call("Operator.AutopilotSetConfiguration", args))
 
@@ -157,7 +157,7 @@ async def set_feature_gate(request: ApiRequest) -> Any:
     body = await request.body(_FeatureGateState, "Body decoding failed: ")
     if body.enabled is None:
         raise HttpError(400, "Enabled is required: true or false")
-    index = unsigned(request.param("cas"), 400, "error parsing cas value: ") if request.param("cas") else 0
+    index = parse_unsigned(request.param("cas"), 400, "error parsing cas value: ") if request.param("cas") else 0
     args = FeatureGateSetRequest(
         name=_gate_name(request), enabled=body.enabled, policy_index=index, datacenter=request.datacenter
     )

@@ -6,7 +6,7 @@ import msgspec
 
 from agent.http.catalog import source
 from agent.http.described import ASK, CACHED, NEAR, READ, WRITE, Operation, Param
-from agent.http.numbers import signed, truth
+from agent.http.numbers import parse_signed, truth
 from agent.http.routing import JSON, ROUTES, TEXT, ApiRequest, ApiResponse, meta_fields, meta_headers, route
 from model.bare_json import to_bare_json
 from model.errors import QUERY_NOT_FOUND, RpcError
@@ -71,7 +71,7 @@ async def create(request: ApiRequest) -> Any:
 
 def _execute_request(request: ApiRequest, name: str) -> PreparedQueryExecuteRequest:
     options = request.query_options()
-    limit = signed(request.param("limit"), prefix="Bad limit: ") if request.param("limit") else 0
+    limit = parse_signed(request.param("limit"), prefix="Bad limit: ") if request.param("limit") else 0
     agent = QuerySource(node=request.agent.config.node_name, datacenter=request.agent.config.datacenter)
     return PreparedQueryExecuteRequest(
         query_id_or_name=name,

@@ -102,7 +102,7 @@ class ResponseEncoder:
 
     def encode(self, reply: Any) -> tuple[Response, int]:
         """Return the response and its size."""
-        response = encoded(self._respond(reply))
+        response = encode_response(self._respond(reply))
         return response, len(response.rest)
 
     def _respond(self, reply: Any) -> Outgoing:
@@ -110,14 +110,14 @@ class ResponseEncoder:
 
     def refuse(self, error: Exception) -> Response:
         """Return the response to a request that failed."""
-        return encoded(
+        return encode_response(
             self._responder.with_common_headers(self._incoming, self._responder.error_response(self._incoming, error))
         )
 
     async def call(self, call: Callable[..., Any]) -> Response:
         """Make the call of the query, and encode its reply without blocking the event loop."""
         args = msgspec.structs.replace(self._read.args, min_query_index=0)
-        response: Response = await call(self._read.method, args, lambda reply: encoded(self._respond(reply)))
+        response: Response = await call(self._read.method, args, lambda reply: encode_response(self._respond(reply)))
         return response
 
 
@@ -207,7 +207,7 @@ class ResponseCache:
             return True
         connection.deliver(opening(response.status), response.rest)
         QUERIES.add()
-        encoder.measured.succeeded()
+        encoder.measured.count_success()
         encoder.measured.took(seconds := time.perf_counter() - started)
         encoder.source.add(connection.remote, started, seconds, len(response.rest))
         return True
@@ -310,7 +310,7 @@ class WaitingRequest:
             return
         started = time.perf_counter()
         self._connection.task = None
-        self._encoder.measured.succeeded()
+        self._encoder.measured.count_success()
         self._deliver(response)
         self._encoder.source.add(self._connection.remote, started, time.perf_counter() - started, len(response.rest))
 
@@ -326,7 +326,7 @@ class WaitingRequest:
         except Exception as error:
             response = self._refuse(error)
         else:
-            self._encoder.measured.succeeded()
+            self._encoder.measured.count_success()
         self._deliver(response)
         seconds = time.perf_counter() - started
         self._encoder.source.add(self._connection.remote, started, seconds, len(response.rest))
@@ -344,7 +344,7 @@ class WaitingRequest:
                 encoding = encoder.call(self._agent.delegate.call)
             usage = encoder.source.usage(self._connection.remote)
             response = await account_for(usage, encoding, lambda response: len(response.rest))
-            encoder.measured.succeeded()
+            encoder.measured.count_success()
         except asyncio.CancelledError:
             return  # The client is gone.
         except Exception as error:
@@ -354,7 +354,7 @@ class WaitingRequest:
 
     def _refuse(self, error: Exception) -> Response:
         if isinstance(error, RpcError):
-            self._encoder.measured.refused()
+            self._encoder.measured.count_refusal()
         return self._encoder.refuse(error)
 
     def _deliver(self, response: Response) -> None:
@@ -363,7 +363,7 @@ class WaitingRequest:
         self._connection.go_on()
 
 
-def encoded(outgoing: Outgoing) -> Response:
+def encode_response(outgoing: Outgoing) -> Response:
     """Return the bytes of a response, compressed if the client wants that."""
     response, headers = outgoing.answer, outgoing.headers
     body = response.body

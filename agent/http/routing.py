@@ -11,7 +11,7 @@ from typing import IO, Any, NamedTuple, Protocol, TypeVar
 import msgspec
 
 from agent.cluster.cache import CacheControl
-from agent.cluster.wan_addresses import translated
+from agent.cluster.wan_addresses import translate_addresses
 from agent.http.context import AgentContext
 from agent.http.described import Operation
 from eventloop.offload import BUDGET, run_or_offload
@@ -199,7 +199,7 @@ class ApiRequest:
         ) and not (authz.allowed("acl", "write") or authz.allowed("operator", "write")):
             raise RpcError(f"{PERMISSION_DENIED}: the token has no rights, so a large body is not read")
 
-    async def parsed(self, parse: Callable[[bytes], T], limit: int = MAX_BODY, setting: str = "") -> T:
+    async def parse_body(self, parse: Callable[[bytes], T], limit: int = MAX_BODY, setting: str = "") -> T:
         """Parse the body with `parse`, which must change nothing, without blocking the event loop."""
         raw = await self.raw_body(limit, setting)
         return await _run_or_offload_large(raw, lambda: parse(raw))
@@ -362,7 +362,7 @@ class ApiRequest:
 
     def _translate_addresses(self, reply: Any) -> Any:
         config = self.agent.config
-        return translated(reply, config.datacenter) if config.translate_wan_addrs else reply
+        return translate_addresses(reply, config.datacenter) if config.translate_wan_addrs else reply
 
     def _with_token(self, args: Any) -> Any:
         """Return the arguments of a call with the request's token."""

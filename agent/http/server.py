@@ -277,9 +277,9 @@ class HttpServer:
             started = time.perf_counter()
             try:
                 response = await run_handler(prepared.handler, prepared.request)
-                measured.succeeded()
+                measured.count_success()
             except RpcError:
-                measured.refused()
+                measured.count_refusal()
                 raise
             finally:
                 measured.took(time.perf_counter() - started)

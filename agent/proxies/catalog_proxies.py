@@ -87,7 +87,7 @@ class CatalogProxies:
     def service_instead(self, key: str) -> NodeService | None:
         """Return what the catalog has in place of a proxy that is kept: a service that is none."""
         proxy = self._proxies.get(key)
-        service = self._registered(proxy) if proxy is not None else None
+        service = self._find_service(proxy) if proxy is not None else None
         return service if service is not None and service.kind not in PROXY_KINDS else None
 
     async def forget_logged_out(self, is_gone: IsTokenGone) -> None:
@@ -135,7 +135,7 @@ class CatalogProxies:
     def _sync_proxy(self, key: str) -> bool:
         """Copy a proxy's service from the catalog to `services`; returns whether it has changed."""
         proxy = self._proxies[key]
-        service = self._registered(proxy)
+        service = self._find_service(proxy)
         if service is not None and service.kind not in PROXY_KINDS:
             service = None
         if service == self.services.get(key):
@@ -146,7 +146,7 @@ class CatalogProxies:
             self.services[key] = service
         return True
 
-    def _registered(self, proxy: _Proxy) -> NodeService | None:
+    def _find_service(self, proxy: _Proxy) -> NodeService | None:
         return (self._nodes[proxy.node].answer or {}).get(proxy.service_id)
 
     def _forget(self, key: str) -> None:

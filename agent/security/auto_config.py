@@ -15,7 +15,7 @@ from typing import Any
 
 import msgspec
 
-from agent.cluster.join import discovered
+from agent.cluster.join import discover_addresses
 from agent.config.settings import Config, ConfigError
 from agent.config.tls import to_current_version_name
 from agent.security.auto_encrypt import (
@@ -134,7 +134,7 @@ async def request_auto_config(
     key = ""
 
     async def find_addresses() -> list[str]:
-        join_addresses = await discovered("LAN", config.auto_config.server_addresses)
+        join_addresses = await discover_addresses("LAN", config.auto_config.server_addresses)
         return list(
             dict.fromkeys(server_address(address, config.ports.server, keep_port=True) for address in join_addresses)
         )

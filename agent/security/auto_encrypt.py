@@ -13,7 +13,7 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple
 
-from agent.cluster.join import discovered
+from agent.cluster.join import discover_addresses
 from agent.config.settings import Config, ConfigError
 from agent.security.server_clock import RENEW_AT, ServerClock
 from agent.security.tls_contexts import (
@@ -112,7 +112,7 @@ async def request_first_certificate(config: Config, dialer: Dialer, token: Calla
     key = ""
 
     async def find_addresses() -> list[str]:
-        join_addresses = await discovered("LAN", config.retry_join)
+        join_addresses = await discover_addresses("LAN", config.retry_join)
         return list(dict.fromkeys(server_address(address, config.ports.server) for address in join_addresses))
 
     def make_args() -> CASignRequest:

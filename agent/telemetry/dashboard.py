@@ -33,13 +33,13 @@ def _rate(metric: str, *conditions: str) -> str:
     return f"rate({metric}{{{','.join(conditions)}}}[$__rate_interval])"
 
 
-def _selected(label: str) -> str:
+def _matcher(label: str) -> str:
     return f'{label}=~"$service"'
 
 
 def _call_rate(metric: str, legend: str = "%s", *conditions: str) -> Query:
     """Return the rate of a counter of calls, per called service."""
-    rate = _rate(f"envoy_cluster_{metric}", _selected(CALLED_SERVICE), *conditions)
+    rate = _rate(f"envoy_cluster_{metric}", _matcher(CALLED_SERVICE), *conditions)
     return f"sum by ({CALLED_SERVICE}) ({rate})", legend.replace("%s", f"{{{{{CALLED_SERVICE}}}}}")
 
 
@@ -48,7 +48,7 @@ def _ratio(part: Query, whole: Query) -> Query:
 
 
 def _latency(share: float) -> Query:
-    buckets = _rate("envoy_cluster_upstream_rq_time_bucket", _selected(CALLED_SERVICE))
+    buckets = _rate("envoy_cluster_upstream_rq_time_bucket", _matcher(CALLED_SERVICE))
     return (
         f"histogram_quantile({share}, sum by (le, {CALLED_SERVICE}) ({buckets}))",
         f"{{{{{CALLED_SERVICE}}}}} p{share * 100:g}",
@@ -57,7 +57,7 @@ def _latency(share: float) -> Query:
 
 def _proxy_metric(metric: str, legend: str = "%s", aggregation: str = "sum") -> Query:
     """Return a metric of the proxies themselves, per service."""
-    return f"{aggregation} by ({PROXY_SERVICE}) (envoy_{metric}{{{_selected(PROXY_SERVICE)}}})", legend.replace(
+    return f"{aggregation} by ({PROXY_SERVICE}) (envoy_{metric}{{{_matcher(PROXY_SERVICE)}}})", legend.replace(
         "%s", f"{{{{{PROXY_SERVICE}}}}}"
     )
 
@@ -89,7 +89,7 @@ ROWS: dict[str, tuple[Panel, ...]] = {
         Panel("Latency", (_latency(0.5), _latency(0.95), _latency(0.99)), "ms"),
         Panel(
             "Calls between services",
-            ((f"{_BY_CALLER} ({_rate('envoy_cluster_upstream_rq_total', _selected(CALLED_SERVICE))})", _CALL),),
+            ((f"{_BY_CALLER} ({_rate('envoy_cluster_upstream_rq_total', _matcher(CALLED_SERVICE))})", _CALL),),
             "reqps",
         ),
         Panel(
@@ -104,14 +104,14 @@ ROWS: dict[str, tuple[Panel, ...]] = {
             "Refused by intentions",
             (
                 (
-                    f"sum by ({PROXY_SERVICE}) ({_rate('envoy_http_rbac_denied', _selected(PROXY_SERVICE))})",
+                    f"sum by ({PROXY_SERVICE}) ({_rate('envoy_http_rbac_denied', _matcher(PROXY_SERVICE))})",
                     f"{{{{{PROXY_SERVICE}}}}}",
                 ),
             ),
             "reqps",
         ),
         Panel(
-            "Connections", ((f"{_BY_CALLER} (envoy_cluster_upstream_cx_active{{{_selected(CALLED_SERVICE)}}})", _CALL),)
+            "Connections", ((f"{_BY_CALLER} (envoy_cluster_upstream_cx_active{{{_matcher(CALLED_SERVICE)}}})", _CALL),)
         ),
         Panel(
             "Traffic",
@@ -120,7 +120,7 @@ ROWS: dict[str, tuple[Panel, ...]] = {
         ),
         Panel(
             "Ejected instances",
-            ((f"max by ({CALLED_SERVICE}) ({_EJECTED}{{{_selected(CALLED_SERVICE)}}})", f"{{{{{CALLED_SERVICE}}}}}"),),
+            ((f"max by ({CALLED_SERVICE}) ({_EJECTED}{{{_matcher(CALLED_SERVICE)}}})", f"{{{{{CALLED_SERVICE}}}}}"),),
             description="Instances that are ejected for a while, because calls to them failed.",
         ),
     ),

@@ -116,7 +116,7 @@ class Fields:
         """Return the raw value of a field, None when it is missing."""
         return self._unread.pop(name, None)
 
-    def _typed(self, name: str, kinds: type | tuple[type, ...], expected: str) -> Any:
+    def _get_typed(self, name: str, kinds: type | tuple[type, ...], expected: str) -> Any:
         value = self.raw(name)
         if value is not None and (not isinstance(value, kinds) or (isinstance(value, bool) and kinds is not bool)):
             raise self.refuse(name, f"must be {expected}")
@@ -124,7 +124,7 @@ class Fields:
 
     def string(self, name: str, default: str = "") -> str:
         """Return a string."""
-        return self._typed(name, str, "a text") or default
+        return self._get_typed(name, str, "a text") or default
 
     def required(self, name: str) -> str:
         """Return a required string."""
@@ -135,11 +135,11 @@ class Fields:
 
     def flag(self, name: str) -> bool:
         """Return a boolean."""
-        return bool(self._typed(name, bool, "true or false"))
+        return bool(self._get_typed(name, bool, "true or false"))
 
     def number(self, name: str) -> float | None:
         """Return a number, None when it is missing."""
-        value = self._typed(name, (int, float), "a number")
+        value = self._get_typed(name, (int, float), "a number")
         if value is None:
             return None
         if not abs(value) < 1 << 53:  # Infinity and what is no number, too.
@@ -148,7 +148,7 @@ class Fields:
 
     def integer(self, name: str) -> int | None:
         """Return an integer of 0 or more, None when it is missing."""
-        value = self._typed(name, int, "a whole number")
+        value = self._get_typed(name, int, "a whole number")
         if value is not None and not 0 <= value < 1 << 31:
             raise self.refuse(name, "is out of range")
         return None if value is None else int(value)
@@ -163,25 +163,25 @@ class Fields:
 
     def object(self, name: str) -> "Fields | None":
         """Return an object, None when it is missing."""
-        value = self._typed(name, dict, "an object")
-        return None if value is None else self._nested(value, name)
+        value = self._get_typed(name, dict, "an object")
+        return None if value is None else self._child(value, name)
 
     def objects(self, name: str) -> "list[Fields]":
         """Return a list of objects."""
-        items = self._typed(name, list, "a list") or []
+        items = self._get_typed(name, list, "a list") or []
         for number, item in enumerate(items):
             if not isinstance(item, dict):
                 raise self.refuse(f"{name}[{number}]", "must be an object")
-        return [self._nested(item, f"{name}[{number}]") for number, item in enumerate(items)]
+        return [self._child(item, f"{name}[{number}]") for number, item in enumerate(items)]
 
-    def _nested(self, value: Mapping[str, Any], name: str) -> "Fields":
+    def _child(self, value: Mapping[str, Any], name: str) -> "Fields":
         inner = Fields(value, self.path_of(name), self.document)
         self._inner.append(inner)
         return inner
 
     def strings(self, name: str) -> list[str]:
         """Return a list of strings."""
-        items = self._typed(name, list, "a list") or []
+        items = self._get_typed(name, list, "a list") or []
         for number, item in enumerate(items):
             if not isinstance(item, str):
                 raise self.refuse(f"{name}[{number}]", "must be a string")
@@ -189,7 +189,7 @@ class Fields:
 
     def mapping(self, name: str) -> dict[str, str]:
         """Return strings by name."""
-        items = self._typed(name, dict, "an object") or {}
+        items = self._get_typed(name, dict, "an object") or {}
         for key, value in items.items():
             if not isinstance(value, str):
                 raise self.refuse(f"{name}.{key}", "must be a string")

@@ -166,7 +166,7 @@ class DeltaStream:
             or self._is_resuming
         ):
             return True
-        return self._target is not None and bool(self._unused(self._target))
+        return self._target is not None and bool(self._unused_clusters(self._target))
 
     @property
     def has_rejections(self) -> bool:
@@ -275,12 +275,12 @@ class DeltaStream:
             response = self._next_response(kind, self._target)
             if response is not None:
                 result.append(response)
-        if self._is_idle and not result and (unused := self._unused(self._target)):
+        if self._is_idle and not result and (unused := self._unused_clusters(self._target)):
             result.append(self._respond(CLUSTER, (), unused))
         self._is_idle = False
         return result
 
-    def _unused(self, target: Resources) -> list[str]:
+    def _unused_clusters(self, target: Resources) -> list[str]:
         """Return clusters that Envoy has but no longer needs."""
         clusters = target[CLUSTER]
         return [

@@ -126,7 +126,7 @@ class CertificateAuthority:
         if self._state().config is None:
             return
         if self.is_secondary:
-            await self._provider(self._configured()).renew_access()
+            await self._provider(self._require_configuration()).renew_access()
             return
         async with self._change_lock:
             config = await self._ensure_config()
@@ -140,7 +140,7 @@ class CertificateAuthority:
             self._last_error = ""
             await self._remove_expired_roots(config)
 
-    def _configured(self) -> CAConfiguration:
+    def _require_configuration(self) -> CAConfiguration:
         config = self._state().config
         if config is None:
             raise RpcError(NOT_INITIALIZED)
@@ -208,7 +208,7 @@ class CertificateAuthority:
     async def configure(self, new_config: CAConfiguration) -> None:
         """Change the configuration; another key, root or provider rotates the root. Raises RpcError."""
         async with self._change_lock:
-            old = self._configured()
+            old = self._require_configuration()
             if new_config.provider not in PROVIDERS:
                 raise RpcError(f'could not initialize provider: unknown CA provider "{new_config.provider}"')
             try:
@@ -324,7 +324,7 @@ class CertificateAuthority:
             if not await self._change(request):
                 raise RpcError("the roots were changed at the same time")
             log.info("updated root certificates from primary datacenter")
-        elif config != msgspec.structs.replace(self._configured(), modify_index=0):
+        elif config != msgspec.structs.replace(self._require_configuration(), modify_index=0):
             await self._change(CARequest(op="set-config", config=config))
 
     async def sign(
@@ -339,7 +339,7 @@ class CertificateAuthority:
         taken but its key, the identity, and those of its names that such an identity may have. With `any_trust_domain`
         the request need not know ours; the certificate is for ours all the same.
         """
-        settings = parse_config(self._configured().config)
+        settings = parse_config(self._require_configuration().config)
         try:
             request, identity = certificates.load_request(csr)
         except CertificateError as error:
@@ -384,7 +384,7 @@ class CertificateAuthority:
         self, request: x509.CertificateSigningRequest, identity: Identity, names: list[x509.GeneralName], ttl: float
     ) -> tuple[IssuedCertificate, str]:
         """Have a leaf signed; return it, and its chain (PEM), which leads to the root and to the one before."""
-        provider, root = self._provider(self._configured()), self._state().active_root()
+        provider, root = self._provider(self._require_configuration()), self._state().active_root()
         if root is None or not await provider.activate(root):
             raise RpcError(f"{NOT_INITIALIZED}: {self._last_error}" if self._last_error else NOT_INITIALIZED)
         issuer = roots.find_issuer(root) or certificates.load_certificate(root.root_cert)
@@ -401,7 +401,7 @@ class CertificateAuthority:
         """
         if self.is_secondary:
             raise RpcError("only the primary datacenter signs intermediate certificates")
-        config = self._configured()
+        config = self._require_configuration()
         try:
             request, identity = certificates.load_request(csr)
         except CertificateError as error:

@@ -414,12 +414,12 @@ def one_at_a_time(function: C) -> C:
     """
 
     @functools.wraps(function)
-    async def serialized(context: Context, args: Any) -> Any:
+    async def run_serially(context: Context, args: Any) -> Any:
         async with context.edits:
             await confirm_leadership(context)
             return await function(context, args)
 
-    return cast(C, serialized)
+    return cast(C, run_serially)
 
 
 ReadFunction = Callable[[Context, Any, Watch | None], Any]

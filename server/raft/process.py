@@ -63,7 +63,7 @@ class _EngineProcess:
 
     def __init__(self, connections_socket: socket.socket, server_gone: asyncio.Future[None]) -> None:
         self.pipe = link.SocketPipe(ServerMessage, self._on_server_gone)
-        self.pipe.receive, self.pipe.received = self._on_message, self._heard
+        self.pipe.receive, self.pipe.received = self._on_message, self._turn_engine
         self._connections_socket = connections_socket
         self._server_gone = server_gone
         self._queued: list[link.EngineRequest] | None = []
@@ -87,7 +87,7 @@ class _EngineProcess:
             case _:
                 self._engine.handle_request(message)
 
-    def _heard(self) -> None:
+    def _turn_engine(self) -> None:
         if self._queued is None:
             self._engine.turn()
 

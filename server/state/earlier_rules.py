@@ -59,29 +59,29 @@ def check_change(
     if entry is not None:
         after.append(entry)
 
-    def changed(wanted_kind: str, wanted_name: str) -> Any:
+    def lookup_after(wanted_kind: str, wanted_name: str) -> Any:
         return entry if (wanted_kind, wanted_name) == (kind, name) else lookup(wanted_kind, wanted_name)
 
     if release >= Release.SECOND:
         if kind in ("service-intentions", "service-defaults"):
-            _check_permitted(changed, after, (name,))
+            _check_permitted(lookup_after, after, (name,))
         elif kind == "proxy-defaults":
-            _check_permitted(changed, after, {getattr(item, "name", "") for item in after})
-            if _common_protocol(changed) == _common_protocol(lookup):
+            _check_permitted(lookup_after, after, {getattr(item, "name", "") for item in after})
+            if _common_protocol(lookup_after) == _common_protocol(lookup):
                 return
         if kind == "service-intentions":
             return
     protocols: dict[str, str] = {}
     for service in _affected_services(kind, name, after):
-        chain = _Chain(release, service, changed, datacenter)
+        chain = _Chain(release, service, lookup_after, datacenter)
         protocols[service] = chain.protocol
         if release >= Release.SECOND and not chain.is_default:
-            for port in _ports(changed, service):
-                _Chain(release, service, changed, datacenter, port.name)
+            for port in _ports(lookup_after, service):
+                _Chain(release, service, lookup_after, datacenter, port.name)
     for gateway in after:
         if isinstance(gateway, IngressGatewayConfigEntry) and (kind != "ingress-gateway" or gateway.name == name):
             every = kind in ("ingress-gateway", "proxy-defaults")
-            _check_listeners(release, gateway, changed, protocols, datacenter, every)
+            _check_listeners(release, gateway, lookup_after, protocols, datacenter, every)
 
 
 def check_intention(op: str, by_names: bool, entry: ServiceIntentionsConfigEntry) -> None:

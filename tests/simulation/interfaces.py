@@ -13,7 +13,7 @@ from agent.config.settings import Config
 from agent.dns.packet_cache import PacketCache
 from agent.http.fast_path import Incoming
 from agent.http.heads import opening
-from agent.http.response_cache import encoded
+from agent.http.response_cache import encode_response
 from agent.http.server import HttpServer
 from agent.security.tokens import AgentTokens
 from model.acl.authorizer import ALLOW_ALL
@@ -91,7 +91,7 @@ class Interfaces:
             return body
 
         headers = CIMultiDict({"Host": "x", "Content-Length": str(len(body)), "Cache-Control": cache_control})
-        response = encoded(await self._http.respond(Incoming(method, target, headers, "", read_body)))
+        response = encode_response(await self._http.respond(Incoming(method, target, headers, "", read_body)))
         return _parse(opening(response.status) + response.rest)
 
     async def _resolve(self, name: str) -> Response:

@@ -84,7 +84,7 @@ class World:
     async def fresh(self, target: str, headers: dict[str, str] | None = None) -> bytes:
         """The same answer, made by the handlers."""
         incoming = Incoming("GET", target, CIMultiDict({"Host": "x", **(headers or {})}), "", module._no_body)
-        response = module.encoded(await self.http.respond(incoming))
+        response = module.encode_response(await self.http.respond(incoming))
         line = Line()
         line.deliver(module.opening(response.status), response.rest)
         return line.answers[0]

@@ -200,9 +200,9 @@ def test_names_of_routes() -> None:
     routes = MeasuredRoutes("n1", metrics)
     route = routes.of("/v1/catalog/nodes", "GET")
     assert routes.of("/v1/catalog/nodes", "GET") is route
-    route.succeeded()
+    route.count_success()
     route.took(0.5)
-    route.refused()
+    route.count_refusal()
     route.took(0.5)
     shown = {one.name: one.value for one in metrics.roll(0.0).counters}
     assert {name: value.sum for name, value in shown.items()} == {  # type: ignore[union-attr]
