@@ -162,8 +162,8 @@ def test_the_load_shows_who_causes_it(opened, cluster: Agent) -> None:  # type: 
     for _ in range(20):
         cluster.json("PUT", "/v1/kv/busy/a", b"x")
     page = opened(cluster, "load")
-    row = page.get_by_role("row").filter(has_text="KVS.Apply")
-    expect(row).to_contain_text("key=busy/")
+    row = page.get_by_role("row").filter(has_text="KVS.Apply").filter(has_text="key=busy/")  # Other tests write, too.
+    expect(row).to_be_visible()
     expect(row).to_contain_text("127.0.0.1")
     page.route("**/v1/internal/ui/load", lambda route: route.fulfill(status=403, body="Permission denied"))
     page.get_by_text('it needs operator = "read"').wait_for()
