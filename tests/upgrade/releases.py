@@ -20,6 +20,7 @@ RELEASES = {
     "6da0f63": "0.3.0",
     "dfc10b0": "0.4.0",
     "e3535cd": "0.5.0",
+    "4dfbfb2": "0.6.0",
 }
 """Versions by commit, the oldest first. Whoever makes a release adds it, and raises the version."""
 
