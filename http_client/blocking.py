@@ -7,11 +7,13 @@ from __future__ import annotations
 
 import io
 import os
+import select
 import socket
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import BinaryIO
 
+from http_client.keepalive import enable_keepalive
 from http_client.request import Request, Route, Tls, accepts_gzip, follow_redirect, make_route
 from http_client.response import Decoder, ExchangeError, Head, ResponseReader
 from http_client.tunnels import Steps, open_tunnel
@@ -50,8 +52,8 @@ def send(
         route = make_route(request, {} if socket_path else os.environ)
         connection = _dial_socket(socket_path, timeout) if socket_path else _dial(route, timeout, tls)
         try:
-            _send(connection, route.head + request.body, source)
             reader = ResponseReader(request.method)
+            _send_request(connection, _read_blocks(route.head + request.body, source), reader)
             while reader.head is None:
                 _receive(connection, reader)
             redirect = follow_redirect(request, reader.head) if redirects else None
@@ -67,16 +69,63 @@ def send(
         request = redirect
 
 
-def _send(connection: socket.socket, data: bytes, source: BinaryIO | None) -> None:
-    """Send bytes, and then the rest of a file. Raises ExchangeError."""
+def _read_blocks(data: bytes, source: BinaryIO | None) -> Iterator[bytes]:
+    """Iterate over `data`, and then over the rest of a file, in blocks of at most READ_SIZE bytes."""
+    for start in range(0, len(data), READ_SIZE):
+        yield data[start : start + READ_SIZE]
+    while source is not None and (block := source.read(READ_SIZE)):
+        yield block
+
+
+def _send_request(connection: socket.socket, blocks: Iterator[bytes], reader: ResponseReader) -> None:
+    """Send a request, up to the point where the server refuses it or closes. Raises ExchangeError."""
+    for number, block in enumerate(blocks):
+        if number and reader.head is None:
+            _wait_until_writable(connection, reader)
+        if (reader.head is not None and reader.head.status >= 300) or not _send(connection, block):
+            return
+
+
+def _wait_until_writable(connection: socket.socket, reader: ResponseReader) -> None:
+    """Wait for room in the send buffer or for a response's head: a server that refuses a request may stop reading."""
+    timeout = connection.gettimeout()
+    poll = select.poll()
+    poll.register(connection, select.POLLIN | select.POLLOUT)
+    while reader.head is None:
+        events = poll.poll(None if timeout is None else timeout * 1000)
+        if not events:
+            raise ExchangeError("i/o timeout")
+        if not events[0][1] & select.POLLIN:
+            return
+        connection.setblocking(False)  # What has arrived may be a session ticket of TLS, and no data.
+        try:
+            data = connection.recv(READ_SIZE)
+        except OSError as error:
+            if _would_block(error):
+                continue
+            raise ExchangeError(system_text(error)) from None
+        finally:
+            connection.settimeout(timeout)
+        if not data:
+            reader.close()
+        reader.receive(data)
+
+
+def _would_block(error: OSError) -> bool:
+    import ssl
+
+    return isinstance(error, BlockingIOError | ssl.SSLWantReadError | ssl.SSLWantWriteError)
+
+
+def _send(connection: socket.socket, data: bytes) -> bool:
+    """Send data; return False if the connection is broken. Raises ExchangeError after the timeout."""
     try:
         connection.sendall(data)
-        while source is not None and (data := source.read(READ_SIZE)):
-            connection.sendall(data)
-    except ConnectionError:
-        pass  # A server may refuse a request without reading it; its response may have arrived.
     except TimeoutError:
         raise ExchangeError("i/o timeout") from None
+    except OSError:  # The next read returns the server's response if it has arrived, and else an error.
+        return False
+    return True
 
 
 class _Body(io.RawIOBase):
@@ -152,6 +201,7 @@ def _dial(route: Route, timeout: float, tls: Tls | None) -> socket.socket:
         raise ExchangeError(f"dial tcp: {lookup_text(route.host, error)}") from None
     try:
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        enable_keepalive(connection)
         if proxy is not None and route.is_tunnel:
             _negotiate(connection, open_tunnel(proxy, target.host, target.port))
         elif proxy is not None:
@@ -166,7 +216,7 @@ def _negotiate(connection: socket.socket, steps: Steps[None]) -> None:
     try:
         data = next(steps)
         while True:
-            _send(connection, data, None)
+            _send(connection, data)
             data = steps.send(_read(connection))
     except StopIteration:
         pass
@@ -177,11 +227,11 @@ def _wrap_tls(connection: socket.socket, host: str, tls: Tls | None) -> socket.s
     import ssl
 
     from model.goerrors import tls_text
-    from rpc.contexts import trusting_context
+    from rpc.contexts import tls_name, trusting_context
 
     context, name = tls if tls is not None else (trusting_context(), "")
     try:
-        return context.wrap_socket(connection, server_hostname=name or host)
+        return context.wrap_socket(connection, server_hostname=tls_name(name or host))
     except ssl.SSLError as error:
         raise ExchangeError(tls_text(error)) from None
     except (OSError, ValueError) as error:

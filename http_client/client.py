@@ -15,6 +15,8 @@ from http_client.response import Decoder, ExchangeError, Head, ResponseReader
 
 MAX_IDLE = 16
 """Limit of a pool's idle connections to one server."""
+IDLE_TIMEOUT = 90.0
+"""Seconds after which an idle connection is closed: a load balancer may have dropped it without notice."""
 _SAFE = ("GET", "HEAD")
 
 
@@ -87,13 +89,14 @@ class ConnectionPool:
     def __init__(self, tls: Tls | None = None, connect_timeout: float = 5.0) -> None:
         self.tls = tls
         self.connect_timeout = connect_timeout
-        self._idle: dict[object, list[Connection]] = {}
+        self._idle: dict[object, dict[Connection, asyncio.TimerHandle]] = {}
 
     def acquire(self, route: Route) -> Connection | None:
         """Return an idle connection to a route's server; None if there is none."""
-        idle = self._idle.get(_pool_key(route), [])
+        idle = self._idle.get(_pool_key(route), {})
         while idle:
-            connection = idle.pop()
+            connection, expiry = idle.popitem()
+            expiry.cancel()
             if connection.is_idle:
                 return connection
             connection.close()
@@ -101,18 +104,24 @@ class ConnectionPool:
 
     def release(self, route: Route, connection: Connection) -> None:
         """Return a connection to the pool once its last response is complete."""
-        idle = self._idle.setdefault(_pool_key(route), [])
+        idle = self._idle.setdefault(_pool_key(route), {})
         if len(idle) < MAX_IDLE and connection.is_idle:
-            idle.append(connection)
+            idle[connection] = asyncio.get_running_loop().call_later(IDLE_TIMEOUT, _expire, idle, connection)
         else:
             connection.close()
 
     def close(self) -> None:
         """Close all idle connections."""
         for idle in self._idle.values():
-            for connection in idle:
+            for connection, expiry in idle.items():
+                expiry.cancel()
                 connection.close()
         self._idle.clear()
+
+
+def _expire(idle: dict[Connection, asyncio.TimerHandle], connection: Connection) -> None:
+    del idle[connection]
+    connection.close()
 
 
 def _pool_key(route: Route) -> object:

@@ -9,12 +9,13 @@ from typing import Any, cast
 
 from aiohappyeyeballs import start_connection
 
+from http_client.keepalive import enable_keepalive
 from http_client.proxies import is_address
 from http_client.request import Route, Tls
 from http_client.response import ExchangeError
 from http_client.tunnels import Steps, open_tunnel
 from model.goerrors import dial_text, format_address, system_text, tls_text
-from rpc.contexts import trusting_context
+from rpc.contexts import tls_name, trusting_context
 
 MAX_BUFFERED = 256 << 10
 """Bytes in the buffer above which reading is paused."""
@@ -93,7 +94,7 @@ class Connection(asyncio.Protocol):
                 self._transport,
                 self,
                 tls.context,
-                server_hostname=tls.server_name or host,
+                server_hostname=tls_name(tls.server_name or host),
                 ssl_shutdown_timeout=TLS_SHUTDOWN_TIMEOUT,
             )
         except (OSError, ValueError) as error:
@@ -184,15 +185,19 @@ async def _dial(host: str, port: int, tls: Tls | None, timeout: float | None) ->
     if tls is not None:
         tls_options = {
             "ssl": tls.context,
-            "server_hostname": tls.server_name or host,
+            "server_hostname": tls_name(tls.server_name or host),
             "ssl_shutdown_timeout": TLS_SHUTDOWN_TIMEOUT,
         }
     try:
         async with asyncio.timeout(timeout):
             target = await connection_target(host, port)
-            return (await asyncio.get_running_loop().create_connection(Connection, **target, **tls_options))[1]
+            loop = asyncio.get_running_loop()
+            transport, connection = await loop.create_connection(Connection, **target, **tls_options)
     except (OSError, ValueError) as error:  # An invalid server name is a ValueError.
         raise ExchangeError(dial_text("tcp", await describe_address(host, port, error), error)) from None
+    if not transport.is_closing():
+        enable_keepalive(transport.get_extra_info("socket"))
+    return connection
 
 
 async def describe_address(host: str, port: int, error: BaseException) -> str:

@@ -5,9 +5,12 @@ that home-made authorities sign need not have every extension that RFC 5280 want
 ciphers of TLS 1.2 are supported. Python's own defaults refuse all three, each version of it more.
 """
 
+import contextlib
 import functools
+import os
+import re
 import ssl
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from model.goerrors import file_text
@@ -23,6 +26,13 @@ _LEGACY_SERVER_CONNECT = 0x4
 
 _CURVES = {"X25519": "X25519", "P-256": "prime256v1", "P-384": "secp384r1", "P-521": "secp521r1"}
 """OpenSSL's names of the groups that are curves."""
+
+_SYSTEM_DIRECTORIES = ("/etc/ssl/certs", "/etc/pki/tls/certs")
+"""Where Go looks for authorities unless SSL_CERT_DIR is set."""
+_SYSTEM_BUNDLES = ("ca-certificates.crt", "ca-bundle.crt", "ca-bundle.trust.crt")
+"""Files in those directories that repeat what OpenSSL finds by itself."""
+_HASHED_NAME = re.compile(r"[0-9a-f]{8}\.\d+")
+_CERTIFICATE = re.compile(r"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----")
 
 
 class AuthorityError(ValueError):
@@ -56,8 +66,13 @@ def trusting_context(ca_file: str = "", ca_path: str = "", pem: str = "") -> ssl
         context.load_verify_locations(cadata=pem)
     add_authorities(context, ca_file, ca_path)
     if not (pem or ca_file or ca_path):
-        context.load_default_certs()
+        _add_system_authorities(context)
     return context
+
+
+def tls_name(host: str) -> str:
+    """Return a host's name for SNI and verification: certificates have neither a final dot nor an IPv6 zone."""
+    return host.partition("%")[0] if ":" in host else host.rstrip(".") or host
 
 
 def can_choose_groups(groups: Sequence[str]) -> bool:
@@ -121,6 +136,40 @@ def _refuse_password() -> str:
     raise ValueError("the key is encrypted")
 
 
+def _add_system_authorities(context: ssl.SSLContext) -> None:
+    """Trust what OpenSSL trusts, and also the files that it overlooks because their names are not hashes."""
+    context.load_default_certs()
+    configured = os.environ.get("SSL_CERT_DIR")
+    for directory in filter(None, configured.split(os.pathsep) if configured else _SYSTEM_DIRECTORIES):
+        context.load_verify_locations(capath=directory)
+        for path in _find_unhashed_files(directory):
+            if configured or path.name not in _SYSTEM_BUNDLES:
+                _add_valid_certificates(context, path)
+
+
+def _find_unhashed_files(directory: str) -> Iterator[Path]:
+    """Iterate over a directory's files, except those that also have a hashed name: parsing them all is slow."""
+    files: dict[tuple[int, int], str] = {}
+    hashed = set()
+    with contextlib.suppress(OSError), os.scandir(directory) as entries:
+        for entry in entries:
+            with contextlib.suppress(OSError):
+                if entry.is_file():
+                    key = entry.stat().st_dev, entry.stat().st_ino
+                    files[key] = entry.path
+                    if _HASHED_NAME.fullmatch(entry.name):
+                        hashed.add(key)
+    return (Path(path) for key, path in files.items() if key not in hashed)
+
+
+def _add_valid_certificates(context: ssl.SSLContext, path: Path) -> None:
+    """Trust a file's certificates, skipping whatever else it holds. A file that cannot be read has none."""
+    with contextlib.suppress(OSError), path.open("rb") as file:
+        for certificate in _CERTIFICATE.findall(file.read(MAX_FILE).decode("ascii", "ignore")):
+            with contextlib.suppress(ssl.SSLError, ValueError):
+                context.load_verify_locations(cadata=certificate)
+
+
 def _list_files(directory: str) -> list[Path]:
     try:
         paths = sorted(path for path in Path(directory).iterdir() if path.is_file())
@@ -140,7 +189,7 @@ def _add_authority_file(context: ssl.SSLContext, key: str, path: Path) -> None:
     if len(text) > MAX_FILE:
         raise AuthorityError(key, f"{path} is larger than {MAX_FILE} bytes")
     try:
-        context.load_verify_locations(cadata=text.decode("ascii", "replace"))
+        context.load_verify_locations(cadata=text.decode("ascii", "ignore"))
     except (ssl.SSLError, ValueError) as error:
         raise AuthorityError(
             key, f"{path} holds no PEM certificate: {getattr(error, 'reason', None) or error}"

@@ -6,6 +6,7 @@ from typing import Any
 
 from http_client.connection import Connection, connection_target, describe_address
 from model.goerrors import dial_text, parse_endpoint
+from rpc.contexts import tls_name
 
 
 class DialError(Exception):
@@ -25,7 +26,7 @@ async def dial(address: str, context: ssl.SSLContext | None = None, server_name:
         host, port = parse_endpoint(address)
     except ValueError as error:
         raise DialError(f"dial tcp: {error}") from None
-    tls_options: dict[str, Any] = {"ssl": context, "server_hostname": server_name or host} if context else {}
+    tls_options: dict[str, Any] = {"ssl": context, "server_hostname": tls_name(server_name or host)} if context else {}
     try:
         options = await connection_target(host, port)
         return (await asyncio.get_running_loop().create_connection(Connection, **options, **tls_options))[1]

@@ -3,6 +3,7 @@
 import asyncio
 import ssl
 
+from rpc.contexts import tls_name
 from rpc.grpc.client_connection import ClientConnection
 from rpc.grpc.connection import MAX_MESSAGE
 from rpc.grpc.server import HIGH_WATER
@@ -97,7 +98,7 @@ async def start_call(
     try:
         async with asyncio.timeout(CONNECT_TIMEOUT):
             reader, writer = await asyncio.open_connection(
-                host.strip("[]"), int(port), ssl=context, server_hostname=server_name if context is not None else None
+                host.strip("[]"), int(port), ssl=context, server_hostname=tls_name(server_name) if context else None
             )
     except TimeoutError:
         raise CallError(Code.UNAVAILABLE, f"dial tcp {address}: i/o timeout") from None

@@ -7,6 +7,7 @@ import errno
 import gzip
 import socket
 import ssl
+import threading
 import tomllib
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager
@@ -14,16 +15,20 @@ from pathlib import Path
 
 import pytest
 
+from agent.checks.dial import dial
 from agent.checks.probe import ProbeContext
 from agent.checks.tcp import probe_tcp
 from http_client import blocking, client
 from http_client.connection import Connection
-from http_client.request import Request, Tls
+from http_client.keepalive import enable_keepalive
+from http_client.request import Request, Tls, make_route
 from http_client.response import ExchangeError, ResponseReader
+from rpc.contexts import trusting_context
 from tests.agent.checks.counterparts import Files, a_check, certificate_for_loopback, server_context
 
 ROOT = Path(__file__).parents[2]
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
+REFUSAL = b"HTTP/1.1 403 Forbidden\r\nContent-Length: 12\r\n\r\nAccessDenied"
 
 Ask = Callable[..., "asyncio.Future[tuple[int, bytes]]"]
 
@@ -349,6 +354,118 @@ async def test_a_pool_uses_connections_again_and_replaces_those_that_have_ended(
             pass  # What was not read to its end is not used again.
         pool.close()
     assert asked == [0, 0, 1, 1, 2, 2]
+
+
+async def test_a_pool_closes_connections_that_stay_idle(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(client, "IDLE_TIMEOUT", 0.01)
+    pool, closed = client.ConnectionPool(), asyncio.Event()
+
+    async def talk(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(OK)
+        await reader.read()
+        writer.close()
+        closed.set()
+
+    async with await asyncio.start_server(talk, "127.0.0.1", 0) as listener, asyncio.timeout(60):
+        request = Request("GET", f"http://127.0.0.1:{listener.sockets[0].getsockname()[1]}")
+        async with client.send(request, pool=pool) as response:
+            await response.read(9)
+        await closed.wait()
+    assert pool.acquire(make_route(request)) is None
+
+
+@both
+async def test_connections_have_tcp_keepalive(ask: Ask, files: Files, monkeypatch: pytest.MonkeyPatch) -> None:
+    options = []
+
+    def record(connection: socket.socket) -> None:
+        enable_keepalive(connection)
+        options.append(connection.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE))
+        options.append(connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE))
+
+    monkeypatch.setattr("http_client.connection.enable_keepalive", record)
+    monkeypatch.setattr("http_client.blocking.enable_keepalive", record)
+    async with serving(Server(OK), server_context(files)) as server:
+        await ask(Request("GET", f"https://127.0.0.1:{server.port}"), Tls(trusting_context(str(files.certificate))))
+    assert options == [1, 30]
+
+
+@both
+async def test_a_final_dot_is_dropped_for_sni_and_verification(
+    ask: Ask, files: Files, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    names: list[str | None] = []
+    context, tls = server_context(files), Tls(trusting_context(str(files.certificate)))
+    context.sni_callback = lambda _connection, name, _context: names.append(name)
+    async with serving(Server(OK, OK), context) as server, tunnels() as (port, _):
+        request = Request("GET", f"https://127.0.0.1:{server.port}")
+        assert await ask(request, tls._replace(server_name="db.test.")) == (200, b"ok")
+        monkeypatch.setenv("HTTPS_PROXY", f"http://127.0.0.1:{port}")
+        monkeypatch.delenv("NO_PROXY", raising=False)
+        assert await ask(Request("GET", f"https://db.test.:{server.port}/"), tls) == (200, b"ok")
+    assert names == ["db.test", "db.test"]
+
+
+async def test_a_check_drops_the_final_dot_of_its_server_name(files: Files) -> None:
+    async with await asyncio.start_server(
+        lambda _, writer: writer.close(), "127.0.0.1", 0, ssl=server_context(files)
+    ) as listener:
+        address = f"127.0.0.1:{listener.sockets[0].getsockname()[1]}"
+        (await dial(address, trusting_context(str(files.certificate)), "db.test.")).close()
+
+
+@both
+@pytest.mark.parametrize("scheme", ["http", "https"])
+async def test_an_early_refusal_is_read_although_the_server_stops_reading(ask: Ask, scheme: str, files: Files) -> None:
+    finished = threading.Event()
+
+    def refuse(listener: socket.socket) -> None:
+        connection = listener.accept()[0]
+        if scheme == "https":
+            connection = server_context(files).wrap_socket(connection, server_side=True)
+        with connection:
+            connection.recv(4096)
+            connection.sendall(REFUSAL)
+            finished.wait(120)
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        server = asyncio.create_task(asyncio.to_thread(refuse, listener))
+        request = Request("PUT", f"{scheme}://127.0.0.1:{listener.getsockname()[1]}/", (), bytes(20 << 20))
+        try:
+            assert await ask(request, Tls(trusting_context(str(files.certificate)))) == (403, b"AccessDenied")
+        finally:
+            finished.set()
+            await server
+
+
+@pytest.mark.parametrize("response", [REFUSAL, b""])
+def test_a_tls_connection_that_closes_during_a_write_yields_its_response(
+    response: bytes, files: Files, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(listener: socket.socket) -> None:
+        with server_context(files).wrap_socket(listener.accept()[0], server_side=True) as connection:
+            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            connection.recv(4096)
+            connection.sendall(response)
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        server = threading.Thread(target=refuse, args=(listener,))
+        server.start()
+        monkeypatch.setattr(blocking, "_wait_until_writable", lambda *_: server.join())
+        request = Request("PUT", f"https://127.0.0.1:{listener.getsockname()[1]}/", (), bytes(1 << 20))
+        with (
+            contextlib.nullcontext() if response else pytest.raises(ExchangeError),
+            blocking.send(request, 60, Tls(trusting_context(str(files.certificate)))) as received,
+        ):
+            assert received.read() == b"AccessDenied"
+
+
+async def test_a_large_body_arrives_whole_over_tls(files: Files) -> None:
+    async with serving(Server(OK), server_context(files)) as server:
+        request = Request("PUT", f"https://127.0.0.1:{server.port}/", (), b"0123456789" * 500_000)
+        assert await in_thread(request, Tls(trusting_context(str(files.certificate)))) == (200, b"ok")
+    assert server.asked[0].partition("\r\n\r\n")[2].encode() == request.body
 
 
 async def test_lines_come_as_they_are_sent() -> None:

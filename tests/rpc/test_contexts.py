@@ -158,6 +158,35 @@ def test_unverified_servers_may_have_short_keys(tmp_path: Path) -> None:
     shake_hands(client, server)
 
 
+@pytest.mark.parametrize("is_configured", [True, False])
+def test_system_authorities_may_have_any_file_name(
+    is_configured: bool, tmp_path: Path, intermediate: Signed, leaf: Signed, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    server, directory = server_context(), tmp_path / "certs"
+    show(server, tmp_path, leaf)
+    (directory / "..data").mkdir(parents=True)
+    broken = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"
+    (directory / "..data" / "custom-ca.pem").write_bytes(f"# Főtanúsítvány\n{broken}{intermediate.pem}".encode())
+    (directory / "custom-ca.pem").symlink_to("..data/custom-ca.pem")
+    (directory / "dangling.pem").symlink_to("nowhere")
+    (directory / "README").write_bytes(b"\xff no certificate")
+    if is_configured:
+        monkeypatch.setenv("SSL_CERT_DIR", f"{tmp_path / 'missing'}::{directory}")
+    else:
+        monkeypatch.delenv("SSL_CERT_DIR", raising=False)
+        monkeypatch.setattr("rpc.contexts._SYSTEM_DIRECTORIES", (str(directory),))
+    shake_hands(trusting_context(), server)
+    with pytest.raises(ssl.SSLCertVerificationError):
+        shake_hands(trusting_context(pem=sign("other").pem), server)
+
+
+def test_a_ca_file_may_have_comments_outside_ascii(tmp_path: Path, intermediate: Signed, leaf: Signed) -> None:
+    server, file = server_context(), tmp_path / "ca.pem"
+    show(server, tmp_path, leaf)
+    file.write_bytes(f"# Főtanúsítvány\n{intermediate.pem}".encode())
+    shake_hands(trusting_context(str(file)), server)
+
+
 def test_nobody_else_makes_contexts() -> None:
     """A context made elsewhere would have Python's defaults, which refuse what is well."""
     makers = {"SSLContext", "create_default_context", "_create_unverified_context", "_create_stdlib_context"}
