@@ -120,13 +120,14 @@ class Agent:
             self.delegate,
             self._compose_node(),
             config.server,
-            data.path,
             config.check_update_interval,
             tokens,
             self.explain_unavailability,
             lambda: self.delegate.gossip.size,
         )
-        self.registrations = Registrations(config, self.local, self.node_id, self.agent_caller, self._reads_http)
+        self.registrations = Registrations(
+            config, self.local, data.path, self.node_id, self.agent_caller, self._reads_http
+        )
         self.checks = self.registrations.checks
         self.central_defaults = (
             CentralDefaults(self.delegate, self.local, config.datacenter) if config.central_config else None
@@ -351,7 +352,7 @@ class Agent:
 
     async def reload(self) -> str:
         """Read files and flags again and apply the settings that can change at run time. Returns a problem or ""."""
-        return await config_reload.reload(self)
+        return await asyncio.shield(config_reload.reload(self))  # A client that hangs up must not stop it halfway.
 
     def apply_config(self, previous: Config, rules: TlsRules, https: ssl.SSLContext | None) -> None:
         """Apply the new configuration to the agent's parts; `previous` is the old one."""

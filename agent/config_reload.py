@@ -17,6 +17,7 @@ from agent.security.auto_encrypt import TlsManager
 from agent.security.tls_contexts import check_tls_for_checks, https_context, rpc_rules
 from agent.services.registrations import Registrations
 from agent.telemetry.logs import LEVELS, set_level
+from model.durable import StorageError
 from model.gojson import JsonError
 from rpc.security import TlsRules
 
@@ -62,8 +63,7 @@ async def reload(agent: ReloadableAgent) -> str:
         return str(error)
     if fresh.log_level not in LEVELS:
         return f"log_level: unknown level {fresh.log_level}"
-    previous = agent.config
-    config = merge_reloadable(previous, fresh)
+    config = merge_reloadable(agent.config, fresh)
     try:
         rules = rpc_rules(config, agent.tls_manager.credentials)
         https = https_context(config, agent.tls_manager.credentials)
@@ -74,10 +74,10 @@ async def reload(agent: ReloadableAgent) -> str:
     for warning in warnings:
         log.warning("%s", warning)
     try:
-        agent.registrations.reload(config)
-    except (DefinitionError, JsonError) as error:
+        await agent.registrations.reload(config)
+    except (DefinitionError, JsonError, StorageError) as error:
         return str(error)
-    agent.config = config
+    previous, agent.config = agent.config, config
     set_level(config.log_level)
     agent.apply_config(previous, rules, https)
     return ""

@@ -118,7 +118,7 @@ async def _start_parts(agent: Agent, stack: contextlib.AsyncExitStack, systemd: 
     count_initial_members(agent.delegate.gossip.size)
     agent.delegate.gossip.on_event(agent.on_gossip)
 
-    stop_at_exit(agent.checks.close)
+    stop_at_exit(agent.registrations.close)
     stop_at_exit(agent.local.stop)
     if agent.central_defaults is not None:
         stop_at_exit(agent.central_defaults.stop)

@@ -135,7 +135,7 @@ class ClientAgent:
         tags = encode_tags(client_tags(node_id, "dc1", "1.16.4"))
         self.claim = msgspec.structs.replace(speaker.core.pool.own_claim, name=self.name, meta=tags)
         node = Node(id=node_id, node=self.name, address=HOST, datacenter="dc1")
-        self.local = LocalState(self.client, node, False, None, count_agents=lambda: speaker.size)
+        self.local = LocalState(self.client, node, False, count_agents=lambda: speaker.size)
         services = max(1, 2 * count // INSTANCES)
         for slot in (0, 1):
             name = f"service-{(2 * number + slot) % services}"

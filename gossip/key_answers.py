@@ -49,7 +49,7 @@ def find_invalid_byte(text: str) -> int:
 
 
 def handle_query(name: str, payload: bytes, keyring: Keyring | None, save: SaveKeys, limit: int) -> bytes:
-    """Handle a query about keys, changing them; return the response, in so many bytes."""
+    """Handle a query about keys, and return a response of at most `limit` bytes. Keys change only once stored."""
     if keyring is None:
         return _encode_response(False, NO_KEYS if name == LIST else NO_KEYRING)
     if name == LIST:
@@ -58,11 +58,15 @@ def handle_query(name: str, payload: bytes, keyring: Keyring | None, save: SaveK
         if payload[:1] != bytes((wire.KEY_REQUEST,)):
             raise GossipError("the payload is not a key request")
         key = wire.bytes_field(wire.unpack(payload[1:]), "Key")
-        {INSTALL: keyring.install, USE: keyring.set_primary, REMOVE: keyring.remove}[name](key)
+        operation = {INSTALL: Keyring.install, USE: Keyring.set_primary, REMOVE: Keyring.remove}[name]
+        changed = Keyring(keyring.keys)
+        operation(changed, key)
     except (KeyringError, GossipError) as error:
         return _encode_response(False, str(error))
-    error_text = save(keyring.keys)
-    return _encode_response(not error_text, error_text)
+    if error_text := save(changed.keys):
+        return _encode_response(False, error_text)
+    operation(keyring, key)
+    return _encode_response(True, "")
 
 
 def _encode_response(result: bool, message: str, keys: list[str] | None = None, primary: str = "") -> bytes:

@@ -11,6 +11,10 @@ from pathlib import Path
 _draft_numbers = itertools.count(1)
 
 
+class StorageError(Exception):
+    """A change was not made because it could not be stored. The text names the disk's error, and is for the client."""
+
+
 def write_atomically(path: Path, data: bytes, mode: int = 0o600) -> None:
     """Replace a file; once this returns the new content is on the disk.
 

@@ -3,9 +3,11 @@
 from typing import Any
 
 from agent.config.definitions.services import STATUSES, DefinitionError, create_check_row, validate_check
+from agent.http.agent_services import commit_and_sync
 from agent.http.agent_shown import filter_rows, unknown
 from agent.http.described import FILTER, NOTE, Operation
 from agent.http.routing import JSON, ApiRequest, ApiResponse, HttpError, route
+from agent.services.changes import Change
 from model.acl.authorizer import Authorizer
 from model.gojson import encode_json, to_json
 from model.structs.catalog import CheckType, HealthCheck, ServiceID
@@ -68,43 +70,42 @@ async def register_check(request: ApiRequest) -> ApiResponse:
     if not definition.name and not definition.check_id:
         raise HttpError(400, "Missing check name")
     base = CheckType(**{name: getattr(definition, name) for name in CheckType.__struct_fields__})
-    owner = None
     if definition.status and definition.status not in STATUSES:
         raise HttpError(400, "Bad check status")
     try:
         validate_check(base, agent.config.enable_script_checks)
     except DefinitionError as error:
         raise HttpError(error.status, str(error)) from None
-    if definition.service_id:
-        owner = agent.local.services.get(definition.service_id)
-        if owner is None:
-            raise HttpError(404, f'ServiceID "{definition.service_id}" does not exist')
     authz = await request.authorizer()
-    _require_write(authz, owner.service if owner is not None else "", agent.config.node_name)
-    existing = agent.local.checks.get(check_id)
-    if existing is not None:
-        _require_write(authz, existing.service_name, agent.config.node_name)
-    with agent.local.persisted.defer_flushes():
+
+    def plan() -> Change:
+        owner = agent.local.services.get(definition.service_id)
+        if definition.service_id and owner is None:
+            raise HttpError(404, f'ServiceID "{definition.service_id}" does not exist')
+        _require_write(authz, owner.service if owner is not None else "", agent.config.node_name)
+        existing = agent.local.checks.get(check_id)
+        if existing is not None:
+            _require_write(authz, existing.service_name, agent.config.node_name)
         row = create_check_row(base, agent.config.node_name, owner, check_id, definition.name)
-        agent.registrations.add_check(row, base, token=definition.token or request.own_token)
-    await agent.local.persisted.flush()
-    await agent.local.wait_for_sync()
-    return ApiResponse()
+        return Change(checks={row.check_id: (row, base, definition.token or request.own_token)})
+
+    return await commit_and_sync(request, plan)
 
 
 @route("PUT", "/v1/agent/check/deregister/", Operation("{id}", statuses={404: NO_CHECK}), prefix=True)
 async def deregister_check(request: ApiRequest) -> ApiResponse:
     """Remove a check."""
-    await _require_check_write(request)
-    request.agent.registrations.remove_check(request.rest)
-    await request.agent.local.persisted.flush()
-    await request.agent.local.wait_for_sync()
-    return ApiResponse()
-
-
-async def _require_check_write(request: ApiRequest) -> None:
-    """Raise HttpError if the check in the path does not exist, RpcError if the token may not write it."""
     authz = await request.authorizer()
+
+    def plan() -> Change:
+        _require_check_write(request, authz)
+        return Change(removed_checks=[request.rest])
+
+    return await commit_and_sync(request, plan)
+
+
+def _require_check_write(request: ApiRequest, authz: Authorizer) -> None:
+    """Raise HttpError if the check in the path does not exist, RpcError if the token may not write it."""
     check = request.agent.local.checks.get(request.rest)
     if check is None:
         raise HttpError(404, unknown("check", request.rest))
@@ -114,7 +115,7 @@ async def _require_check_write(request: ApiRequest) -> None:
 async def _update_ttl_check(request: ApiRequest, status: str, output: str) -> ApiResponse:
     agent = request.agent
     check_id = request.rest
-    await _require_check_write(request)
+    _require_check_write(request, await request.authorizer())
     if not agent.checks.is_ttl(check_id):
         raise HttpError(500, f'CheckID "{check_id}" does not have associated TTL')
     agent.registrations.update_ttl_check(check_id, status, output)

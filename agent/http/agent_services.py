@@ -5,12 +5,20 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Any
 
-from agent.config.definitions.services import DefinitionError, expand, validate_address, validate_statuses
+from agent.config.definitions.services import (
+    DefinitionError,
+    ExpandedService,
+    expand,
+    validate_address,
+    validate_statuses,
+)
 from agent.http.agent_shown import FALSE, filter_rows, shown_service, unknown
 from agent.http.described import FILTER, HASH, WAIT, Operation, Param
 from agent.http.routing import JSON, ApiRequest, ApiResponse, HttpError, route
+from agent.services.changes import Change, Plan
 from agent.services.content_hash import compute_content_hash
 from eventloop.offload import run_or_offload
+from model.acl.authorizer import Authorizer
 from model.gojson import encode_json
 from model.structs.catalog import NodeService, ServiceDefinition, service_names
 
@@ -79,28 +87,38 @@ async def register_service(request: ApiRequest) -> ApiResponse:
     """Add or replace a service, with its checks and its sidecar."""
     definition = await request.body(ServiceDefinition, style="agent")
     agent = request.agent
+    checked_parts = _expand(request, definition)
+    authz = await request.authorizer()
+    replace = request.has("replace-existing-checks") and request.param("replace-existing-checks") in ("", "true")
+
+    def plan() -> Change:
+        # Another sidecar may have taken the port meanwhile.
+        parts = checked_parts if len(checked_parts) == 1 else _expand(request, definition)
+        for part in parts:
+            for name in written_by(agent.local.services, part.service):
+                authz.require("service", "write", name)
+        return agent.registrations.plan_registration(parts, replace, definition.token or request.own_token)
+
+    return await commit_and_sync(request, plan)
+
+
+def _expand(request: ApiRequest, definition: ServiceDefinition) -> list[ExpandedService]:
+    """Return the service of a valid definition, and its sidecar if it has one. Raises HttpError."""
+    config, registrations = request.agent.config, request.agent.registrations
     try:
         if definition.name:  # A missing name is reported first.
             validate_address(definition.address)
-        parts = expand(
-            definition,
-            agent.config.node_name,
-            agent.config.enable_script_checks,
-            agent.registrations.allocate_sidecar_port,
-        )
-        validate_statuses(definition for part in parts for _, definition in part.checks)
+        parts = expand(definition, config.node_name, config.enable_script_checks, registrations.allocate_sidecar_port)
+        validate_statuses(check for part in parts for _, check in part.checks)
     except DefinitionError as error:
         raise HttpError(error.status, str(error)) from None
-    authz = await request.authorizer()
-    for part in parts:
-        for name in written_by(agent.local.services, part.service):
-            authz.require("service", "write", name)
-    replace = request.has("replace-existing-checks") and request.param("replace-existing-checks") in ("", "true")
-    with agent.local.persisted.defer_flushes():
-        for part in parts:
-            agent.registrations.add_service(part, replace_checks=replace, token=definition.token or request.own_token)
-    await agent.local.persisted.flush()
-    await agent.local.wait_for_sync()
+    return parts
+
+
+async def commit_and_sync(request: ApiRequest, plan: Plan) -> ApiResponse:
+    """Make a change of the agent's services or checks, and respond once it has been sent to the catalog."""
+    await request.agent.registrations.commit(plan)
+    await request.agent.local.wait_for_sync()
     return ApiResponse()
 
 
@@ -109,11 +127,13 @@ async def register_service(request: ApiRequest) -> ApiResponse:
 )
 async def deregister_service(request: ApiRequest) -> ApiResponse:
     """Remove a service, its checks and its sidecar."""
-    await _require_service_write(request)
-    request.agent.registrations.remove_service(request.rest)
-    await request.agent.local.persisted.flush()
-    await request.agent.local.wait_for_sync()
-    return ApiResponse()
+    authz = await request.authorizer()
+
+    def plan() -> Change:
+        _require_service_write(request, authz)
+        return request.agent.registrations.plan_deregistration(request.rest)
+
+    return await commit_and_sync(request, plan)
 
 
 def written_by(services: Mapping[str, NodeService], service: NodeService) -> list[str]:
@@ -123,9 +143,8 @@ def written_by(services: Mapping[str, NodeService], service: NodeService) -> lis
     return list(dict.fromkeys(names))
 
 
-async def _require_service_write(request: ApiRequest) -> None:
+def _require_service_write(request: ApiRequest, authz: Authorizer) -> None:
     """Raise HttpError if the service in the path does not exist, RpcError if the token may not write it."""
-    authz = await request.authorizer()
     service = request.agent.local.services.get(request.rest)
     if service is None:
         raise HttpError(404, unknown("service", request.rest))
@@ -154,11 +173,13 @@ async def service_maintenance(request: ApiRequest) -> ApiResponse:
     if not request.rest:
         raise HttpError(400, "Missing service ID")
     enable = _parse_flag(request, "enable")
-    agent = request.agent
-    await _require_service_write(request)
-    agent.registrations.set_maintenance(request.rest, enable, request.param("reason"), request.own_token)
-    await agent.local.wait_for_sync()
-    return ApiResponse()
+    authz, registrations = await request.authorizer(), request.agent.registrations
+
+    def plan() -> Change:
+        _require_service_write(request, authz)
+        return registrations.plan_maintenance(request.rest, enable, request.param("reason"), request.own_token)
+
+    return await commit_and_sync(request, plan)
 
 
 @route("PUT", "/v1/agent/maintenance", Operation(query=(ENABLE, REASON)))
@@ -166,6 +187,5 @@ async def node_maintenance(request: ApiRequest) -> ApiResponse:
     """Start or end maintenance of this node."""
     enable, agent = _parse_flag(request, "enable"), request.agent
     await request.require("node", "write", agent.config.node_name)
-    agent.registrations.set_maintenance("", enable, request.param("reason"), request.own_token)
-    await agent.local.wait_for_sync()
-    return ApiResponse()
+    plan = partial(agent.registrations.plan_maintenance, "", enable, request.param("reason"), request.own_token)
+    return await commit_and_sync(request, plan)

@@ -27,8 +27,5 @@ async def set_token(request: ApiRequest) -> ApiResponse:
     kind = TOKEN_KINDS.get(request.rest)
     if kind is None:
         raise HttpError(404, f'Token "{request.rest}" is unknown')
-    try:
-        await agent.tokens.set(kind, body.token)
-    except OSError as error:
-        raise HttpError(500, f"failed to persist the token: {error.strerror}") from None
+    await agent.tokens.set(kind, body.token)
     return ApiResponse()

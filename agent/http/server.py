@@ -81,6 +81,7 @@ from eventloop.fairness import checkpoint
 from eventloop.metering import account_for
 from eventloop.offload import Unanswered
 from eventloop.watchdog import WORK
+from model.durable import StorageError
 from model.errors import RpcError
 from model.load import LOCAL, Usage
 from model.metrics import Metrics
@@ -198,6 +199,8 @@ class HttpServer:
         """Return the response to a request that failed with an error."""
         if isinstance(error, HttpError):
             return ApiResponse(error.text.encode("utf-8", "replace"), error.status, TEXT, error.headers)
+        if isinstance(error, StorageError):
+            return ApiResponse(str(error).encode(), 500, TEXT)
         if isinstance(error, Unanswered):
             return ApiResponse(f"The response cannot be created: {error}".encode(), 500, TEXT)
         if isinstance(error, RpcError):

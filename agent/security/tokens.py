@@ -11,7 +11,8 @@ import msgspec
 
 from agent.config.settings import AclConfig
 from model.codec import Wire
-from model.durable import write_atomically
+from model.durable import StorageError, write_atomically
+from model.goerrors import system_text
 from rpc.caller import Caller
 
 log = logging.getLogger("lictor.agent")
@@ -95,12 +96,18 @@ class AgentTokens:
         return self._token_of("replication")
 
     async def set(self, kind: str, secret: str) -> None:
-        """Replace a token; `kind` is a value of `TOKEN_KINDS`. Raises OSError when it cannot be stored."""
+        """Replace a token; `kind` is a value of `TOKEN_KINDS`. Raises StorageError; then the token is unchanged."""
+        await asyncio.shield(self._set(kind, secret))  # Once it is stored, it must also take effect.
+
+    async def _set(self, kind: str, secret: str) -> None:
         async with self._write_lock:
-            self._overrides[kind] = secret
             if self._path is not None:
-                stored = {kind: secret for kind, secret in self._overrides.items() if secret}
-                await asyncio.to_thread(write_atomically, self._path, json.dumps(stored).encode())
+                stored = {name: token for name, token in (self._overrides | {kind: secret}).items() if token}
+                try:
+                    await asyncio.to_thread(write_atomically, self._path, json.dumps(stored).encode())
+                except OSError as error:
+                    raise StorageError(f"failed to persist the token: {system_text(error)}") from None
+            self._overrides[kind] = secret
         self._notify()
 
     def configure(self, config: AclConfig) -> None:

@@ -1,4 +1,4 @@
-"""The agent's own services and checks: stored on disk, and synced to the catalog (anti-entropy).
+"""The agent's own services and checks, which are synced to the catalog (anti-entropy).
 
 The agent is the source of truth for its node. `agent.services.catalog_diff` compares them with the catalog;
 `LocalState` makes the calls, immediately after a change and periodically.
@@ -10,7 +10,6 @@ import logging
 import random
 from collections.abc import Awaitable, Callable, Collection, Coroutine
 from functools import partial
-from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -19,7 +18,6 @@ from agent.cluster.unavailability import is_unavailability
 from agent.config.settings import AclConfig
 from agent.security.tokens import AgentTokens
 from agent.services.catalog_diff import PendingChanges, adopt_catalog_tags, compute_catalog_diff, stagger
-from agent.services.registration_store import RegistrationStore
 from eventloop.offload import run_or_offload
 from eventloop.supervisor import supervise
 from mesh.stopping_agents import stopping_check
@@ -95,7 +93,6 @@ class LocalState:
         caller: Caller,
         node: Node,
         is_server: bool,
-        directory: Path | None,
         output_interval: float = 300.0,
         tokens: AgentTokens | None = None,
         explain_unavailability: Callable[[], str] = str,
@@ -106,7 +103,6 @@ class LocalState:
         self._caller = caller
         self.node = node
         self._is_server = is_server
-        self.persisted = RegistrationStore(directory)
         self.output_interval = output_interval
         """Approximate seconds for which a check's new output may wait while its status is unchanged."""
         self._output_timers: dict[str, asyncio.TimerHandle] = {}
@@ -162,7 +158,7 @@ class LocalState:
         token = self._check_tokens.get(check_id)
         return token or self._tokens.registration_token(from_file=check_id in self.checks_from_files)
 
-    def put_service(self, service: NodeService, persist: bool = True, token: str = "") -> None:
+    def put_service(self, service: NodeService, token: str = "") -> None:
         """Add or replace a service, which is synced with `token`, or else with the agent's default one."""
         effective = service
         if service.enable_tag_override:
@@ -175,8 +171,6 @@ class LocalState:
             self._changes.mark_service(service.id)
         self.registered[service.id], self.services[service.id] = service, effective
         _store_token(self._service_tokens, service.id, token)
-        if persist:
-            self.persisted.write_service(service, token)
         self._notify_change(service.id)
 
     def prefer_catalog_tags(self) -> None:
@@ -190,7 +184,6 @@ class LocalState:
         self._recently_registered.discard(service_id)
         self._drop_holds(service_id)
         self._changes.mark_service_removed(service_id)
-        self.persisted.remove("services", service_id)
         self._notify_change(service_id)
 
     def set_effective_service(self, service: NodeService) -> None:
@@ -241,9 +234,7 @@ class LocalState:
         self._needs_full_sync = True
         self._notify_change("")
 
-    def put_check(
-        self, check: HealthCheck, definition: CheckType | None, persist: bool = True, token: str = ""
-    ) -> None:
+    def put_check(self, check: HealthCheck, definition: CheckType | None, token: str = "") -> None:
         """Add or replace a check; `token` as for a service."""
         if self.checks.get(check.check_id) != check or self._check_tokens.get(check.check_id, "") != token:
             self._changes.mark_check(check.check_id)
@@ -251,8 +242,6 @@ class LocalState:
         if definition is not None:
             self.definitions[check.check_id] = definition
         _store_token(self._check_tokens, check.check_id, token)
-        if persist:
-            self.persisted.write_check(check, definition, token)
         self._notify_change(check.service_id)
 
     def set_exposed_port(self, check_id: str, port: int) -> None:
@@ -270,8 +259,6 @@ class LocalState:
         self._check_tokens.pop(check_id, None)
         self._changes.mark_check_removed(check_id, check.service_id)
         self._cancel_output_timer(check_id)
-        self.persisted.remove("checks", check_id)
-        self.persisted.remove("checks/state", check_id)
         self._notify_change(check.service_id)
 
     def update_check(self, check_id: str, status: str, output: str) -> None:

@@ -4,24 +4,21 @@ Below the data directory: `services/`, `checks/` (definitions and rows), `checks
 and its expiry). A file is named by the hash of the ID, so that any ID is valid. Writes are atomic; damaged files are
 reported and skipped. Names and contents are those of Consul's agents, so that an agent of either kind can continue
 with the files of the other.
-
-A file is flushed to disk before it is renamed, which may take long. Within `deferred`, that waits for `durable`,
-where a thread flushes the files of several requests together.
 """
 
-import asyncio
 import contextlib
 import hashlib
 import logging
 import os
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import Any, Literal, NamedTuple
+from typing import Any, Literal, NamedTuple, get_args
 
 import msgspec
 
-from model.durable import sync_directory
+from agent.services.file_updates import TEMPORARY_SUFFIX, FileUpdate, replace_without_flush
+from model.goerrors import go_text
 from model.gojson import JsonError, decode_json, encode_json
 from model.structs.catalog import CheckType, HealthCheck, NodeService
 
@@ -40,128 +37,70 @@ class CheckState(NamedTuple):
     ttl: float
 
 
-class _Batch:
-    """Files that are written but not flushed (descriptor, temporary name, final name), and the directories from which
-    files were removed. `done` is set once all of that is on disk.
-    """
-
-    def __init__(self) -> None:
-        self.files: list[tuple[int, str, str]] = []
-        self.directories: set[Path] = set()
-        self.done: asyncio.Future[None] | None = None
-
-
 class RegistrationStore:
     """The files of one agent; without a directory nothing is stored."""
 
     def __init__(self, directory: Path | None) -> None:
         self._directory = directory
-        self._existing_kinds: set[Kind] = set()
-        """The kinds whose directories exist."""
-        self._content_hashes: dict[str, bytes] = {}
-        """By path, the hash of the last written content."""
-        self._deferring = False
-        self._batch = _Batch()
-        self._flushing: _Batch | None = None
-        self._latest_temporary: dict[str, str] = {}
-        """By path, the temporary file that will replace it."""
-        self._flush_task: asyncio.Task[None] | None = None
-        self._count = 0
+        self._unstored_states: set[str] = set()
+        """The TTL checks whose last status could not be stored."""
 
-    @contextlib.contextmanager
-    def defer_flushes(self) -> Iterator[None]:
-        """Defer flushes: files written within the block (one turn of the event loop) are in place once `flush`
-        returns.
-        """
-        self._deferring = True
-        try:
-            yield
-        finally:
-            self._deferring = False
+    @property
+    def is_enabled(self) -> bool:
+        """Whether anything is stored."""
+        return self._directory is not None
 
-    async def flush(self) -> None:
-        """Return once all written files are on disk and in place. Raises OSError."""
-        loop = asyncio.get_running_loop()
-        if self._batch.files or self._batch.directories:
-            if self._batch.done is None:
-                self._batch.done = loop.create_future()
-            if self._flush_task is None:
-                self._flush_task = loop.create_task(self._flush_batches())
-        for batch in (self._flushing, self._batch):
-            if batch is not None and batch.done is not None:
-                await asyncio.shield(batch.done)
-
-    async def _flush_batches(self) -> None:
-        """Flush one batch after another; files written during a flush go into the next."""
-        try:
-            while self._batch.files or self._batch.directories:
-                batch, self._batch = self._batch, _Batch()
-                self._flushing = batch
-                done = batch.done = batch.done or asyncio.get_running_loop().create_future()
-                failure: OSError | None = None
-                try:
-                    await asyncio.to_thread(_sync_all, batch.files)
-                except OSError as error:
-                    failure = error
-                for _, temporary, target in batch.files:
-                    try:
-                        self._rename_into_place(temporary, target, failure is None)
-                    except OSError as error:
-                        failure = error
-                directories = batch.directories | {Path(target).parent for _, _, target in batch.files}
-                try:
-                    await asyncio.to_thread(_sync_directories, directories)
-                except OSError as error:
-                    failure = error
-                self._flushing = None
-                if failure is None:
-                    done.set_result(None)
-                else:
-                    log.error("cannot store registrations: error=%s", failure)
-                    done.set_exception(failure)
-                    done.exception()  # Logged above; retrieved so that asyncio does not log it again.
-        finally:
-            self._flush_task = None
-
-    def _rename_into_place(self, temporary: str, target: str, is_flushed: bool) -> None:
-        """Rename a file, unless a newer one was written or the entry was removed meanwhile."""
-        is_latest = self._latest_temporary.get(target) == temporary
-        if is_latest:
-            del self._latest_temporary[target]
-        if is_latest and is_flushed:
-            os.rename(temporary, target)
-            return
-        if is_latest:
-            self._content_hashes.pop(target, None)
-        with contextlib.suppress(OSError):
-            os.unlink(temporary)
-
-    def write_service(self, service: NodeService, token: str = "") -> None:
-        """Store a service, and the token that it was registered with. Raises OSError."""
+    def encode_service(self, service: NodeService, token: str = "") -> FileUpdate:
+        """Return the update that stores a service, and the token that it was registered with."""
         sidecar = service.locally_registered_as_sidecar
         body = {"Service": service, "LocallyRegisteredAsSidecar": sidecar, "Token": token, "Source": _API_SOURCE}
-        self._write("services", service.id, encode_json(body), durable=True)
+        path = self._path("services", service.id)
+        return {path: encode_json(body)} if path is not None else {}
 
-    def write_check(self, check: HealthCheck, definition: CheckType | None, token: str = "") -> None:
-        """Store a check, and the token that it was registered with. Raises OSError."""
+    def encode_check(self, check: HealthCheck, definition: CheckType | None, token: str = "") -> FileUpdate:
+        """Return the update that stores a check, and the token that it was registered with."""
         # The first release knew the definition by another name, and would never run the check without it.
         body = {"Check": check, "ChkType": definition, "Definition": definition, "Token": token, "Source": _API_SOURCE}
-        self._write("checks", check.check_id, encode_json(body), durable=True)
+        path = self._path("checks", check.check_id)
+        return {path: encode_json(body)} if path is not None else {}
+
+    def removal(self, kind: Kind, identifiers: Iterable[str]) -> FileUpdate:
+        """Return the update that removes entries; missing ones are no error."""
+        return {path: None for identifier in identifiers if (path := self._path(kind, identifier)) is not None}
 
     def write_state(self, check_id: str, status: str, output: str, seconds: float) -> None:
-        """Store the status of a TTL check for so many seconds. Raises OSError."""
-        body = {"CheckID": check_id, "Status": status, "Output": output, "Expires": int(time.time() + seconds)}
-        self._write("checks/state", check_id, encode_json(body), durable=False)
+        """Store the status of a TTL check, which expires in `seconds`.
 
-    def remove(self, kind: Kind, identifier: str) -> None:
-        """Remove an entry; a missing one is no error."""
-        path = self._path(kind, identifier)
-        if path is not None:
-            self._content_hashes.pop(str(path), None)
-            self._latest_temporary.pop(str(path), None)
-            with contextlib.suppress(FileNotFoundError):
-                path.unlink()
-                self._batch.directories.add(path.parent)
+        A failure is only logged: a full disk must not make healthy services critical, nor hide failed ones. The
+        previous status is removed then, so that a restart does not bring it back.
+        """
+        path = self._path("checks/state", check_id)
+        if path is None:
+            return
+        body = {"CheckID": check_id, "Status": status, "Output": output, "Expires": int(time.time() + seconds)}
+        try:
+            replace_without_flush(path, encode_json(body))
+        except OSError as error:
+            if check_id not in self._unstored_states:
+                self._unstored_states.add(check_id)
+                log.warning("The status of a check will not survive a restart: check=%s error=%s", check_id, error)
+                _discard(path)
+        else:
+            self._unstored_states.discard(check_id)
+
+    def discard(self, kind: Kind, identifier: str) -> None:
+        """Remove an entry that is no longer needed; a failure is only logged."""
+        if kind == "checks/state":
+            self._unstored_states.discard(identifier)
+        if (path := self._path(kind, identifier)) is not None:
+            _discard(path)
+
+    def discard_temporary_files(self) -> None:
+        """Remove what interrupted writes have left behind."""
+        if self._directory is not None:
+            for kind in get_args(Kind):
+                for path in (self._directory / kind).glob(f"*{TEMPORARY_SUFFIX}"):
+                    _discard(path)
 
     def has_service(self, service_id: str) -> bool:
         """Return whether a service is stored; also True when the directory is not readable."""
@@ -225,7 +164,7 @@ class RegistrationStore:
             log.error("cannot load the state of a check: check=%s file=%s error=%s", check_id, path, error)
             return None
         if ttl <= 0 or state.status not in ("passing", "warning", "critical"):
-            path.unlink(missing_ok=True)
+            _discard(path)
             return None
         return state
 
@@ -233,9 +172,7 @@ class RegistrationStore:
         if self._directory is None:
             return
         for path in sorted((self._directory / kind).glob("*")):
-            if path.suffix == ".tmp":
-                path.unlink(missing_ok=True)
-            elif path.is_file():
+            if path.suffix != TEMPORARY_SUFFIX and path.is_file():
                 try:
                     yield path, path.read_bytes()
                 except OSError as error:
@@ -246,44 +183,13 @@ class RegistrationStore:
             return None
         return self._directory / kind / _file_name(identifier)
 
-    def _write(self, kind: Kind, identifier: str, data: bytes, durable: bool) -> None:
-        path = self._path(kind, identifier)
-        if path is None:
-            return
-        target = str(path)
-        content_hash = hashlib.sha256(data).digest()
-        if (
-            durable
-            and self._content_hashes.get(target) == content_hash
-            and (target in self._latest_temporary or os.path.exists(target))
-        ):
-            return  # Repeated registrations without a change cause no writes.
-        if kind not in self._existing_kinds:
-            path.parent.mkdir(parents=True, exist_ok=True)
-            self._existing_kinds.add(kind)
-        self._count += 1
-        temporary = f"{target}.{self._count}.tmp"
-        descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
-        self._latest_temporary.pop(target, None)
-        try:
-            view = memoryview(data)
-            while view:
-                view = view[os.write(descriptor, view) :]
-            if durable and self._deferring:
-                self._batch.files.append((descriptor, temporary, target))
-                self._latest_temporary[target] = temporary
-                self._content_hashes[target] = content_hash
-                return
-            if durable:
-                os.fsync(descriptor)
-        except OSError:
-            os.close(descriptor)
-            raise
-        os.close(descriptor)
-        os.rename(temporary, target)
-        if durable:
-            sync_directory(path.parent)
-            self._content_hashes[target] = content_hash
+
+def _discard(path: Path) -> None:
+    try:
+        path.unlink(missing_ok=True)
+    except OSError as error:
+        if os.path.lexists(path):  # A read-only disk refuses to remove even a file that does not exist.
+            log.warning("Cannot remove an outdated file: error=%s", go_text(error, "remove"))
 
 
 def _file_name(identifier: str) -> str:
@@ -305,22 +211,3 @@ def _rename_legacy_file(path: Path, identifier: str) -> None:
 def _read_token(body: dict[str, Any]) -> str:
     token = body.get("Token", "")
     return token if isinstance(token, str) else ""
-
-
-def _sync_directories(directories: set[Path]) -> None:
-    for directory in directories:
-        sync_directory(directory)
-
-
-def _sync_all(files: list[tuple[int, str, str]]) -> None:
-    """Flush and close files. Raises OSError once all are closed."""
-    failure: OSError | None = None
-    for descriptor, _, _ in files:
-        try:
-            os.fsync(descriptor)
-        except OSError as error:
-            failure = error
-        finally:
-            os.close(descriptor)
-    if failure is not None:
-        raise failure

@@ -4,7 +4,9 @@ import asyncio
 import contextlib
 import logging
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Container, Iterable
+from functools import partial
+from pathlib import Path
 
 import msgspec
 
@@ -20,11 +22,14 @@ from agent.config.definitions.services import (
     expand,
 )
 from agent.config.settings import Config
-from agent.config.validation import LocalDefinitions, parse_definitions
+from agent.config.validation import parse_definitions
+from agent.services.changes import Change, ChangeQueue, Plan
 from agent.services.exposed_checks import ExposedChecks
 from agent.services.local_state import LocalState
+from agent.services.registration_store import RegistrationStore
 from mesh.central import PROXY_KINDS
 from mesh.idle_sidecars import add_advice
+from model.durable import StorageError
 from model.durations import SECOND
 from model.errors import RpcError
 from model.structs.catalog import CheckType, HealthCheck, NodeService
@@ -49,12 +54,16 @@ def _probe_tools(config: Config) -> ProbeContext:
 
 
 class Registrations:
-    """Services and checks of one agent: `local` holds the rows, `checks` runs what keeps them up to date."""
+    """Services and checks of one agent: `local` holds the rows, `checks` runs what keeps them up to date.
+
+    The `plan_` methods change nothing: `commit` makes the change that they return.
+    """
 
     def __init__(
         self,
         config: Config,
         local: LocalState,
+        directory: Path | None,
         node_id: str,
         caller: Caller,
         reads_http: Callable[[str], bool | None] = lambda proxy_id: True,
@@ -65,6 +74,8 @@ class Registrations:
         self._config = config
         self._caller = caller
         self.local = local
+        self._store = RegistrationStore(directory)
+        self._queue = ChangeQueue(self._store, self._apply)
         surroundings = AliasContext(local, (config.node_name, node_id), config.datacenter, caller)
         ports = config.ports
         self._reads_http = reads_http
@@ -112,20 +123,24 @@ class Registrations:
             self.local.release(service_id, HOLD_REASON)
 
     def _load(self) -> None:
+        self._store.discard_temporary_files()
         tokens = {}
-        for service, token in self.local.persisted.load_services():
-            self.local.put_service(service, persist=False, token=token)
+        for service, token in self._store.load_services():
+            self.local.put_service(service, token)
             tokens[service.id] = token
-        self._load_from_files(self._config)
-        for check, definition, token in self.local.persisted.load_checks():
-            if check.service_id and check.service_id not in self.local.services:
-                self.local.persisted.remove("checks", check.check_id)
+        from_files = self._plan_files(self._config)
+        self._apply(from_files)
+        for service_id in from_files.services:
+            self._store.discard("services", service_id)
+        for check, definition, token in self._store.load_checks():
+            is_orphan = check.service_id and check.service_id not in self.local.services
+            if is_orphan or check.check_id in from_files.checks:
+                self._store.discard("checks", check.check_id)
             elif definition is None:
-                self.local.put_check(check, None, persist=False, token=token)  # A maintenance check.
-            elif check.check_id not in self.local.checks:
+                self.local.put_check(check, None, token)  # A maintenance check.
+            else:
                 # Its stored status may be outdated.
-                row = msgspec.structs.replace(check, status="critical", output="")
-                self.add_check(row, definition, persist=False, token=token)
+                self._put_check(msgspec.structs.replace(check, status="critical", output=""), definition, token)
         for service_id, token in tokens.items():
             # Consul's agents do not store the default checks of sidecars: they create them at each start.
             service = self.local.services[service_id]
@@ -133,42 +148,115 @@ class Registrations:
                 for check, definition in create_checks(
                     service, default_sidecar_checks(service), self._config.node_name, False
                 ):
-                    self.add_check(check, definition, persist=False, token=token)
+                    self._put_check(check, definition, token)
 
-    def _parse_definitions(self, config: Config) -> LocalDefinitions:
-        """Return the definitions of the files, if all of them are valid. Raises DefinitionError, JsonError."""
-        registered = set(self.local.services) - self.local.services_from_files
-        return parse_definitions(config, registered.__contains__)
+    async def commit(self, plan: Plan) -> None:
+        """Store and apply a change. Raises StorageError, or what `plan` raises; then nothing has changed.
 
-    def _load_from_files(self, config: Config) -> None:
-        self._apply_definitions(config, self._parse_definitions(config))
+        No other change affects the result of `plan` before it is applied, so that is the place to check permissions.
+        """
+        await self._queue.commit(plan)
 
-    def _apply_definitions(self, config: Config, definitions: LocalDefinitions) -> None:
-        """Raises DefinitionError when there is no port for a sidecar."""
+    async def reload(self, config: Config) -> None:
+        """Replace the definitions of the configuration files.
+
+        Raises DefinitionError, JsonError, StorageError; then nothing has changed.
+        """
+        await self.commit(partial(self._plan_files, config))
+        self._config = config
+        self.checks.tools = _probe_tools(config)
+        self.local.output_interval = config.check_update_interval
+
+    async def close(self) -> None:
+        """Complete the pending changes, and stop all checks."""
+        await self._queue.drain()
+        await self.checks.close()
+
+    def plan_registration(self, parts: Iterable[ExpandedService], replace_checks: bool, token: str = "") -> Change:
+        """Add or replace services with the checks of their definitions; `token` is for the catalog."""
+        change = Change()
+        _add_parts(change, parts, token)
+        if replace_checks:
+            self._remove_checks_of(change, change.services.keys())
+        return change
+
+    def plan_deregistration(self, service_id: str) -> Change:
+        """Remove a service, its checks, and the sidecar that came with it."""
+        change = Change()
+        self._remove_services(change, [service_id])
+        return change
+
+    def plan_maintenance(self, service_id: str, enable: bool, reason: str, token: str = "") -> Change:
+        """Enable or disable maintenance mode for a service ("" for the node); `token` is for the catalog."""
+        check_id = f"_service_maintenance:{service_id}" if service_id else "_node_maintenance"
+        if enable == (check_id in self.local.checks):
+            return Change()
+        if not enable:
+            return Change(removed_checks=[check_id])
+        owner = self.local.services.get(service_id)
+        kind = "service" if service_id else "node"
+        default = f"Maintenance mode is enabled for this {kind}, but no reason was provided. This is a default message."
+        check = HealthCheck(
+            node=self._config.node_name,
+            check_id=check_id,
+            name="Service Maintenance Mode" if service_id else "Node Maintenance Mode",
+            status="critical",
+            notes=reason or default,
+            service_id=service_id,
+            service_name=owner.service if owner else "",
+            service_tags=list(owner.tags or ()) if owner else [],
+            type="maintenance",
+        )
+        return Change(checks={check_id: (check, None, token)})
+
+    def _plan_files(self, config: Config) -> Change:
+        """Replace the definitions of the configuration files. Raises DefinitionError, JsonError."""
+        local = self.local
+        definitions = parse_definitions(config, (local.services.keys() - local.services_from_files).__contains__)
+        change = Change(from_files=True)
+
+        def allocate_port(service_id: str) -> int:
+            return self.allocate_sidecar_port(service_id, (service for service, _ in change.services.values()))
+
         for definition in definitions.services:
-            for part in expand(
-                definition, config.node_name, config.enable_local_script_checks, self.allocate_sidecar_port
-            ):
-                self.add_service(part, replace_checks=False, persist=False, token=definition.token)
-                self.local.persisted.remove("services", part.service.id)
-                self.local.services_from_files.add(part.service.id)
-                for check, _ in part.checks:
-                    self._mark_check_from_file(check.check_id)
-        for check_definition in definitions.checks:
-            owner = self.local.services.get(check_definition.service_id) if check_definition.service_id else None
-            row = create_check_row(
-                check_definition.check, config.node_name, owner, check_definition.check_id, check_definition.name
-            )
+            parts = expand(definition, config.node_name, config.enable_local_script_checks, allocate_port)
+            _add_parts(change, parts, definition.token)
+        for entry in definitions.checks:
+            planned = change.services.get(entry.service_id)
+            owner = planned[0] if planned is not None else local.services.get(entry.service_id)
+            row = create_check_row(entry.check, config.node_name, owner, entry.check_id, entry.name)
             row = msgspec.structs.replace(row, type="")  # As Consul shows these.
-            self.add_check(row, check_definition.check, persist=False, token=check_definition.token)
-            self._mark_check_from_file(check_definition.check_id)
+            change.checks[entry.check_id] = row, entry.check, entry.token
+        self._remove_services(change, local.services_from_files - change.services.keys())
+        outdated = (local.checks_from_files & local.checks.keys()).difference(change.checks, change.removed_checks)
+        change.removed_checks += outdated
+        return change
 
-    def _mark_check_from_file(self, check_id: str) -> None:
-        self.local.persisted.remove("checks", check_id)
-        self.local.checks_from_files.add(check_id)
+    def _remove_services(self, change: Change, service_ids: Iterable[str]) -> None:
+        """Add to a change the removal of services, with their sidecars and checks."""
+        removed: dict[str, None] = {}
+        for service_id in service_ids:
+            sidecar = self.local.services.get(f"{service_id}-sidecar-proxy")
+            if sidecar is not None and sidecar.locally_registered_as_sidecar and sidecar.id not in change.services:
+                removed[sidecar.id] = None
+            if service_id in self.local.services:
+                removed[service_id] = None
+        change.removed_services += removed
+        self._remove_checks_of(change, removed.keys())
 
-    def allocate_sidecar_port(self, service_id: str) -> int:
-        """Return a port for a sidecar: its current one, or the lowest free one. Raises DefinitionError."""
+    def _remove_checks_of(self, change: Change, service_ids: Container[str]) -> None:
+        """Add to a change the removal of all checks of services, except those that it adds."""
+        change.removed_checks += [
+            check_id
+            for check_id, check in self.local.checks.items()
+            if check.service_id in service_ids and check_id not in change.checks
+        ]
+
+    def allocate_sidecar_port(self, service_id: str, planned: Iterable[NodeService] = ()) -> int:
+        """Return a port for a sidecar: its current one, or the lowest free one. Raises DefinitionError.
+
+        `planned` are services of the same change, whose ports are taken, too.
+        """
         existing = self.local.services.get(service_id)
         low, high = self._config.ports.sidecar_min_port, self._config.ports.sidecar_max_port
         if existing is not None and low <= existing.port <= high:
@@ -176,49 +264,49 @@ class Registrations:
         prefix = "no port provided for sidecar_service and"
         if low <= 0 or high <= 0:
             raise DefinitionError(f"{prefix} auto-assignment disabled in config", 500)
-        used = {service.port for service in self.local.services.values()}
+        services = (*self.local.services.values(), *self._queue.pending_services(), *planned)
+        used = {service.port for service in services if service.id != service_id}
         free = next((port for port in range(low, high + 1) if port not in used), None)
         if free is None:
             raise DefinitionError(f"{prefix} none left in the configured range [{low}, {high}]", 500)
         return free
 
-    def add_service(self, part: ExpandedService, replace_checks: bool, persist: bool = True, token: str = "") -> None:
-        """Add or replace a service with the checks of its definition; `token` is for the catalog."""
-        service = part.service
-        if replace_checks:
-            keep = {check.check_id for check, _ in part.checks}
-            for check in self.local.checks_of(service.id):
-                if check.check_id not in keep:
-                    self.remove_check(check.check_id)
-        self.local.put_service(service, persist, token)
-        for check, definition in part.checks:
-            self.add_check(check, definition, persist, token)
+    def _apply(self, change: Change) -> None:
+        """Make a change in memory, and start and stop its checks."""
+        if change.from_files:
+            self.local.services_from_files = set(change.services)
+            self.local.checks_from_files = set(change.checks)
+        for check_id in change.removed_checks:
+            self._remove_check(check_id)
+        for service, token in change.services.values():
+            self.local.put_service(service, token)
+        for check, definition, token in change.checks.values():
+            if definition is None:
+                self.local.put_check(check, None, token)
+            else:
+                self._put_check(check, definition, token)
+        for service_id in change.removed_services:
+            self.local.remove_service(service_id)
 
-    def remove_service(self, service_id: str) -> None:
-        """Remove a service, its checks, and the sidecar that came with it."""
-        for check in self.local.checks_of(service_id):
-            self.remove_check(check.check_id)
-        self.local.remove_service(service_id)
-        sidecar = self.local.services.get(f"{service_id}-sidecar-proxy")
-        if sidecar is not None and sidecar.locally_registered_as_sidecar:
-            self.remove_service(sidecar.id)
-
-    def add_check(self, check: HealthCheck, definition: CheckType, persist: bool = True, token: str = "") -> None:
-        """Add or replace a check and run it; an existing check keeps its status and output."""
+    def _put_check(self, check: HealthCheck, definition: CheckType, token: str) -> None:
+        """Add or replace a check and run it. An existing check keeps its status: the definition's is the first one."""
         old = self.local.checks.get(check.check_id)
         ttl = None
         if old is not None:
-            if not definition.status:
-                check = msgspec.structs.replace(check, status=old.status, output=old.output)
+            check = msgspec.structs.replace(check, status=old.status, output=old.output)
         elif definition.ttl > 0:
-            state = self.local.persisted.load_state(check.check_id)
+            state = self._store.load_state(check.check_id)
             if state is not None:
                 check = msgspec.structs.replace(check, status=state.status, output=state.output)
                 ttl = min(state.ttl, definition.ttl / SECOND)
-        self.local.put_check(check, definition, persist, token)
-        if self._loading and self.checks.is_active(definition):
+        is_unchanged = self.local.definitions.get(check.check_id) == definition
+        self.local.put_check(check, definition, token)
+        is_active = self.checks.is_active(definition)
+        if self._loading and is_active:
             self._pending_checks.add(check.check_id)
         eager = self._checks_proxy(check, definition)  # Its callers wait for it.
+        if is_unchanged and is_active and not eager:
+            return  # Restarting it at every registration would postpone its next run, and reset its count of failures.
         self.checks.add(check.check_id, definition, check.status, ttl, self._loading, eager)
 
     def _checks_proxy(self, check: HealthCheck, definition: CheckType) -> bool:
@@ -239,14 +327,12 @@ class Registrations:
     def update_ttl_check(self, check_id: str, status: str, output: str) -> None:
         """Set the status of a TTL check; it survives a restart until the TTL expires."""
         stored_output, seconds = self.checks.update_ttl(check_id, status, output)
-        self.local.persisted.write_state(
-            check_id, status, "" if self._config.discard_check_output else stored_output, seconds
-        )
+        self._store.write_state(check_id, status, "" if self._config.discard_check_output else stored_output, seconds)
 
-    def remove_check(self, check_id: str) -> None:
-        """Stop and remove a check."""
+    def _remove_check(self, check_id: str) -> None:
         self.checks.remove(check_id)
         self.local.remove_check(check_id)
+        self._store.discard("checks/state", check_id)
         self._critical_since.pop(check_id, None)
         self._mark_checked(check_id)
 
@@ -276,10 +362,17 @@ class Registrations:
             with contextlib.suppress(RpcError):
                 args = DCSpecificRequest(datacenter=self._config.datacenter)
                 default = (await self._caller.call("Operator.Retention", args)).retention.dead_service_timeout
-        for service_id in self.find_reapable(now, default):
-            if service_id in self.local.services:  # A sidecar goes with its service.
+
+        def plan() -> Change:
+            change = Change()
+            self._remove_services(change, self.find_reapable(now, default))
+            return change
+
+        if service_ids := self.find_reapable(now, default):
+            for service_id in service_ids:
                 log.info("Check for service has been critical for too long, deregistering: service=%s", service_id)
-                self.remove_service(service_id)
+            with contextlib.suppress(StorageError):  # It is logged, and the next round tries again.
+                await self.commit(plan)
 
     def find_reapable(self, now: float, default: int = 0) -> set[str]:
         """Return the services that have been critical for too long.
@@ -308,52 +401,9 @@ class Registrations:
         check = self.local.checks.get(check_id)
         return check.output if check else ""
 
-    def set_maintenance(self, service_id: str, enable: bool, reason: str, token: str = "") -> None:
-        """Enable or disable maintenance mode for a service ("" for the node); `token` is for the catalog."""
-        check_id = f"_service_maintenance:{service_id}" if service_id else "_node_maintenance"
-        kind = "service" if service_id else "node"
-        if not enable:
-            if check_id in self.local.checks:
-                self.local.remove_check(check_id)
-            return
-        if check_id in self.local.checks:
-            return
-        owner = self.local.services.get(service_id)
-        default = f"Maintenance mode is enabled for this {kind}, but no reason was provided. This is a default message."
-        check = HealthCheck(
-            node=self._config.node_name,
-            check_id=check_id,
-            name="Service Maintenance Mode" if service_id else "Node Maintenance Mode",
-            status="critical",
-            notes=reason or default,
-            service_id=service_id,
-            service_name=owner.service if owner else "",
-            service_tags=list(owner.tags or ()) if owner else [],
-            type="maintenance",
-        )
-        self.local.put_check(check, None, token=token)
 
-    def reload(self, config: Config) -> None:
-        """Replace the definitions of the configuration files. Raises DefinitionError, JsonError.
-
-        Then nothing has changed, except for definitions before a sidecar for which there was no port.
-        """
-        definitions = self._parse_definitions(config)
-        self._config = config
-        self.checks.tools = _probe_tools(config)
-        self.local.output_interval = config.check_update_interval
-        services_before, checks_before = set(self.local.services_from_files), set(self.local.checks_from_files)
-        self.local.services_from_files.clear()
-        self.local.checks_from_files.clear()
-        try:
-            self._apply_definitions(config, definitions)
-        except DefinitionError:
-            self.local.services_from_files |= services_before  # The next successful reload removes them.
-            self.local.checks_from_files |= checks_before
-            raise
-        for service_id in services_before - self.local.services_from_files:
-            if service_id in self.local.services:
-                self.remove_service(service_id)
-        for check_id in checks_before - self.local.checks_from_files:
-            if check_id in self.local.checks:
-                self.remove_check(check_id)
+def _add_parts(change: Change, parts: Iterable[ExpandedService], token: str) -> None:
+    for part in parts:
+        change.services[part.service.id] = part.service, token
+        for check, definition in part.checks:
+            change.checks[check.check_id] = check, definition, token

@@ -12,6 +12,7 @@ import pytest
 from agent import data_dir
 from agent.config.settings import AclConfig
 from agent.security.tokens import AgentTokens
+from agent.services.file_updates import apply_updates
 from agent.services.registration_store import RegistrationStore
 from gossip import remembered
 from gossip.keyring import KeyringError
@@ -88,8 +89,8 @@ def test_when_a_server_was_alive_last_is_no_reason_to_stay_away(
 def test_one_registration_that_is_lost_leaves_the_others(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     kept = RegistrationStore(tmp_path)
     for number in (1, 2):
-        kept.write_service(NodeService(id=f"s{number}", service="web"))
-        kept.write_check(HealthCheck(check_id=f"c{number}"), None)
+        apply_updates([kept.encode_service(NodeService(id=f"s{number}", service="web"))])
+        apply_updates([kept.encode_check(HealthCheck(check_id=f"c{number}"), None)])
     for kind in ("services", "checks"):
         for size in cuts(sorted((tmp_path / kind).iterdir())[0]):
             caplog.clear()

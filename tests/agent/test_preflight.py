@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from agent.preflight import StartCheckResult, check_files
+from agent.services.file_updates import apply_updates
 from agent.services.registration_store import RegistrationStore
 from model.structs.catalog import NodeService
 from tests.support.process import dev_agent
@@ -64,7 +65,7 @@ def test_what_would_stop_an_agent_is_found(tmp_path: Path, settings: dict[str, A
 
 
 def test_a_check_may_belong_to_a_service_that_came_by_the_api(tmp_path: Path) -> None:
-    RegistrationStore(tmp_path / "data").write_service(NodeService(id="api", service="api"))
+    apply_updates([RegistrationStore(tmp_path / "data").encode_service(NodeService(id="api", service="api"))])
     assert _judged(tmp_path, check={"name": "a", "service_id": "api", "ttl": "1s"}).errors == []
 
 

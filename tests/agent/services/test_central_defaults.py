@@ -44,7 +44,7 @@ def cluster() -> Cluster:
 
 @pytest.fixture
 async def local(cluster: Cluster) -> AsyncIterator[LocalState]:
-    state = LocalState(cluster, Node(node="n1"), False, None)
+    state = LocalState(cluster, Node(node="n1"), False)
     central = CentralDefaults(cluster, state, "dc1")
     yield state
     await central.stop()

@@ -45,7 +45,7 @@ class Catalog(Caller):
 
 def an_agent(catalog: Catalog) -> LocalState:
     """Three services, the last with a check, and a check of the node."""
-    local = LocalState(catalog, Node(node="n"), False, None)
+    local = LocalState(catalog, Node(node="n"), False)
     for name in ("a", "b", "c"):
         local.put_service(NodeService(id=name, service=name))
     local.put_check(HealthCheck(check_id="c1", service_id="c"), None)
@@ -81,7 +81,7 @@ async def test_what_is_held_back_waits_with_its_checks() -> None:
 async def test_the_node_is_told_of_though_all_services_are_held_back() -> None:
     catalog = Catalog()
     catalog.held = []
-    local = LocalState(catalog, Node(node="n", address="10.0.0.1"), False, None)
+    local = LocalState(catalog, Node(node="n", address="10.0.0.1"), False)
     local.put_service(NodeService(id="c", service="c"))
     local.hold("c", "x")
     await local.sync()
@@ -132,7 +132,7 @@ def a_tagged(tag: str, port: int = 0) -> NodeService:
 
 async def test_tags_stay_with_whoever_set_them_last() -> None:
     catalog = Catalog()
-    local = LocalState(catalog, Node(node="n"), False, None)
+    local = LocalState(catalog, Node(node="n"), False)
     local.put_service(a_tagged("kept"))
     local.prefer_catalog_tags()  # As after a restart.
     catalog.held = [a_tagged("theirs")]
@@ -150,7 +150,7 @@ async def test_new_tags_survive_a_comparison_until_the_catalog_takes_them() -> N
     catalog = Catalog()
     catalog.held = [a_tagged("theirs")]
     catalog.refused = {"a": "not now"}
-    local = LocalState(catalog, Node(node="n"), False, None)
+    local = LocalState(catalog, Node(node="n"), False)
     local.put_service(a_tagged("new"))
     for _ in range(2):
         with pytest.raises(RpcError):
@@ -163,7 +163,7 @@ async def test_new_tags_survive_a_comparison_until_the_catalog_takes_them() -> N
 
 async def test_the_same_registration_again_does_not_bring_back_old_tags() -> None:
     catalog = Catalog()
-    local = LocalState(catalog, Node(node="n"), False, None)
+    local = LocalState(catalog, Node(node="n"), False)
     local.put_service(a_tagged("mine"))
     await local.sync()
     catalog.held = [a_tagged("theirs")]

@@ -1,133 +1,16 @@
-"""Files of registrations: several share a flush, none is there before it is flushed, the newest one stays."""
+"""The files of registrations have the names and contents that Consul uses."""
 
-import asyncio
 import hashlib
 import json
-import os
-import threading
 import time
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from agent.services import registration_store as module
+from agent.services.file_updates import apply_updates
 from agent.services.registration_store import RegistrationStore
-from model.structs.catalog import CheckType, HealthCheck, NodeService
-
-
-def service(number: int, port: int = 80) -> NodeService:
-    return NodeService(id=f"s{number}", service="web", port=port)
-
-
-class SlowDisk:
-    """Flushes wait until they are let go; counts them."""
-
-    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.go = threading.Event()
-        self.begun = threading.Event()
-        self.flushes = 0
-        self.error: OSError | None = None
-        flush = os.fsync
-
-        def fsync(descriptor: int) -> None:
-            self.begun.set()
-            assert self.go.wait(60)
-            self.flushes += 1
-            if self.error is not None:
-                raise self.error
-            flush(descriptor)
-
-        monkeypatch.setattr(module.os, "fsync", fsync)
-
-
-@pytest.fixture
-def disk(monkeypatch: pytest.MonkeyPatch) -> SlowDisk:
-    return SlowDisk(monkeypatch)
-
-
-def there(folder: Path) -> dict[str, int]:
-    """What a restart would find: ports by ID. Only looks, unlike a restart, which clears up."""
-    names = [path for path in (folder / "services").glob("*") if path.suffix != ".tmp"]
-    bodies = [json.loads(path.read_bytes())["Service"] for path in names]
-    return {body["ID"]: body["Port"] for body in bodies}
-
-
-def clean(folder: Path) -> bool:
-    return not list(folder.rglob("*.tmp"))
-
-
-async def until(event: threading.Event) -> None:
-    async with asyncio.timeout(60):
-        while not event.is_set():
-            await asyncio.sleep(0.001)
-
-
-async def test_nothing_is_in_place_before_it_is_flushed_and_the_next_ones_go_together(
-    tmp_path: Path, disk: SlowDisk
-) -> None:
-    kept = RegistrationStore(tmp_path)
-
-    async def write(number: int) -> None:
-        with kept.defer_flushes():
-            kept.write_service(service(number))
-        await kept.flush()
-        assert f"s{number}" in there(tmp_path)
-
-    tasks = [asyncio.create_task(write(0))]
-    await until(disk.begun)
-    tasks += [asyncio.create_task(write(number)) for number in range(1, 6)]
-    await asyncio.sleep(0.01)
-    assert there(tmp_path) == {} and not any(task.done() for task in tasks)
-    disk.go.set()
-    await asyncio.gather(*tasks)
-    assert len(there(tmp_path)) == 6 and clean(tmp_path)
-
-
-async def test_the_newest_form_stays_and_what_was_erased_stays_away(tmp_path: Path, disk: SlowDisk) -> None:
-    kept = RegistrationStore(tmp_path)
-    with kept.defer_flushes():
-        for number in (1, 2, 3):
-            kept.write_service(service(number, port=1))
-    first = asyncio.create_task(kept.flush())
-    await until(disk.begun)
-    with kept.defer_flushes():
-        kept.write_service(service(1, port=2))
-    kept.remove("services", "s2")
-    disk.go.set()
-    kept.write_service(service(3, port=3))
-    await first
-    await kept.flush()
-    assert there(tmp_path) == {"s1": 2, "s3": 3} and clean(tmp_path)
-
-
-async def test_a_flush_that_fails_is_told_and_the_same_can_be_written_again(tmp_path: Path, disk: SlowDisk) -> None:
-    kept = RegistrationStore(tmp_path)
-    disk.go.set()
-    disk.error = OSError(28, "no space")
-    with kept.defer_flushes():
-        kept.write_service(service(1))
-    with pytest.raises(OSError, match="no space"):
-        await kept.flush()
-    assert there(tmp_path) == {} and clean(tmp_path)
-    disk.error = None
-    with kept.defer_flushes():
-        kept.write_service(service(1))
-    await kept.flush()
-    assert there(tmp_path) == {"s1": 80}
-
-
-def test_the_same_again_costs_no_flush_unless_the_file_is_gone(tmp_path: Path, disk: SlowDisk) -> None:
-    kept = RegistrationStore(tmp_path)
-    disk.go.set()
-    for _ in range(3):
-        kept.write_service(service(1))
-    assert disk.flushes == 2, "the file and its folder"
-    next((tmp_path / "services").iterdir()).unlink()
-    kept.write_service(service(1))
-    kept.write_service(service(1, port=81))
-    assert disk.flushes == 6 and there(tmp_path) == {"s1": 81}
-
+from model.structs.catalog import CheckType, HealthCheck
 
 CHECK = {
     "Check": {
@@ -175,15 +58,21 @@ def test_what_a_consul_agent_left_is_found_and_can_be_forgotten(tmp_path: Path, 
     held = kept.load_state("service:web")
     assert held is not None
     assert (held.status, held.output) == ("passing", "fine")
-    kept.remove("services", "web")
-    kept.remove("checks", "service:web")
+    kept.discard("services", "web")
+    kept.discard("checks", "service:web")
     assert not kept.load_services()
     assert not kept.load_checks()
 
 
 def test_a_check_is_kept_in_the_words_of_consul(tmp_path: Path) -> None:
     kept = RegistrationStore(tmp_path)
-    kept.write_check(HealthCheck(check_id="c", name="c"), CheckType(tcp="127.0.0.1:80", interval=10**10), "secret")
+    apply_updates(
+        [
+            kept.encode_check(
+                HealthCheck(check_id="c", name="c"), CheckType(tcp="127.0.0.1:80", interval=10**10), "secret"
+            )
+        ]
+    )
     [file] = (tmp_path / "checks").iterdir()
     said = json.loads(file.read_bytes())
     assert (said["Source"], said["Token"], said["Check"]["CheckID"]) == ("remote", "secret", "c")
@@ -200,12 +89,14 @@ def test_a_service_of_the_time_before_tokens_is_found(tmp_path: Path) -> None:
     kept = RegistrationStore(tmp_path)
     [(found, token)] = kept.load_services()
     assert (found.id, found.service, found.port, found.meta, token) == ("web-1", "web", 80, {"a": "b"}, "")
-    kept.remove("services", "web-1")
+    kept.discard("services", "web-1")
     assert not kept.load_services()
 
 
 def test_the_first_release_finds_a_checks_definition_where_it_looks_for_it(tmp_path: Path) -> None:
-    RegistrationStore(tmp_path).write_check(HealthCheck(check_id="c", name="c"), CheckType(ttl=10**10))
+    apply_updates(
+        [RegistrationStore(tmp_path).encode_check(HealthCheck(check_id="c", name="c"), CheckType(ttl=10**10))]
+    )
     [file] = (tmp_path / "checks").iterdir()
     said = json.loads(file.read_bytes())
     assert said["Definition"] == said["ChkType"]

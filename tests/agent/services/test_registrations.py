@@ -3,21 +3,28 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import json
+import os
 import time
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
 import msgspec
 import pytest
 
+from agent.checks import runner
 from agent.config.definitions.services import DefinitionError, expand
 from agent.config.settings import Config, Ports
 from agent.services import local_state as local_module
+from agent.services.changes import Change
+from agent.services.file_updates import apply_updates
 from agent.services.local_state import LocalState
 from agent.services.registration_store import RegistrationStore
 from agent.services.registrations import Registrations
 from model.codec import Wire
+from model.durable import StorageError
 from model.errors import RpcError
 from model.gojson import JsonError, from_json
 from model.structs.catalog import CheckType, HealthCheck, Node, NodeService, ServiceDefinition
@@ -35,17 +42,30 @@ class Nobody(Caller):
 def an_agent(folder: Path | None, cluster: Caller | None = None, **settings: Any) -> Registrations:
     """The registrations of an agent whose data are in a folder, as after a start."""
     config = msgspec.structs.replace(Config(node_name="node1"), **settings)
-    local = LocalState(Nobody(), Node(node="node1"), False, folder, config.check_update_interval)
-    made = Registrations(config, local, "an-id", cluster or Nobody())
+    local = LocalState(Nobody(), Node(node="node1"), False, config.check_update_interval)
+    made = Registrations(config, local, folder, "an-id", cluster or Nobody())
     made.load()
     return made
 
 
-def register(agent: Registrations, **fields: Any) -> None:
+async def register(agent: Registrations, **fields: Any) -> None:
     """Register a service as by the API."""
     definition = from_json(ServiceDefinition, fields, style="agent")
-    for part in expand(definition, "node1", False, agent.allocate_sidecar_port):
-        agent.add_service(part, replace_checks=False)
+    await agent.commit(
+        lambda: agent.plan_registration(expand(definition, "node1", False, agent.allocate_sidecar_port), False)
+    )
+
+
+async def deregister(agent: Registrations, service_id: str) -> None:
+    await agent.commit(lambda: agent.plan_deregistration(service_id))
+
+
+async def add_ttl_check(agent: Registrations, row: HealthCheck) -> None:
+    await agent.commit(lambda: Change(checks={row.check_id: (row, from_json(CheckType, TTL), "")}))
+
+
+async def set_maintenance(agent: Registrations, service_id: str, enable: bool, reason: str = "") -> None:
+    await agent.commit(lambda: agent.plan_maintenance(service_id, enable, reason))
 
 
 def contents(folder: Path) -> list[bytes]:
@@ -58,7 +78,7 @@ TTL = {"TTL": "1h"}
 
 async def test_what_a_ttl_check_was_told_holds_after_a_restart_until_its_time_is_over(tmp_path: Path) -> None:
     first = an_agent(tmp_path)
-    register(
+    await register(
         first, Name="web", Port=80, Checks=[{**TTL, "CheckID": "a"}, {**TTL, "CheckID": "b"}, {**TTL, "CheckID": "c"}]
     )
     first.update_ttl_check("a", "passing", "fine")
@@ -81,16 +101,16 @@ async def test_what_a_ttl_check_was_told_holds_after_a_restart_until_its_time_is
 
 async def test_a_removed_check_leaves_no_state_behind(tmp_path: Path) -> None:
     agent = an_agent(tmp_path)
-    register(agent, Name="web", Check={**TTL, "CheckID": "a"})
+    await register(agent, Name="web", Check={**TTL, "CheckID": "a"})
     agent.update_ttl_check("a", "passing", "")
-    agent.remove_service("web")
+    await deregister(agent, "web")
     assert not contents(tmp_path)
     await agent.checks.close()
 
 
 async def test_discarded_outputs_do_not_reach_the_disk(tmp_path: Path) -> None:
     agent = an_agent(tmp_path, discard_check_output=True)
-    register(agent, Name="web", Check={**TTL, "CheckID": "a"})
+    await register(agent, Name="web", Check={**TTL, "CheckID": "a"})
     agent.update_ttl_check("a", "passing", "a secret")
     assert agent.local.checks["a"].output == ""
     assert contents(tmp_path)
@@ -100,14 +120,14 @@ async def test_discarded_outputs_do_not_reach_the_disk(tmp_path: Path) -> None:
 
 async def test_a_sidecar_goes_with_its_service_after_a_restart_too_but_not_one_of_its_own(tmp_path: Path) -> None:
     first = an_agent(tmp_path)
-    register(first, Name="web", Port=80, Connect={"SidecarService": {}})
+    await register(first, Name="web", Port=80, Connect={"SidecarService": {}})
     proxy = {"DestinationServiceName": "db", "DestinationServiceID": "db"}
-    register(first, Name="db", Port=81)
-    register(first, Name="db-sidecar-proxy", ID="db-sidecar-proxy", Kind="connect-proxy", Port=82, Proxy=proxy)
+    await register(first, Name="db", Port=81)
+    await register(first, Name="db-sidecar-proxy", ID="db-sidecar-proxy", Kind="connect-proxy", Port=82, Proxy=proxy)
     second = an_agent(tmp_path)
     assert set(second.local.services) == {"web", "web-sidecar-proxy", "db", "db-sidecar-proxy"}
-    second.remove_service("web")
-    second.remove_service("db")
+    await deregister(second, "web")
+    await deregister(second, "db")
     assert set(second.local.services) == {"db-sidecar-proxy"}
     for agent in (first, second):
         await agent.checks.close()
@@ -116,26 +136,26 @@ async def test_a_sidecar_goes_with_its_service_after_a_restart_too_but_not_one_o
 async def test_ports_of_sidecars_come_from_the_range() -> None:
     agent = an_agent(None, ports=Ports(sidecar_min_port=21100, sidecar_max_port=21101))
     for name in ("a", "b", "a"):
-        register(agent, Name=name, Port=80, Connect={"SidecarService": {}})
+        await register(agent, Name=name, Port=80, Connect={"SidecarService": {}})
     assert {one.port for one in agent.local.services.values() if one.kind} == {21100, 21101}
     lacking = "no port provided for sidecar_service and"
     with pytest.raises(DefinitionError) as caught:
-        register(agent, Name="c", Port=80, Connect={"SidecarService": {}})
+        await register(agent, Name="c", Port=80, Connect={"SidecarService": {}})
     assert str(caught.value) == f"{lacking} none left in the configured range [21100, 21101]"
     assert caught.value.status == 500
     without = an_agent(None, ports=Ports(sidecar_min_port=0, sidecar_max_port=0))
     with pytest.raises(DefinitionError) as caught:
-        register(without, Name="c", Port=80, Connect={"SidecarService": {}})
+        await register(without, Name="c", Port=80, Connect={"SidecarService": {}})
     assert str(caught.value) == f"{lacking} auto-assignment disabled in config"
     await agent.checks.close()
 
 
 async def test_a_file_takes_the_place_of_what_was_registered_under_its_id(tmp_path: Path) -> None:
     first = an_agent(tmp_path)
-    register(first, Name="web", Port=80, Check={**TTL, "CheckID": "own"})
+    await register(first, Name="web", Port=80, Check={**TTL, "CheckID": "own"})
     row = HealthCheck(node="node1", check_id="extra", name="extra", service_id="web", status="critical")
-    first.add_check(row, from_json(CheckType, TTL))
-    first.set_maintenance("web", True, "tired")
+    await add_ttl_check(first, row)
+    await set_maintenance(first, "web", True, "tired")
     in_file = [{"name": "web", "port": 90, "check": {"id": "own", "ttl": "5m"}}]
     second = an_agent(tmp_path, services=in_file)
     assert second.local.services["web"].port == 90
@@ -151,19 +171,19 @@ async def test_a_file_takes_the_place_of_what_was_registered_under_its_id(tmp_pa
 async def test_a_reload_leaves_what_was_registered_by_api(tmp_path: Path) -> None:
     in_file = [{"name": "web", "port": 90, "checks": [{"id": "own", "ttl": "5m"}, {"id": "gone", "ttl": "5m"}]}]
     agent = an_agent(tmp_path, services=in_file)
-    register(agent, Name="api", Port=80)
+    await register(agent, Name="api", Port=80)
     row = HealthCheck(node="node1", check_id="extra", name="extra", service_id="web", status="critical")
-    agent.add_check(row, from_json(CheckType, TTL))
+    await add_ttl_check(agent, row)
     agent.update_ttl_check("own", "passing", "fine")
     changed = [{"name": "web", "port": 91, "checks": [{"id": "own", "ttl": "6m"}]}]
-    agent.reload(Config(node_name="node1", services=changed, check_output_max_size=3))
+    await agent.reload(Config(node_name="node1", services=changed, check_output_max_size=3))
     assert agent.local.services["web"].port == 91
     assert set(agent.local.services) == {"web", "api"}
     assert set(agent.local.checks) == {"own", "extra"}
     assert (agent.local.checks["own"].status, agent.local.checks["own"].output) == ("passing", "fine")
     agent.update_ttl_check("own", "passing", "long output")
     assert agent.local.checks["own"].output == "lon ... (captured 3 of 11 bytes)"
-    agent.reload(Config(node_name="node1"))
+    await agent.reload(Config(node_name="node1"))
     assert set(agent.local.services) == {"api"}
     assert not agent.local.checks
     await agent.checks.close()
@@ -183,23 +203,24 @@ async def test_a_reload_that_fails_changes_nothing(tmp_path: Path, broken: dict[
     in_file = [{"name": "web", "port": 90, "check": {"id": "own", "ttl": "5m"}}]
     agent = an_agent(tmp_path, services=in_file)
     with pytest.raises((DefinitionError, JsonError)):
-        agent.reload(Config(node_name="node1", check_output_max_size=3, **broken))
+        await agent.reload(Config(node_name="node1", check_output_max_size=3, **broken))
     assert {one.id: one.port for one in agent.local.services.values()} == {"web": 90}
     assert set(agent.local.checks) == {"own"}
     agent.update_ttl_check("own", "passing", "long output")
     assert agent.local.checks["own"].output == "long output"
-    agent.reload(Config(node_name="node1"))
+    await agent.reload(Config(node_name="node1"))
     assert not agent.local.services and not agent.local.checks
     await agent.checks.close()
 
 
-async def test_what_a_reload_without_ports_for_sidecars_left_goes_with_the_next(tmp_path: Path) -> None:
+async def test_a_reload_without_ports_for_sidecars_changes_nothing(tmp_path: Path) -> None:
     ports = Ports(sidecar_min_port=21100, sidecar_max_port=21100)
     agent = an_agent(tmp_path, services=[{"name": "web", "port": 90}], ports=ports)
     many = [{"name": name, "port": 1, "connect": {"sidecar_service": {}}} for name in ("a", "b")]
     with pytest.raises(DefinitionError, match="none left"):
-        agent.reload(Config(node_name="node1", services=many, ports=ports))
-    agent.reload(Config(node_name="node1", ports=ports))
+        await agent.reload(Config(node_name="node1", services=many, ports=ports))
+    assert set(agent.local.services) == {"web"}
+    await agent.reload(Config(node_name="node1", ports=ports))
     assert not agent.local.services
     await agent.checks.close()
 
@@ -207,11 +228,11 @@ async def test_what_a_reload_without_ports_for_sidecars_left_goes_with_the_next(
 async def test_services_that_stay_critical_are_overdue_after_a_minute_at_least() -> None:
     agent = an_agent(None)
     after = "DeregisterCriticalServiceAfter"
-    register(agent, Name="soon", Check={**TTL, "CheckID": "soon", after: "1s"})
-    register(agent, Name="late", Check={**TTL, "CheckID": "late", after: "2m"})
-    register(agent, Name="never", Check={**TTL, "CheckID": "never"})
-    register(agent, Name="well", Check={**TTL, "CheckID": "well", after: "1s"})
-    register(agent, Name="new", Check={**TTL, "CheckID": "new", after: "1s"})
+    await register(agent, Name="soon", Check={**TTL, "CheckID": "soon", after: "1s"})
+    await register(agent, Name="late", Check={**TTL, "CheckID": "late", after: "2m"})
+    await register(agent, Name="never", Check={**TTL, "CheckID": "never"})
+    await register(agent, Name="well", Check={**TTL, "CheckID": "well", after: "1s"})
+    await register(agent, Name="new", Check={**TTL, "CheckID": "new", after: "1s"})
     for check_id in ("soon", "late", "never", "well"):
         agent.update_ttl_check(check_id, "critical", "")
     agent.update_ttl_check("well", "warning", "")
@@ -221,15 +242,15 @@ async def test_services_that_stay_critical_are_overdue_after_a_minute_at_least()
     assert agent.find_reapable(now + 121) == {"soon", "late"}
     agent.update_ttl_check("soon", "critical", "again")  # Critical is critical: the time goes on.
     assert agent.find_reapable(now + 61) == {"soon"}
-    agent.remove_service("soon")
+    await deregister(agent, "soon")
     assert agent.find_reapable(now + 61) == set()
     await agent.checks.close()
 
 
 def test_damaged_files_are_left_out(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     kept = RegistrationStore(tmp_path)
-    kept.write_service(NodeService(id="web", service="web"))
-    kept.write_check(HealthCheck(check_id="c"), CheckType(ttl=1))
+    apply_updates([kept.encode_service(NodeService(id="web", service="web"))])
+    apply_updates([kept.encode_check(HealthCheck(check_id="c"), CheckType(ttl=1))])
     kept.write_state("c", "passing", "", 60)
     (tmp_path / "services" / "garbage").write_bytes(b"\xff{")
     (tmp_path / "services" / "empty").write_bytes(b"")
@@ -238,7 +259,6 @@ def test_damaged_files_are_left_out(tmp_path: Path, caplog: pytest.LogCaptureFix
     (tmp_path / "checks" / "wrong").write_bytes(b'{"Check": {"CheckID": 7}}')
     assert [one.id for one, _ in kept.load_services()] == ["web"]
     assert [one.check_id for one, _, _ in kept.load_checks()] == ["c"]
-    assert not (tmp_path / "services" / "half.tmp").exists()
     state = kept.load_state("c")
     assert state is not None
     assert state.status == "passing"
@@ -251,7 +271,7 @@ def test_damaged_files_are_left_out(tmp_path: Path, caplog: pytest.LogCaptureFix
 async def test_a_new_output_alone_waits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(local_module.random, "random", lambda: 0.5)
     for interval, sooner in ((0.0, True), (0.2, False)):
-        local = LocalState(Nobody(), Node(node="n"), False, None, interval)
+        local = LocalState(Nobody(), Node(node="n"), False, interval)
         local.put_check(HealthCheck(check_id="c", status="passing"), None)
         local._dirty.clear()
         local.update_check("c", "passing", "one")
@@ -273,7 +293,7 @@ async def test_a_new_output_alone_waits(monkeypatch: pytest.MonkeyPatch) -> None
 
 async def test_a_sidecar_whose_checks_consul_did_not_keep_gets_its_default_ones(tmp_path: Path) -> None:
     first = an_agent(tmp_path)
-    register(first, Name="web", Port=80, Connect={"SidecarService": {}})
+    await register(first, Name="web", Port=80, Connect={"SidecarService": {}})
     checks = {check.check_id: check for check in first.local.checks.values()}
     assert set(checks) == {"service:web-sidecar-proxy:1", "service:web-sidecar-proxy:2"}
     for file in (tmp_path / "checks").iterdir():
@@ -293,10 +313,10 @@ async def test_the_time_of_the_datacenter_applies_to_services_that_nothing_else_
 
     servers = Servers()
     agent = an_agent(None, servers, services=[{"name": "filed", "check": {"id": "filed", "ttl": "1h"}}])
-    register(agent, Name="own", Check={**TTL, "CheckID": "own", "DeregisterCriticalServiceAfter": "1h"})
+    await register(agent, Name="own", Check={**TTL, "CheckID": "own", "DeregisterCriticalServiceAfter": "1h"})
     for name in ("dead", "serviced"):
-        register(agent, Name=name, Check={**TTL, "CheckID": name})
-    agent.set_maintenance("serviced", True, "")
+        await register(agent, Name=name, Check={**TTL, "CheckID": name})
+    await set_maintenance(agent, "serviced", True, "")
     for check_id in ("filed", "own", "dead", "serviced"):
         agent.update_ttl_check(check_id, "critical", "")
     now = time.monotonic()
@@ -306,3 +326,177 @@ async def test_the_time_of_the_datacenter_applies_to_services_that_nothing_else_
     await agent.reap(now + 601)
     assert set(agent.local.services) == {"filed", "own", "serviced"}
     await agent.checks.close()
+
+
+class FaultyDisk:
+    """Fails the system call that changes files with the given number, counted from 0."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.calls: list[str] = []
+        self.failing_call = -1
+        for name in ("write", "fsync", "replace", "unlink"):
+            monkeypatch.setattr(os, name, self._wrap(name, getattr(os, name)))
+
+    def _wrap(self, name: str, function: Callable[..., Any]) -> Callable[..., Any]:
+        def call(*args: Any, **options: Any) -> Any:
+            self.calls.append(name)
+            if len(self.calls) - 1 == self.failing_call:
+                raise OSError(errno.ENOSPC, "full")
+            return function(*args, **options)
+
+        return call
+
+    def fail(self, number: int) -> None:
+        self.calls, self.failing_call = [], number
+
+
+def state_of(agent: Registrations, folder: Path) -> tuple[object, ...]:
+    files = {path: path.read_bytes() for path in folder.rglob("*") if path.is_file()}
+    return dict(agent.local.services), dict(agent.local.checks), dict(agent.local.definitions), files
+
+
+SIDECAR: dict[str, Any] = {"SidecarService": {}}
+CHANGES: dict[str, Callable[[Registrations], Awaitable[None]]] = {
+    "register": lambda agent: register(agent, Name="new", Port=1, Checks=[TTL, TTL], Connect=SIDECAR),
+    "replace": lambda agent: register(agent, Name="web", Port=2, Check={"TTL": "2h"}, Connect=SIDECAR),
+    "deregister": lambda agent: deregister(agent, "web"),
+    "add check": lambda agent: add_ttl_check(agent, HealthCheck(check_id="extra", service_id="web")),
+    "remove check": lambda agent: agent.commit(lambda: Change(removed_checks=["service:web"])),
+    "start maintenance": lambda agent: set_maintenance(agent, "", True),
+    "end maintenance": lambda agent: set_maintenance(agent, "web", False),
+    "reload": lambda agent: agent.reload(Config(node_name="node1", services=[{"name": "a"}, {"name": "web"}])),
+}
+
+
+@pytest.mark.parametrize("change", CHANGES)
+async def test_a_disk_error_at_any_step_changes_nothing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, change: str
+) -> None:
+    agent = an_agent(tmp_path)
+    await register(agent, Name="web", Port=80, Check=TTL, Connect=SIDECAR)
+    await set_maintenance(agent, "web", True)
+    agent.checks.remove("service:web-sidecar-proxy:1")  # Their results would change the rows.
+    agent.checks.remove("service:web-sidecar-proxy:2")
+    before, disk = state_of(agent, tmp_path), FaultyDisk(monkeypatch)
+    for number in range(100):
+        disk.fail(number)
+        try:
+            await CHANGES[change](agent)
+        except StorageError as error:
+            problem = str(error)
+        else:
+            break
+        assert "no space left on device" in problem
+        assert state_of(agent, tmp_path) == before, disk.calls
+    assert number >= 2
+    assert state_of(agent, tmp_path) != before
+    await agent.close()
+
+
+async def test_a_crash_during_a_change_leaves_no_service_without_its_checks(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store, stages = RegistrationStore(tmp_path), []
+
+    def observe(function: Callable[..., None]) -> Callable[..., None]:
+        def call(*args: Any, **options: Any) -> None:
+            function(*args, **options)
+            stages.append((len(store.load_services()), len(store.load_checks())))
+
+        return call
+
+    for name in ("replace", "unlink"):
+        monkeypatch.setattr(os, name, observe(getattr(os, name)))
+    agent = an_agent(tmp_path)
+    await register(agent, Name="web", Checks=[TTL, TTL])
+    await deregister(agent, "web")
+    assert stages == [(0, 1), (0, 2), (1, 2), (0, 2), (0, 1), (0, 0)]
+
+
+async def test_concurrent_registrations_share_a_flush_and_get_different_ports(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    agent, disk = an_agent(tmp_path), FaultyDisk(monkeypatch)
+    await asyncio.gather(*(register(agent, Name=f"s{number}", Port=80, Connect=SIDECAR) for number in range(5)))
+    assert len({service.port for service in agent.local.services.values() if service.kind}) == 5
+    assert disk.calls.count("fsync") == 5 * 4 + 2, "each file, and the two directories once"
+    disk.calls.clear()
+    await register(agent, Name="s0", Port=80, Connect=SIDECAR)
+    assert not disk.calls, "the same registration again writes nothing"
+    await agent.close()
+
+
+async def test_concurrent_changes_of_one_service_are_made_in_order(tmp_path: Path) -> None:
+    agent = an_agent(tmp_path)
+    await register(agent, Name="web", Port=1)
+    await asyncio.gather(
+        add_ttl_check(agent, HealthCheck(check_id="extra", service_id="web")),
+        deregister(agent, "web"),
+        register(agent, Name="web", Port=2),
+        register(agent, Name="web", Port=3),
+    )
+    for state in (agent.local, an_agent(tmp_path).local):
+        assert (state.services["web"].port, state.checks) == (3, {})
+
+
+async def test_a_cancelled_registration_is_completed(tmp_path: Path) -> None:
+    agent = an_agent(tmp_path)
+    request = asyncio.create_task(register(agent, Name="web"))
+    await asyncio.sleep(0)
+    request.cancel()
+    await agent.close()
+    assert set(agent.local.services) == set(an_agent(tmp_path).local.services) == {"web"}
+
+
+@pytest.mark.parametrize("failing_call", [0, 1], ids=["write", "rename"])
+async def test_a_heartbeat_on_a_full_disk_counts_and_leaves_no_file(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, failing_call: int
+) -> None:
+    agent = an_agent(tmp_path)
+    await register(agent, Name="web", Check=TTL)
+    agent.update_ttl_check("service:web", "passing", "")
+    disk = FaultyDisk(monkeypatch)
+    for _ in range(3):
+        disk.fail(failing_call)
+        agent.update_ttl_check("service:web", "critical", "")
+    assert agent.local.checks["service:web"].status == "critical"
+    assert not list((tmp_path / "checks" / "state").iterdir()), "nor the outdated status"
+    assert caplog.text.count("will not survive a restart") == 1
+    await agent.close()
+
+
+async def test_a_start_removes_temporary_files(tmp_path: Path) -> None:
+    for kind in ("services", "checks", "checks/state"):
+        (tmp_path / kind).mkdir()
+        (tmp_path / kind / "abc.1.tmp").write_bytes(b"{")
+    an_agent(tmp_path)
+    assert not contents(tmp_path)
+
+
+async def test_a_failed_check_stays_critical_after_a_reload_or_a_repeated_registration() -> None:
+    in_file = [{"name": "file", "check": {"id": "file", "ttl": "1h", "status": "passing"}}]
+    agent = an_agent(None, services=in_file)
+    await register(agent, Name="api", Check={**TTL, "CheckID": "api", "Status": "passing"})
+    assert {check.status for check in agent.local.checks.values()} == {"passing"}
+    for check_id in ("file", "api"):
+        agent.update_ttl_check(check_id, "critical", "down")
+    await agent.reload(Config(node_name="node1", services=in_file))
+    await register(agent, Name="api", Check={**TTL, "CheckID": "api", "Status": "passing"})
+    assert {(check.status, check.output) for check in agent.local.checks.values()} == {("critical", "down")}
+    await agent.close()
+
+
+async def test_repeated_registrations_do_not_postpone_a_failure(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def fail(*_: object) -> tuple[str, str]:
+        return "critical", "down"
+
+    monkeypatch.setitem(runner.PROBES, "tcp", fail)
+    monkeypatch.setattr(runner, "MIN_INTERVAL", 0)
+    agent = an_agent(None)
+    check = {"TCP": "127.0.0.1:1", "Interval": "50ms", "Status": "passing", "FailuresBeforeCritical": 3}
+    async with asyncio.timeout(60):
+        await register(agent, Name="web", Check=check)
+        while agent.local.checks["service:web"].status != "critical":
+            await register(agent, Name="web", Check=check)
+            await asyncio.sleep(0.005)
+    await agent.close()

@@ -1,0 +1,152 @@
+"""Changes of the agent's services and checks: each is stored on disk first, and takes effect whole or not at all."""
+
+import asyncio
+import contextlib
+import logging
+from collections import deque
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from functools import cached_property
+
+from agent.services.file_updates import FileUpdate, apply_updates
+from agent.services.registration_store import RegistrationStore
+from model.durable import StorageError
+from model.goerrors import system_text
+from model.structs.catalog import CheckType, HealthCheck, NodeService
+
+log = logging.getLogger("lictor.agent")
+
+MAX_BATCH = 64
+"""Changes that share a flush. They are planned, and later applied, in one iteration of the event loop."""
+
+
+@dataclass
+class Change:
+    """Services and checks to add or replace, each with its token, and those to remove; all by ID."""
+
+    services: dict[str, tuple[NodeService, str]] = field(default_factory=dict)
+    checks: dict[str, tuple[HealthCheck, CheckType | None, str]] = field(default_factory=dict)
+    """Maintenance checks have no definition."""
+    removed_services: list[str] = field(default_factory=list)
+    removed_checks: list[str] = field(default_factory=list)
+    from_files: bool = False
+    """Whether the added entries are all that the configuration files define. They replace stored ones."""
+
+    @cached_property
+    def _service_ids(self) -> set[str]:
+        return {*self.services, *self.removed_services}
+
+    @cached_property
+    def _check_ids(self) -> set[str]:
+        return {*self.checks, *self.removed_checks}
+
+    @cached_property
+    def _owner_ids(self) -> set[str]:
+        return {check.service_id for check, _, _ in self.checks.values()}
+
+    def conflicts_with(self, other: "Change") -> bool:
+        """Return whether one of two complete changes might have been planned differently after the other."""
+        return (
+            self.from_files
+            or other.from_files
+            or not self._service_ids.isdisjoint(other._service_ids)
+            or not self._check_ids.isdisjoint(other._check_ids)
+            or not self._service_ids.isdisjoint(other._owner_ids)
+            or not self._owner_ids.isdisjoint(other._service_ids)
+        )
+
+    def to_files(self, store: RegistrationStore) -> FileUpdate:
+        """Return the update of the stored files.
+
+        A start drops checks without a service. So checks are written first and removed last: a crash in between does
+        not leave a service without its checks.
+        """
+        update: FileUpdate = {}
+        removed_services, removed_checks = self.removed_services, self.removed_checks
+        if self.from_files:
+            removed_services, removed_checks = [*self.services, *removed_services], [*self.checks, *removed_checks]
+        else:
+            for check, definition, token in self.checks.values():
+                update |= store.encode_check(check, definition, token)
+            for service, token in self.services.values():
+                update |= store.encode_service(service, token)
+        return update | store.removal("services", removed_services) | store.removal("checks", removed_checks)
+
+
+Plan = Callable[[], Change]
+"""Validates a request against the current services and checks, and returns its change. It may be called again."""
+
+
+class ChangeQueue:
+    """Plans, stores and applies changes in order of arrival. Independent ones share a flush."""
+
+    def __init__(self, store: RegistrationStore, apply: Callable[[Change], None]) -> None:
+        self._store = store
+        self._apply = apply
+        self._waiting: deque[tuple[Plan, asyncio.Future[None]]] = deque()
+        self._batch: list[tuple[Change, asyncio.Future[None]]] = []
+        self._task: asyncio.Task[None] | None = None
+
+    def pending_services(self) -> Iterator[NodeService]:
+        """Return the services that are being stored, and are not registered yet."""
+        return (service for change, _ in self._batch for service, _ in change.services.values())
+
+    async def commit(self, plan: Plan) -> None:
+        """Make a change. Raises StorageError, or what `plan` raises; then nothing has changed.
+
+        A change is completed even if the caller is cancelled.
+        """
+        if not self._store.is_enabled:
+            self._apply(plan())
+            return
+        loop = asyncio.get_running_loop()
+        done = loop.create_future()
+        self._waiting.append((plan, done))
+        if self._task is None:
+            self._task = loop.create_task(self._run())
+        await done
+
+    async def drain(self) -> None:
+        """Wait until all changes are made."""
+        if self._task is not None:
+            await asyncio.shield(self._task)
+
+    async def _run(self) -> None:
+        try:
+            while self._waiting:
+                updates = self._plan_batch()
+                errors = await asyncio.to_thread(apply_updates, updates)
+                batch, self._batch = self._batch, []
+                for (change, done), error in zip(batch, errors, strict=True):
+                    with _forward_errors(done):
+                        if error is not None:
+                            log.error("Cannot store a change of services or checks: error=%s", error)
+                            raise StorageError(f"failed to persist the change: {system_text(error)}")
+                        self._apply(change)
+                        if not done.done():
+                            done.set_result(None)
+        finally:
+            self._task = None
+
+    def _plan_batch(self) -> list[FileUpdate]:
+        """Move waiting changes to the batch, up to the first one that depends on another in it."""
+        updates = []
+        for _ in range(min(MAX_BATCH, len(self._waiting))):
+            plan, done = self._waiting.popleft()
+            with _forward_errors(done):
+                change = plan()
+                if any(change.conflicts_with(other) for other, _ in self._batch):
+                    self._waiting.appendleft((plan, done))
+                    break
+                updates.append(change.to_files(self._store))
+                self._batch.append((change, done))
+        return updates
+
+
+@contextlib.contextmanager
+def _forward_errors(done: asyncio.Future[None]) -> Iterator[None]:
+    try:
+        yield
+    except Exception as error:
+        if not done.done():
+            done.set_exception(error)
