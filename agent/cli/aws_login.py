@@ -65,6 +65,8 @@ def create_bearer_token(flags: Flags, environment: Mapping[str, str] | None = No
 
 def _sts_url(flags: Flags, region: str) -> str:
     url = flags["aws-sts-endpoint"] or f"https://sts.{region}.{region_domain(region)}/"
+    if "://" not in url:
+        url = f"https://{url}"
     if not url.startswith(("https://", "http://")):
         raise CommandError("Invalid -aws-sts-endpoint: it must be a URL of https or http")
     return str(url)
@@ -123,7 +125,8 @@ def select_credentials(flags: Flags, env: Mapping[str, str]) -> Credentials:
             if not (key and secret):
                 raise CommandError("Flags -aws-access-key-id and -aws-secret-access-key must be set together")
             return aws_account.validate_credentials(key, secret, session)
-        return aws_account.find_credentials(env, _sts_url(flags, _select_region(flags, env)))
+        region = _select_region(flags, env)
+        return aws_account.find_credentials({**env, "AWS_REGION": region}, _sts_url(flags, region))
     except CloudError as error:
         raise CommandError(str(error)) from None
 

@@ -9,6 +9,7 @@ from xml.etree import ElementTree
 
 from agent.clouds.api_requests import send_request
 from agent.clouds.aws_account import FORM, fetch_instance_metadata, find_credentials, find_region, validate_credentials
+from agent.clouds.buckets import check_endpoint
 from agent.clouds.errors import CloudError
 from model.aws_regions import is_region, region_domain
 from model.aws_signature import Credentials, Scope, sign_request
@@ -30,10 +31,7 @@ class _AwsClient:
         if not is_region(region):
             raise CloudError(f"invalid AWS region {region!r}")
         domain = region_domain(region)
-        self._url = settings.get("endpoint") or f"https://{service}.{region}.{domain}"
-        if not self._url.startswith(("http://", "https://")):
-            raise CloudError("endpoint must be a URL of http or https")
-        self._url = self._url.rstrip("/") + "/"
+        self._url = check_endpoint("AWS", settings.get("endpoint") or f"{service}.{region}.{domain}") + "/"
         self._scope = Scope(service, region)
         self._credentials: Credentials = (
             validate_credentials(

@@ -31,7 +31,8 @@ PROCESS_TIMEOUT = 60.0
 def find_credentials(env: Mapping[str, str], sts: str) -> Credentials:
     """Return the first credentials of environment, profile, container or instance. Raises CloudError.
 
-    `sts` is the URL of AWS's token service, for web identity tokens and for roles.
+    `sts` is the URL of AWS's token service, for web identity tokens and for roles. If it names no region, requests
+    are signed for that of `find_region`.
     """
     if from_environment := _environment_credentials(env):
         return from_environment
@@ -96,7 +97,8 @@ def _profile_credentials(env: Mapping[str, str], sts: str, name: str, visited: t
             return _assume_role_with_web_identity(settings["web_identity_token_file"], role, session, sts)
         if settings.get("mfa_serial"):
             raise CloudError(f"AWS profile {name}: a role that needs a code of a device cannot be had here")
-        return assume_role(_source_credentials(env, sts, name, settings, (*visited, name)), settings, sts)
+        caller = _source_credentials(env, sts, name, settings, (*visited, name))
+        return assume_role(caller, settings, sts, find_region(env))
     if settings.get("aws_access_key_id") and settings.get("aws_secret_access_key"):
         return validate_credentials(
             settings["aws_access_key_id"], settings["aws_secret_access_key"], settings.get("aws_session_token", "")
@@ -127,8 +129,8 @@ def _source_credentials(
     return source_credentials
 
 
-def assume_role(caller: Credentials, settings: Mapping[str, str], url: str) -> Credentials:
-    """Return the credentials of an assumed role. Raises CloudError."""
+def assume_role(caller: Credentials, settings: Mapping[str, str], url: str, region: str) -> Credentials:
+    """Return the credentials of an assumed role; `region` is for a `url` that names none. Raises CloudError."""
     fields = {
         "Action": "AssumeRole",
         "RoleArn": settings["role_arn"],
@@ -137,13 +139,17 @@ def assume_role(caller: Credentials, settings: Mapping[str, str], url: str) -> C
         **({"ExternalId": settings["external_id"]} if settings.get("external_id") else {}),
     }
     body, timestamp = urlencode(fields).encode(), time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
-    host = (urlsplit(url).hostname or "").split(".")
-    region = host[1] if len(host) > 2 and is_region(host[1]) else "us-east-1"
-    return _parse_sts_response(
-        send_request(
-            url, sign_request(caller, Scope("sts", region), "POST", url, {"Content-Type": FORM}, body, timestamp), body
-        )
-    )
+    scope = Scope("sts", sts_region(url, region))
+    headers = sign_request(caller, scope, "POST", url, {"Content-Type": FORM}, body, timestamp)
+    return _parse_sts_response(send_request(url, headers, body))
+
+
+def sts_region(url: str, configured: str) -> str:
+    """Return the region for which an STS endpoint accepts signatures: its own, if its host name tells. Pure."""
+    host = (urlsplit(url).hostname or "").rstrip(".")
+    if host == "sts.amazonaws.com":
+        return "us-east-1"
+    return next(filter(is_region, host.split(".")[1:]), configured or "us-east-1")
 
 
 def _run_credential_process(command: str) -> Credentials:
@@ -158,7 +164,7 @@ def _run_credential_process(command: str) -> Credentials:
         raise CloudError(f"AWS's credential_process failed: {reason}") from None
     if result.returncode:
         raise CloudError(f"AWS's credential_process failed: exit status {result.returncode}")
-    return _parse_credentials(result.stdout)
+    return _parse_credentials(result.stdout, "SessionToken")
 
 
 def _assume_role_with_web_identity(file: str, role: str, session: str, url: str) -> Credentials:
@@ -229,9 +235,11 @@ def fetch_instance_metadata(env: Mapping[str, str], path: str) -> str:
     return send_request(f"{base}/latest/meta-data/{path}", headers).decode()
 
 
-def _parse_credentials(body: bytes) -> Credentials:
+def _parse_credentials(body: bytes, session_field: str = "Token") -> Credentials:
+    """Parse the JSON of a metadata service, or of a process, which has another name for the session token."""
     try:
         document = json.loads(body)
-        return validate_credentials(document["AccessKeyId"], document["SecretAccessKey"], document.get("Token"))
+        session = document.get(session_field) or document.get("Token")
+        return validate_credentials(document["AccessKeyId"], document["SecretAccessKey"], session)
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError):
         raise CloudError("The answer with AWS credentials is malformed") from None

@@ -40,9 +40,13 @@ def request_token(scope: str, env: Mapping[str, str], credentials_file: str = ""
         if account["type"] == "service_account":
             grant_type = "urn:ietf:params:oauth:grant-type:jwt-bearer"
             fields = {"grant_type": grant_type, "assertion": _sign_assertion(account, url, scope)}
-        else:
+        elif "refresh_token" in account:
             fields = {"grant_type": "refresh_token"}
             fields |= {name: str(account[name]) for name in ("client_id", "client_secret", "refresh_token")}
+        else:
+            raise CloudError(
+                f"Google credentials of the type {account['type']!r} without a refresh_token are not supported"
+            )
         return str(request_json(url, _FORM_HEADERS, urlencode(fields).encode())["access_token"])
     except OSError as error:
         raise CloudError(f"cannot read the Google credentials: {go_text(error)}") from None
@@ -53,6 +57,11 @@ def request_token(scope: str, env: Mapping[str, str], credentials_file: str = ""
 def _exchange_token(account: Mapping[str, Any], scope: str) -> str:
     """Exchange a token of another system (Workload Identity Federation). Raises KeyError, TypeError, OSError."""
     source = account["credential_source"]
+    if source.get("environment_id"):  # Its `url` is that of AWS's metadata service, and returns no token.
+        raise CloudError(
+            "Google credentials that are federated from AWS are not supported "
+            f"(credential_source.environment_id is {source['environment_id']!r})"
+        )
     if "file" in source:
         subject_token = Path(str(source["file"])).read_text()
     elif "url" in source:

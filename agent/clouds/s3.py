@@ -3,6 +3,7 @@
 Source: https://docs.aws.amazon.com/AmazonS3/latest/API/ (PutObject, multipart uploads, ListObjectsV2, DeleteObject).
 """
 
+import base64
 import contextlib
 import hashlib
 import ipaddress
@@ -55,8 +56,11 @@ class S3Bucket:
         domain = region_domain(self._region)
         base = check_endpoint("S3", settings.endpoint or env.get("AWS_S3_ENDPOINT") or f"s3.{self._region}.{domain}")
         parts = urlsplit(base)
-        self._sts = settings.sts_endpoint or f"https://sts.{self._region}.{domain}/"
-        if not settings.sts_endpoint and not is_region(self._region):
+        if settings.sts_endpoint:
+            self._sts = check_endpoint("STS", settings.sts_endpoint) + "/" * settings.sts_endpoint.endswith("/")
+        elif is_region(self._region):
+            self._sts = f"https://sts.{self._region}.{domain}/"
+        else:
             self._sts = "https://sts.amazonaws.com/"  # The region is a name of another store.
         # A name with a dot does not fit the certificate for the domain.
         if settings.force_path_style or "." in settings.bucket or _is_address(parts.hostname or ""):
@@ -114,13 +118,16 @@ class S3Bucket:
     ) -> tuple[Head, bytes]:
         """Sign and send a request, whose body is either `body` or the whole file `source`."""
         url = f"{self._url}/{quote(key)}" + (f"?{urlencode(query, quote_via=quote)}" if query else "")
-        digest = hashlib.sha256(body)
+        digest, checksum = hashlib.sha256(body), hashlib.md5(body, usedforsecurity=False)
         if source is not None:
             source.seek(0)
             while chunk := source.read(CHUNK_SIZE):
                 digest.update(chunk)
+                checksum.update(chunk)
             source.seek(0)
         headers = {**headers, "X-Amz-Content-Sha256": digest.hexdigest()}
+        if method == "PUT":  # Buckets with Object Lock require it of objects and their parts.
+            headers["Content-MD5"] = base64.b64encode(checksum.digest()).decode()
         timestamp = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
         signed = sign_request(
             self._find_credentials(),
@@ -138,6 +145,7 @@ class S3Bucket:
         """Return valid credentials: temporary ones expire between two snapshots."""
         settings, env = self._settings, dict(self._env)
         for variable, value in (
+            ("AWS_REGION", self._region),
             ("AWS_ROLE_ARN", settings.role_arn),
             ("AWS_ROLE_SESSION_NAME", settings.role_session_name),
             ("AWS_WEB_IDENTITY_TOKEN_FILE", settings.web_identity_token_file),
@@ -153,7 +161,7 @@ class S3Bucket:
         if not settings.role_arn or (env.get("AWS_WEB_IDENTITY_TOKEN_FILE") and not settings.access_key_id):
             return credentials
         role = {"role_arn": settings.role_arn, "role_session_name": settings.role_session_name}
-        return assume_role(credentials, role, self._sts)
+        return assume_role(credentials, role, self._sts, self._region)
 
 
 def _is_address(host: str) -> bool:

@@ -3,6 +3,7 @@
 Source: https://docs.aws.amazon.com/AmazonS3/latest/API/sig-v4-header-based-auth.html.
 """
 
+import base64
 import hashlib
 import hmac
 import re
@@ -47,6 +48,9 @@ class S3Store(Store):
         is_whole = headers.get("x-amz-content-sha256") == hashlib.sha256(request.body).hexdigest()
         if match is None or not is_whole or signature(request.method, request.target, headers, match[1]) != match[2]:
             return Response(403, "<Error><Code>SignatureDoesNotMatch</Code><Message>No</Message></Error>")
+        checksum = base64.b64encode(hashlib.md5(request.body).digest()).decode()
+        if request.method == "PUT" and headers.get("content-md5") != checksum:  # As a bucket with Object Lock does.
+            return Response(400, "<Error><Code>InvalidRequest</Code><Message>Content-MD5 is required</Message></Error>")
         return None
 
     def respond(self, request: Request) -> Response:

@@ -9,7 +9,7 @@ from urllib.parse import parse_qs
 
 import pytest
 
-from agent.clouds import api_requests, aws, aws_account
+from agent.clouds import api_requests, aws, aws_account, google_account
 from agent.clouds.aws_account import find_credentials
 from agent.clouds.errors import CloudError
 from model.aws_regions import is_region, region_domain
@@ -76,10 +76,11 @@ def test_what_else_a_profile_may_have(home: Path) -> None:
     config, env = home / ".aws/config", {"HOME": str(home), "AWS_EC2_METADATA_DISABLED": "true"}
     config.write_text("[default]\naws_access_key_id = AKIACONFIG\naws_secret_access_key = s\n")
     assert find_credentials(env, "").key == "AKIACONFIG"
-    (home / "said.json").write_text(json.dumps({"Version": 1, **KEYS}))
+    output = {"Version": 1, "AccessKeyId": "ASIAHERE", "SecretAccessKey": "s", "SessionToken": "session"}
+    (home / "said.json").write_text(json.dumps(output))
     program = f"{sys.executable} -c 'print(open(\"{home}/said.json\").read())'"
     config.write_text(f"[default]\ncredential_process = {program}\n")
-    assert find_credentials(env, "").key == "ASIAHERE"
+    assert find_credentials(env, "") == ("ASIAHERE", "s", "session")
 
 
 @pytest.mark.parametrize(
@@ -195,3 +196,22 @@ def test_google_takes_tokens_of_other_systems(cloud: Cloud, tmp_path: Path) -> N
 )
 def test_why_a_cloud_refuses(answer: bytes, reason: str) -> None:
     assert api_requests.extract_error_message(answer) == reason
+
+
+@pytest.mark.parametrize(
+    ("kind", "reason"),
+    [("external_account", "federated from AWS.*'aws1'"), ("impersonated_service_account", "type 'impersonated_")],
+)
+def test_unsupported_google_credentials_are_refused_by_name(kind: str, reason: str, cloud: Cloud, home: Path) -> None:
+    requests: list[object] = []
+    cloud.answer = lambda *request: requests.append(request)
+    source = {"environment_id": "aws1", "url": f"{cloud.url}/latest/meta-data/iam/security-credentials"}
+    (home / "account.json").write_text(json.dumps({"type": kind, "token_url": cloud.url, "credential_source": source}))
+    with pytest.raises(CloudError, match=reason):
+        google_account.request_token("scope", {}, str(home / "account.json"))
+    assert not requests
+
+
+def test_the_endpoint_of_auto_join_needs_no_scheme() -> None:
+    settings = {"region": "eu-west-1", "endpoint": "ec2.corp.example", "access_key_id": "a", "secret_access_key": "b"}
+    assert aws._AwsClient(settings, {}, "ec2")._url == "https://ec2.corp.example/"

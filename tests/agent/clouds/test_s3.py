@@ -2,11 +2,12 @@
 
 import tempfile
 from collections.abc import Iterator
+from pathlib import Path
 from typing import BinaryIO
 
 import pytest
 
-from agent.clouds import buckets, s3
+from agent.clouds import aws_account, buckets, s3
 from agent.clouds.errors import CloudError
 from agent.clouds.s3 import S3Bucket, S3Settings
 from tests.support.s3 import KEY, REGION, SECRET, S3Store, signature
@@ -86,8 +87,40 @@ def test_the_bucket_is_in_the_host_name_where_that_works(changes: dict[str, str]
     [
         (S3Settings("a"), "the S3 region is missing"),
         (S3Settings("a", "us-east-1", "ftp://x"), "'ftp://x' is not a URL of http or https"),
+        (S3Settings("a", "us-east-1", sts_endpoint="ftp://x"), "the STS endpoint 'ftp://x' is not a URL"),
     ],
 )
 def test_settings_that_lead_nowhere_are_refused(settings: S3Settings, problem: str) -> None:
     with pytest.raises(CloudError, match=problem):
         S3Bucket(settings, ENV)
+
+
+@pytest.mark.parametrize("role_source", ["settings", "profile"])
+@pytest.mark.parametrize(
+    ("endpoint", "region"),
+    [
+        ("https://vpce-0a1b-c2d3.sts.eu-central-1.vpce.amazonaws.com", "eu-central-1"),
+        ("https://sts.us-west-2.amazonaws.com/", "us-west-2"),
+        ("https://sts.amazonaws.com", "us-east-1"),
+        ("sts.corp.example", "eu-west-1"),
+    ],
+)
+def test_a_role_is_assumed_with_a_signature_for_the_region_of_the_endpoint(
+    endpoint: str, region: str, role_source: str, store: S3Store, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    requests = []
+
+    def refuse(url: str, headers: dict[str, str], _body: bytes) -> bytes:
+        requests.append((url, headers["Authorization"]))
+        raise CloudError("refused")
+
+    monkeypatch.setattr(aws_account, "send_request", refuse)
+    settings = S3Settings("backups", "eu-west-1", store.url, sts_endpoint=endpoint)
+    if role_source == "settings":
+        settings = settings._replace(access_key_id=KEY, secret_access_key=SECRET, role_arn="role")
+    config = tmp_path / "config"
+    config.write_text("[default]\nrole_arn=a\nsource_profile=b\n[b]\naws_access_key_id=k\naws_secret_access_key=s\n")
+    with pytest.raises(CloudError, match="refused"):
+        S3Bucket(settings, {**ENV, "AWS_CONFIG_FILE": str(config)}).delete("a")
+    ((url, authorization),) = requests
+    assert url == f"https://{endpoint.removeprefix('https://')}" and f"/{region}/sts/" in authorization
