@@ -138,14 +138,24 @@ class _SessionLock:
 
 
 class Lock(_SessionLock):
-    """Mutual exclusion by one key. Use `acquire` and `release`; `lost` is set when it is lost in between."""
+    """Mutual exclusion by one key. Use `acquire` and `release`; `lost` is set when it is lost in between.
+
+    With the `value` None, the key keeps the value that its last holder left.
+    """
 
     def __init__(
-        self, api: KvApi, key: str, value: bytes = b"", name: str = "", ttl: str = "15s", timing: Timing = Timing()
+        self,
+        api: KvApi,
+        key: str,
+        value: bytes | None = b"",
+        name: str = "",
+        ttl: str = "15s",
+        timing: Timing = Timing(),
     ) -> None:
         super().__init__(api, name or "Consul API Lock", ttl, timing)
         self.key = key
-        self._value = value
+        self.value = value or b""
+        self._inherits_value = value is None
 
     async def acquire(self, timeout: float | None = None) -> bool:
         """Wait for the lock, for at most `timeout` seconds; False when it was not free.
@@ -173,7 +183,9 @@ class Lock(_SessionLock):
                 raise LockError("Existing key does not match lock use")
             if entry is not None and entry.session and entry.session != self._session:
                 continue
-            if await self._api.acquire(self.key, self._value, LOCK_FLAG, self._session):
+            if self._inherits_value:
+                self.value = (entry.value if entry is not None else None) or b""
+            if await self._api.acquire(self.key, self.value, LOCK_FLAG, self._session):
                 return
             # It is free, so its lock delay is not over; or another client was quicker, which the next read shows.
             entry, index = await self._api.get(self.key)
@@ -187,13 +199,19 @@ class Lock(_SessionLock):
             entry, index = await self._api.get(self.key, index, self._timing.wait)
             yield entry is not None and entry.session == self._session
 
+    async def set_value(self, value: bytes) -> None:
+        """Change the key's value, if the lock is held. After an error, `release` writes it."""
+        self.value = value
+        if self.is_held:
+            await self._api.acquire(self.key, value, LOCK_FLAG, self._session)
+
     async def release(self) -> None:
         """Release the lock. Raises LockError when it is not held."""
         if not self._session:
             raise LockError("Lock not held")
         for task in self._tasks:
             task.cancel()
-        await self._api.release(self.key, self._value, LOCK_FLAG, self._session)
+        await self._api.release(self.key, self.value, LOCK_FLAG, self._session)
         await self._end_session()
 
     async def destroy(self) -> None:

@@ -18,12 +18,14 @@ from agent.cli.flags import Flags, check_argument_count, fail
 from agent.cli.snapshot import download
 from agent.cli.snapshot_agent_settings import CONNECTION, Settings, read_settings
 from agent.cli.snapshot_login import Login, LoginClient
-from agent.cli.snapshot_storage import ReservingWriter, SnapshotStore, open_store
+from agent.cli.snapshot_schedule import Outcome, Schedule, join_problems
+from agent.cli.snapshot_storage import ReservingWriter, SnapshotStore, describe_error, open_store, rotate, snapshot_ids
 from agent.clouds.errors import CloudError
 from agent.cluster.snapshot_agents import ALIVE_CHECK, SAVING_CHECK
 from agent.telemetry.log_files import SyslogHandler
 from agent.telemetry.logs import LEVELS
 from kv.client import Lock, LockError
+from model.durations import SECOND
 from model.goerrors import go_text
 from server.snapshot_archive import ArchiveError
 
@@ -33,14 +35,12 @@ ATTEMPTS = 3
 """How often a snapshot is sent to a store that refuses it."""
 ATTEMPT_PAUSE = 2.0
 RETRY_INTERVAL = 30.0
-"""Seconds until the next snapshot after one that failed, and until an agent contends again after giving up."""
+"""Seconds until a store that refused a snapshot gets a new one, and until an agent contends again after giving up."""
 HEARTBEAT_INTERVAL = 10.0
 CHECK_TTL = "30s"
 RELEASE_TIMEOUT = 10.0
-
-
-class SnapshotError(Exception):
-    """A snapshot could not be taken, or a store lacks it."""
+_TIMER_SLACK = 0.01
+"""Seconds added to a pause: timers follow another clock than the schedule, and may fire slightly early."""
 
 
 def agent(flags: Flags) -> int:
@@ -69,11 +69,9 @@ def _run(settings: Settings, api: ApiClient, reader: ApiClient) -> int:
         return fail(f"Error: {error}")
     saver = SnapshotSaver(settings, reader, stores)
     if not settings.interval:
-        try:
-            saver.save()
-        except SnapshotError as error:
-            return fail(f"Error saving snapshot: {error}")
-        return 0
+        outcomes = saver.save(time.time_ns(), list(saver.stores))
+        problem = join_problems([outcome.problem for outcome in outcomes.values()])
+        return fail(f"Error saving snapshot: {problem}") if problem else 0
     if settings.datacenter and settings.datacenter != api.get("/v1/catalog/datacenters")[0]:
         raise CommandError("Error: snapshots of another datacenter need -interval=0")
     return asyncio.run(_SnapshotDaemon(settings, api, saver).run())
@@ -101,44 +99,61 @@ class SnapshotSaver:
     def __init__(self, settings: Settings, api: ApiClient, stores: list[SnapshotStore]) -> None:
         self._settings = settings.snapshot
         self._api = api
-        self._stores = stores
+        self.stores = {f"{number}:{store.name}": store for number, store in enumerate(stores)}
+        """The stores by unique keys: buckets at different endpoints may have the same name."""
 
-    def save(self) -> int:
-        """Take a snapshot, send it to all stores and delete old ones; returns its ID. Raises SnapshotError."""
-        snapshot_id = time.time_ns()
+    def list_snapshots(self, key: str) -> list[int] | None:
+        """Return the IDs of a store's snapshots; None if they cannot be known."""
+        store = self.stores[key]
+        try:
+            names = store.list_names()
+        except (CloudError, OSError) as error:
+            # Without rotation, an account needs no permission to list.
+            level = logging.WARNING if self._settings.retain else logging.DEBUG
+            log.log(level, "cannot list snapshots: %s: %s", store.name, describe_error(error))
+            return None
+        return None if names is None else snapshot_ids(names)
+
+    def save(self, snapshot_id: int, keys: list[str]) -> dict[str, Outcome]:
+        """Take a snapshot, send it to some stores, and delete their old ones."""
         try:
             scratch = self._settings.local_scratch_path or tempfile.gettempdir()
             # The file has no name, so nothing is left of it, whatever happens.
             with tempfile.TemporaryFile(dir=scratch) as file:
                 download(self._api, file, ReservingWriter(file, scratch).write)
-                problems = [problem for store in self._stores if (problem := self._store(store, snapshot_id, file))]
+                outcomes = {key: self._store(self.stores[key], snapshot_id, file) for key in keys}
         except (ApiError, ArchiveError) as error:
-            raise SnapshotError(" ".join(str(error).split())) from None
+            return dict.fromkeys(keys, Outcome(False, " ".join(str(error).split())))
         except OSError as error:
-            raise SnapshotError(go_text(error)) from None
-        if problems:
-            raise SnapshotError("; ".join(problems))
-        log.info("Saved snapshot %d", snapshot_id)
-        return snapshot_id
+            return dict.fromkeys(keys, Outcome(False, go_text(error)))
+        saved = [self.stores[key].name for key in keys if outcomes[key].is_saved]
+        if len(saved) == len(self.stores):
+            log.info("Saved snapshot %d", snapshot_id)
+        elif saved:
+            log.info("Saved snapshot %d in %s", snapshot_id, ", ".join(saved))
+        return outcomes
 
-    def _store(self, store: SnapshotStore, snapshot_id: int, file: BinaryIO) -> str:
-        """Store a snapshot, trying again if that fails; returns a problem or ""."""
+    def _store(self, store: SnapshotStore, snapshot_id: int, file: BinaryIO) -> Outcome:
+        """Store a snapshot and delete old ones, trying again what fails."""
         is_saved = False
         for attempt in range(1, ATTEMPTS + 1):
             try:
                 if not is_saved:
                     store.save(snapshot_id, file)
                 is_saved = True
-                if self._settings.retain:
-                    store.rotate(self._settings.retain)
-                return ""
             except (CloudError, OSError) as error:
-                text = go_text(error) if isinstance(error, OSError) else str(error)
-                problem = f"{store.name}: {'cannot delete old snapshots: ' if is_saved else ''}{text}"
+                problem = f"{store.name}: {describe_error(error)}"
+            else:
+                reason = rotate(store, self._settings.retain, snapshot_id) if self._settings.retain else ""
+                if not reason:
+                    return Outcome(True)
+                problem = f"{store.name}: cannot delete old snapshots: {reason}"
             if attempt < ATTEMPTS:
-                log.warning("cannot store a snapshot, trying again: %s", problem)
+                log.warning(
+                    "cannot %s, trying again: %s", "rotate snapshots" if is_saved else "store a snapshot", problem
+                )
                 time.sleep(ATTEMPT_PAUSE * attempt)
-        return problem
+        return Outcome(is_saved, problem)
 
 
 class _SnapshotDaemon:
@@ -170,7 +185,9 @@ class _SnapshotDaemon:
     async def _contend_forever(self) -> None:
         retries = 3
         while True:
-            lock = Lock(HttpKv(self._api, retries), self._settings.snapshot.lock_key, name="Consul Snapshot Agent")
+            lock = Lock(
+                HttpKv(self._api, retries), self._settings.snapshot.lock_key, None, name="Consul Snapshot Agent"
+            )
             log.info("Waiting to obtain leadership...")
             # The check of snapshots stays critical after giving up, unless another agent has taken over.
             standby = asyncio.get_running_loop().call_later(HEARTBEAT_INTERVAL, self._registration.stop_reporting)
@@ -191,26 +208,49 @@ class _SnapshotDaemon:
 
     async def _lead(self, lock: Lock) -> None:
         """Save snapshots until the lock is lost, or too many of them fail."""
-        failures, interval = 0, self._settings.interval
+        schedule = Schedule(self._saver.stores, round(self._settings.interval * SECOND), round(RETRY_INTERVAL * SECOND))
+        schedule.load(lock.value)
         while not lock.lost.is_set():
-            pause = interval
-            try:
-                snapshot_id = await run_in_daemon_thread(self._saver.save)
-                failures = 0
-                await self._registration.report("passing", f"Saved snapshot {snapshot_id}")
-            except SnapshotError as error:
-                failures += 1
-                log.error("Failed to save snapshot: %s", error)
-                await self._registration.report("critical", str(error))
-                if failures >= self._settings.snapshot.max_failures:
-                    log.warning("Giving up leadership after %d failures", failures)
-                    return
-                pause = min(interval, RETRY_INTERVAL)
+            await self._list_stores(schedule)
+            if (due := schedule.find_due(time.time_ns())) and not lock.lost.is_set():
+                await self._save(schedule, due, lock)
+            if schedule.problem:
+                await self._registration.report("critical", schedule.problem)
+            else:
+                await self._registration.report("passing", f"Saved snapshot {schedule.last_snapshot}")
+            if schedule.failures >= self._settings.snapshot.max_failures:
+                log.warning("Giving up leadership after %d failures", schedule.failures)
+                return
+            pause = schedule.time_until_due(time.time_ns()) / SECOND
+            if not due:
+                log.info("Next snapshot is due in %.0fs", pause)
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(pause):
+                async with asyncio.timeout(pause + _TIMER_SLACK):
                     await lock.lost.wait()
         log.warning("Lost leadership")
         self._registration.stop_reporting()
+
+    async def _list_stores(self, schedule: Schedule) -> None:
+        keys = schedule.find_unlisted(time.time_ns())
+        listings = await asyncio.gather(
+            *(run_in_daemon_thread(partial(self._saver.list_snapshots, key)) for key in keys)
+        )
+        now = time.time_ns()
+        for key, listing in zip(keys, listings, strict=True):
+            schedule.record_listing(key, listing, now)
+
+    async def _save(self, schedule: Schedule, keys: list[str], lock: Lock) -> None:
+        snapshot_id = time.time_ns()
+        outcomes = await run_in_daemon_thread(partial(self._saver.save, snapshot_id, keys))
+        schedule.record_snapshot(snapshot_id, outcomes, time.time_ns())
+        for is_saved, step in ((False, "save snapshot"), (True, "rotate snapshots")):
+            if problem := join_problems([one.problem for one in outcomes.values() if one.is_saved == is_saved]):
+                log.error("Failed to %s: %s", step, problem)
+        if any(outcome.is_saved for outcome in outcomes.values()):
+            try:
+                await lock.set_value(schedule.dump())
+            except (OSError, LockError) as error:
+                log.warning("cannot record the snapshot in the lock: %s", " ".join(str(error).split()))
 
 
 class _Registration:

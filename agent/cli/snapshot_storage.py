@@ -1,26 +1,33 @@
 """Where `snapshot agent` stores snapshots: directories, and buckets of S3, Azure and Google Cloud. Blocking."""
 
+import contextlib
 import errno
 import os
 import re
 import shutil
+import time
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import BinaryIO, Protocol
 
 from agent.cli.snapshot import CHUNK_SIZE, open_private
 from agent.cli.snapshot_agent_settings import AwsStorage, AzureBlobStorage, Destination, GoogleStorage
+from agent.clouds.api_requests import ErrorResponse
 from agent.clouds.azure_blob import AzureContainer
 from agent.clouds.buckets import Bucket
+from agent.clouds.errors import CloudError
 from agent.clouds.google_storage import GoogleBucket
 from agent.clouds.s3 import S3Bucket
 from model.durable import sync_directory
+from model.goerrors import go_text
 
 _NAME = re.compile(r"consul-([0-9]+)\.snap")
 _PARTIAL = ".partial"
 MAX_RESERVE = 256 << 20
 RESERVE_SHARE = 0.05
 """Snapshots leave this share of a disk free, or `MAX_RESERVE` bytes if that is less: a server may use the disk, too."""
+ROTATION_TIMEOUT = 300.0
+"""Seconds after which a rotation that has had errors stops: each deletion may take a whole timeout."""
 
 
 class SnapshotStore(Protocol):
@@ -32,14 +39,49 @@ class SnapshotStore(Protocol):
     def save(self, snapshot_id: int, source: BinaryIO) -> None:
         """Store a snapshot, entirely or not at all."""
 
-    def rotate(self, retain: int) -> None:
-        """Delete the oldest snapshots but the last `retain`."""
+    def list_names(self) -> list[str] | None:
+        """Return the names of its files, which include all snapshots; None if their names do not tell their age."""
+
+    def delete(self, name: str) -> None:
+        """Delete a file, unless it is already gone."""
+
+
+def snapshot_ids(names: Iterable[str]) -> list[int]:
+    """Return the IDs of the snapshots among the names of files. Pure."""
+    return [int(match[1]) for name in names if (match := _NAME.fullmatch(name))]
 
 
 def find_outdated(names: Iterable[str], retain: int) -> list[str]:
     """Return the names of all snapshots but the last `retain`; other files are ignored. Pure."""
     by_id = sorted((int(match[1]), name) for name in names if (match := _NAME.fullmatch(name)))
     return [name for _, name in by_id[: max(0, len(by_id) - retain)]]
+
+
+def rotate(store: SnapshotStore, retain: int, snapshot_id: int) -> str:
+    """Delete all snapshots but the last `retain`, and never the one just saved; returns a problem or ""."""
+    try:
+        names = store.list_names() or []
+    except (CloudError, OSError) as error:
+        return describe_error(error)
+    problems, deadline = [], time.monotonic() + ROTATION_TIMEOUT
+    for name in find_outdated(names, retain):
+        if problems and time.monotonic() > deadline:
+            break
+        try:
+            if name != _file_name(snapshot_id):
+                store.delete(name)
+        except (CloudError, OSError) as error:
+            problems.append(describe_error(error))
+    return f"{problems[0]} (and {len(problems) - 1} more)" if len(problems) > 1 else "".join(problems)
+
+
+def describe_error(error: CloudError | OSError) -> str:
+    """Return the text of a store's error."""
+    return go_text(error) if isinstance(error, OSError) else str(error)
+
+
+def _file_name(snapshot_id: int) -> str:
+    return f"consul-{snapshot_id}.snap"
 
 
 class ReservingWriter:
@@ -68,8 +110,9 @@ class DirectoryStore:
     def save(self, snapshot_id: int, source: BinaryIO) -> None:
         """Copy a snapshot; the file gets its name when it is complete."""
         for leftover in self._directory.glob(f"consul-*.snap{_PARTIAL}"):  # Of an agent that was killed.
-            leftover.unlink(missing_ok=True)
-        file = self._directory / f"consul-{snapshot_id}.snap"
+            with contextlib.suppress(OSError):  # One that cannot be deleted must not prevent new snapshots.
+                leftover.unlink()
+        file = self._directory / _file_name(snapshot_id)
         partial = file.with_name(file.name + _PARTIAL)
         source.seek(0)
         try:
@@ -82,10 +125,13 @@ class DirectoryStore:
             partial.unlink(missing_ok=True)
         sync_directory(self._directory)
 
-    def rotate(self, retain: int) -> None:
-        """Delete the oldest files."""
-        for name in find_outdated((file.name for file in self._directory.iterdir()), retain):
-            (self._directory / name).unlink(missing_ok=True)
+    def list_names(self) -> list[str]:
+        """Return the names of the directory's files."""
+        return os.listdir(self._directory)
+
+    def delete(self, name: str) -> None:
+        """Delete a file."""
+        (self._directory / name).unlink(missing_ok=True)
 
 
 class BucketStore:
@@ -99,14 +145,21 @@ class BucketStore:
 
     def save(self, snapshot_id: int, source: BinaryIO) -> None:
         """Upload a snapshot."""
-        self._bucket.put(self._static_key or f"{self._directory}consul-{snapshot_id}.snap", source)
+        self._bucket.put(self._static_key or self._directory + _file_name(snapshot_id), source)
 
-    def rotate(self, retain: int) -> None:
-        """Delete the oldest objects. Those in other directories may be another cluster's."""
-        if not self._static_key:
-            names = (key.removeprefix(self._directory) for key in self._bucket.list(f"{self._directory}consul-"))
-            for name in find_outdated(names, retain):
-                self._bucket.delete(self._directory + name)
+    def list_names(self) -> list[str] | None:
+        """Return the names of the objects. Those in other directories may be another cluster's."""
+        if self._static_key:
+            return None
+        return [key.removeprefix(self._directory) for key in self._bucket.list(f"{self._directory}consul-")]
+
+    def delete(self, name: str) -> None:
+        """Delete an object."""
+        try:
+            self._bucket.delete(self._directory + name)
+        except ErrorResponse as error:
+            if error.status != 404:  # A lifecycle rule of the bucket may have been quicker.
+                raise
 
 
 def open_store(settings: Destination, env: Mapping[str, str]) -> SnapshotStore:

@@ -231,3 +231,15 @@ async def test_a_renewal_that_fails_is_soon_tried_again(api: Api, monkeypatch: p
     await until(lambda: not outcomes)
     assert lock.is_held and [pause for pause in pauses if pause >= 1][:4] == [7.5, 1.0, 1.0, 7.5]
     await lock.release()
+
+
+async def test_a_lock_without_a_value_inherits_that_of_its_last_holder(api: Api) -> None:
+    first, second = Lock(api, "job", None), Lock(api, "job", None)
+    await first.acquire()
+    await first.set_value(b"progress")
+    entry, _ = await api.get("job")
+    assert entry is not None and entry.value == b"progress" and first.is_held
+    await first.release()
+    await second.acquire()
+    assert second.value == b"progress"
+    await second.release()

@@ -154,10 +154,27 @@ def test_of_two_agents_one_saves_and_the_other_takes_over(agent: Agent, tmp_path
             assert lines[:3] == ["Snapshot agent running", "Waiting to obtain leadership...", "Obtained leadership"]
             assert lines[3].startswith("Saved snapshot ") and lines[4:] == ["Snapshot agent stopped"]
             agent.until(lambda: list(checks().values()) == [[alive, saving]])
-            assert len(list(tmp_path.iterdir())) == 2
+            assert len(list(tmp_path.iterdir())) == 1
             second.terminate()
             assert second.wait(60) == 0
     assert checks() == {} and _findings(agent) == []
+
+
+def test_a_restart_adds_no_snapshot_to_a_store_that_cannot_be_listed(agent: Agent) -> None:
+    with S3Store() as store:
+        words = (
+            *("snapshot", "agent", "-lock-key=static/lock", "-service=static", "-aws-s3-static-snapshot-name=latest"),
+            *(f"-aws-s3-endpoint={store.url}", f"-aws-s3-region={REGION}", "-aws-s3-bucket=b"),
+            *(f"-aws-access-key-id={KEY}", f"-aws-secret-access-key={SECRET}"),
+        )
+        for expected in (["/b/latest"], []):
+            store.objects.clear()
+            with agent.running(*words, **NO_AWS) as process:
+                agent.until(lambda: len(agent.json("GET", "/v1/health/checks/static")) == 2)
+                process.terminate()
+                assert process.wait(60) == 0
+            agent.until(lambda: not agent.json("GET", "/v1/health/checks/static"))
+            assert list(store.objects) == expected
 
 
 def test_an_agent_that_cannot_save_gives_up_its_lock_and_is_reported(agent: Agent, tmp_path: Path) -> None:

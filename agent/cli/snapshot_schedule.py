@@ -1,0 +1,111 @@
+"""Decides when each store of `snapshot agent` gets its next snapshot. Pure.
+
+Retention counts snapshots, so each one outside the schedule costs an older one. Times are nanoseconds since 1970, and
+the ID of a snapshot is the time at which it was taken.
+"""
+
+import json
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from typing import NamedTuple
+
+
+class Outcome(NamedTuple):
+    """What became of a snapshot in one store. A saved one has a `problem` if older ones could not be deleted."""
+
+    is_saved: bool
+    problem: str = ""
+
+
+@dataclass
+class _StoreState:
+    last_snapshot: int = 0
+    failed_at: int = 0
+    problem: str = ""
+    needs_listing: bool = True
+
+
+class Schedule:
+    """The schedule of one holder of the lock: a store gets at most one snapshot for each `interval`.
+
+    A store that has refused a snapshot is due again after `retry_interval`.
+    """
+
+    def __init__(self, stores: Iterable[str], interval: int, retry_interval: int) -> None:
+        self._stores = {store: _StoreState() for store in stores}
+        self._interval = interval
+        self._retry_interval = min(interval, retry_interval)
+        self.failures = 0
+        """The number of snapshots that some store has refused since all stores were last up to date."""
+
+    def find_due(self, now: int) -> list[str]:
+        """Return the stores that should get a snapshot now."""
+        return [store for store, state in self._stores.items() if not self._time_left(state, now)]
+
+    def find_unlisted(self, now: int) -> list[str]:
+        """Return the stores to list first: they may have an earlier holder's snapshot, or one that seemed to fail."""
+        return [
+            store
+            for store, state in self._stores.items()
+            if state.needs_listing and not (state.failed_at and self._time_left(state, now))
+        ]
+
+    def time_until_due(self, now: int) -> int:
+        """Return the time until the next store is due."""
+        return min(self._time_left(state, now) for state in self._stores.values())
+
+    def _time_left(self, state: _StoreState, now: int) -> int:
+        waits = [0]
+        for since, pause in ((state.last_snapshot, self._interval), (state.failed_at, self._retry_interval)):
+            if since <= now + pause:  # Else the clock was set back, which must not stop the backups.
+                waits.append(since + pause - now)
+        return max(waits)
+
+    def record_listing(self, store: str, snapshot_ids: Iterable[int] | None, now: int) -> None:
+        """Record the snapshots that a store has; None if it cannot be listed. Those of a wrong clock are ignored."""
+        state = self._stores[store]
+        state.needs_listing = False
+        if snapshot_ids is not None:
+            newest = max((taken for taken in snapshot_ids if taken <= now + self._interval), default=0)
+            state.last_snapshot = min(newest, now)
+
+    def record_snapshot(self, snapshot_id: int, outcomes: dict[str, Outcome], now: int) -> None:
+        """Record what became of a snapshot in the stores that were due."""
+        for store, (is_saved, problem) in outcomes.items():
+            state = self._stores[store]
+            state.problem, state.needs_listing, state.failed_at = problem, not is_saved, 0 if is_saved else now
+            if is_saved:
+                state.last_snapshot = snapshot_id
+        if not all(outcome.is_saved for outcome in outcomes.values()):
+            self.failures += 1
+        elif not any(state.failed_at for state in self._stores.values()):
+            self.failures = 0
+
+    @property
+    def problem(self) -> str:
+        """What went wrong with each store's latest snapshot; "" if nothing did."""
+        return join_problems([state.problem for state in self._stores.values()])
+
+    @property
+    def last_snapshot(self) -> int:
+        """The ID of the newest snapshot in any store."""
+        return max(state.last_snapshot for state in self._stores.values())
+
+    def dump(self) -> bytes:
+        """Return the last snapshot of each store, for the next holder of the lock: not all stores can be listed."""
+        return json.dumps({store: state.last_snapshot for store, state in self._stores.items()}).encode()
+
+    def load(self, value: bytes) -> None:
+        """Read what an earlier holder's `dump` returned; other values say nothing about snapshots."""
+        try:
+            last_snapshots = json.loads(value)
+        except (ValueError, RecursionError):
+            return
+        for store, state in self._stores.items():
+            if isinstance(last_snapshots, dict) and isinstance(last_snapshots.get(store), int):
+                state.last_snapshot = last_snapshots[store]
+
+
+def join_problems(problems: Sequence[str]) -> str:
+    """Return problems on one line, each of them once."""
+    return "; ".join(dict.fromkeys(filter(None, problems)))
