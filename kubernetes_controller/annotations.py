@@ -58,7 +58,6 @@ _SIDECAR_ONLY = (
     "envoy-extra-args",
     "consul-envoy-proxy-concurrency",
     "enable-metrics-merging",
-    *(f"sidecar-proxy-{what}-{bound}" for what in ("cpu", "memory") for bound in ("limit", "request")),
 )
 """Annotations about an Envoy that is the Pod's own."""
 

@@ -178,7 +178,7 @@ class KubernetesApi:
                 version = ""
             except KubernetesError as error:
                 log.warning("cannot watch Kubernetes objects: path=%s error=%s", path, error)
-            except (ExchangeError, TimeoutError, OSError, ValueError) as error:
+            except (ExchangeError, TimeoutError, OSError, ValueError, msgspec.DecodeError) as error:
                 log.warning("the watch was interrupted: path=%s error=%s", path, str(error) or type(error).__name__)
             await asyncio.sleep(pause * random.uniform(0.5, 1.0))
             pause = min(2 * pause, MAX_PAUSE)

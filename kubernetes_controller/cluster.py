@@ -88,7 +88,7 @@ class ClusterApi:
                         text = content[:1000].decode(errors="replace").strip()
                         raise ClusterError(response.status, text or f"{path} answered with {response.status}")
                     return msgspec.json.decode(content, type=kind) if content.strip() else None, index
-            except (ExchangeError, TimeoutError) as error:
+            except (ExchangeError, TimeoutError, msgspec.DecodeError) as error:
                 problem = f"{address}: {str(error) or type(error).__name__}"
                 self._addresses.append(self._addresses.pop(0))  # The next question goes to the next one first.
         raise ClusterError(0, problem)

@@ -119,7 +119,7 @@ def inject(
             annotations.setdefault(f"prometheus.io/{name}", value)
     sidecars = [_sidecar(settings, injection, number) for number in range(len(settings.beside) + 1)]
     if settings.shared:
-        init_containers = [_join_container(injection), *init_containers]
+        init_containers = [_join_container(settings, injection), *init_containers]
     elif injection.minor >= NATIVE_SIDECARS:
         native_sidecars = [{**item, "restartPolicy": "Always"} for item in sidecars]
         init_containers = [*native_sidecars, _wait_container(settings, injection), *init_containers]
@@ -145,11 +145,14 @@ def _sidecar(settings: PodSettings, injection: Injection, number: int) -> dict[s
             flags.append(f"-service-metrics={settings.service_metrics_port}{settings.service_metrics_path}")
     container = proxy_container(injection, settings.envoy_arguments, flags)
     name = f"{SIDECAR}-{number}" if number else SIDECAR
-    return {**container, "name": name, "resources": settings.resources}
+    ready = {"path": "/ready", "port": READY_PORT + number}
+    # A busy proxy must not take its Pod out of service: only half a minute without a response counts.
+    probe = {"httpGet": ready, "periodSeconds": 2, "timeoutSeconds": 2, "failureThreshold": 15}
+    return {**container, "name": name, "resources": settings.resources, "readinessProbe": probe}
 
 
 def _wait_container(settings: PodSettings, injection: Injection) -> dict[str, Any]:
-    """Return the init container that ends once the Pod's proxies run, or after a minute: then the others begin anyway.
+    """Return the init container that ends once the Pod's proxies run; the other containers start only then.
 
     A `postStart` hook of the proxy could not do this. Before Kubernetes 1.36, a kubelet reports the Pod's address only
     after the hook, but the proxy is configured only once the Pod has an address.
@@ -182,9 +185,9 @@ def proxy_container(
     return container
 
 
-def _join_container(injection: Injection) -> dict[str, Any]:
+def _join_container(settings: PodSettings, injection: Injection) -> dict[str, Any]:
     """Return the init container that registers the Pod with its node's proxy, before anything else runs there."""
-    return _login_container(injection, JOIN, ["join-node"])
+    return {**_login_container(injection, JOIN, ["join-node"]), "resources": settings.resources}
 
 
 def _login_container(injection: Injection, name: str, arguments: Sequence[str]) -> dict[str, Any]:
@@ -230,6 +233,7 @@ def _redirect_container(settings: PodSettings, injection: Injection, exposed: li
             *(f"-exclude-outbound-cidr={network}" for network in settings.skipped_networks),
             *(f"-exclude-uid={user}" for user in settings.skipped_users),
         ],
+        "resources": settings.resources,
         "securityContext": {
             "runAsUser": 0,
             "runAsGroup": 0,

@@ -87,6 +87,7 @@ class ContainerStatus(_Read, frozen=True):
 
     name: str = ""
     state: ContainerState = ContainerState()
+    ready: bool = False
 
 
 class PodStatus(_Read, frozen=True):
@@ -96,6 +97,7 @@ class PodStatus(_Read, frozen=True):
     host_ip: str = msgspec.field(default="", name="hostIP")
     pod_ip: str = msgspec.field(default="", name="podIP")
     init_container_statuses: list[ContainerStatus] = []
+    container_statuses: list[ContainerStatus] = []
 
 
 class Pod(_Read, frozen=True):

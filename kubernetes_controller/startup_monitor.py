@@ -1,11 +1,10 @@
-"""Tells Pods why they do not start: their containers wait for the proxy, for up to a minute."""
+"""Tells Pods why they do not become ready: they wait for their proxies."""
 
 import asyncio
 import time
 from collections.abc import Callable
 
 from eventloop.fairness import checkpoint
-from kubernetes_controller.annotations import TRANSPARENT_STATUS
 from kubernetes_controller.events import EventRecorder
 from kubernetes_controller.informer import Informer
 from kubernetes_controller.injection import JOIN, SIDECAR, WAIT
@@ -19,8 +18,9 @@ REASON = "WaitingForProxy"
 
 def waiting_container(pod: Pod) -> str:
     """Return the container that waits for the proxy; "" if there is none."""
-    if pod.status.phase != "Pending":
-        return ""
+    if pod.status.phase != "Pending":  # Before Kubernetes 1.29, the proxy is an ordinary container.
+        unready = (item.name for item in pod.status.container_statuses if item.state.running and not item.ready)
+        return next((name for name in unready if name.startswith(SIDECAR)), "")
     running = (status.name for status in pod.status.init_container_statuses if status.state.running is not None)
     return next((name for name in running if name in (WAIT, JOIN)), "")
 
@@ -58,5 +58,4 @@ class StartupMonitor:
         container = JOIN if waiting_container(pod) == JOIN else SIDECAR
         namespace, name = pod.metadata.key
         reason = self._obstacle(pod) or f"`kubectl -n {namespace} logs {name} -c {container}` says why"
-        lacking = "a network" if pod.metadata.annotations.get(TRANSPARENT_STATUS) == "enabled" else "the mesh"
-        return f"its containers start without {lacking} if the proxy is not ready within a minute: {reason}"
+        return f"it is not ready until its proxy is: {reason}"

@@ -56,7 +56,9 @@ def decode_message(message: bytes) -> bytes | list[PodProxy]:
     if kind != _PROXIES:
         raise ValueError("neither a message of Envoy nor a list of proxies")
     try:
-        proxies = msgspec.json.decode(payload, type=list[PodProxy])  # Its errors are ValueErrors.
+        proxies = msgspec.json.decode(payload, type=list[PodProxy])
+    except msgspec.DecodeError as error:
+        raise ValueError(str(error)) from None
     except RecursionError:
         raise ValueError("not a list of proxies") from None
     if len(proxies) > MAX_PROXIES:

@@ -16,7 +16,7 @@ from pathlib import Path
 from agent.cli.envoy import check_version, find_binary
 from agent.cli.errors import ApiError, CommandError
 from agent.cli.flags import Flags, fail
-from agent.cli.kubernetes_proxy import ADMIN_PORT, PROXY_TIMEOUT, READY_PORT, current_pod, read_file
+from agent.cli.kubernetes_proxy import ADMIN_PORT, READY_PORT, current_pod, read_file
 from agent.cli.pod_login import PodIdentity, PodLogin, ServerPool
 from kubernetes_controller.injection import USER
 from kubernetes_controller.nodes.netns_listeners import SOCKET_NAME
@@ -37,6 +37,8 @@ XDS_SOCKET = "xds"
 """The name of the socket from which Envoy gets its configuration."""
 RETRY_INTERVAL = 0.25
 """Seconds between two attempts to join."""
+JOIN_TIMEOUT = 60.0
+"""Seconds after which a Pod that is not served yet joins again, with the current token of its account."""
 
 
 def run(flags: Flags) -> int:
@@ -140,10 +142,10 @@ class _LoginAttempt:
 
 
 def join(flags: Flags) -> int:
-    """Join the proxy of this Pod's node, and wait until it serves the Pod, up to a timeout."""
+    """Join the proxy of this Pod's node, and wait until it serves the Pod, however long that takes."""
     pod = current_pod()
     credential = functools.partial(read_file, flags["bearer-token-file"]) if flags["auth-method"] else str
-    last_message, deadline = "", 0.0
+    last_message = ""
     while True:
         try:
             visitor = {
@@ -154,24 +156,18 @@ def join(flags: Flags) -> int:
                 "credential": credential(),
             }
             with contextlib.closing(socket.socket(socket.AF_UNIX)) as connection:
-                connection.settimeout(PROXY_TIMEOUT)
+                connection.settimeout(JOIN_TIMEOUT)
                 connection.connect(SOCKET_NAME)
                 connection.sendall(json.dumps(visitor).encode() + b"\n")
                 replies = connection.makefile("rb")
-                if replies.readline() == ACCEPTED:
-                    deadline = deadline or time.monotonic() + PROXY_TIMEOUT
-                    connection.settimeout(max(deadline - time.monotonic(), 0.01))
-                    if replies.readline() == RUNS:
-                        return 0
+                if replies.readline() == ACCEPTED and replies.readline() == RUNS:
+                    return 0
                 text = "the proxy of this node went away"
         except TimeoutError:
-            text = ""
+            text = "the proxy of this node does not serve this Pod yet: `kubectl describe pod` says why"
         except (OSError, CommandError) as error:
             text = f"waiting for the proxy of this node: {go_text(error) if isinstance(error, OSError) else error}"
-        if deadline and time.monotonic() > deadline:
-            print(f"the proxy is not ready after {PROXY_TIMEOUT:.0f} seconds; going on without it", file=sys.stderr)
-            return 0
-        if text and text != last_message:
+        if text != last_message:
             last_message = text
             print(text, file=sys.stderr, flush=True)
         time.sleep(RETRY_INTERVAL)

@@ -21,8 +21,6 @@ ADMIN_PORT = 19000
 RETRY_INTERVAL = 0.5
 """The initial seconds between two attempts, growing to the maximum below."""
 MAX_RETRY_INTERVAL = 5.0
-PROXY_TIMEOUT = 60.0
-"""Seconds for which the Pod's own containers wait for the proxy."""
 
 
 def run(flags: Flags) -> int:
@@ -62,7 +60,7 @@ def run(flags: Flags) -> int:
                 metrics_path=flags["metrics-path"],
                 service_metrics=Address("127.0.0.1", int(metrics_port)) if metrics_port else None,
                 service_metrics_path=f"/{metrics_path}",
-                ready=Address("0.0.0.0", READY_PORT + flags["number"]),
+                ready=Address("::" if ":" in proxy.get("Address", "") else "0.0.0.0", READY_PORT + flags["number"]),
             )
         )
     except BootstrapError as error:
@@ -111,24 +109,23 @@ def _wait_for_registration(login: PodLogin) -> dict[str, Any]:
 
 
 def await_proxy(flags: Flags) -> int:
-    """Wait until the proxy with this number and those before it run, up to a timeout: the Pod's own containers start
-    in any case.
+    """Wait until the proxy with this number and those before it run.
+
+    There is no timeout: a Pod that started without its proxy would have no network, and replace Pods that work.
     """
+    for number in range(flags["number"] + 1):
+        while not any(_is_ready(f"{host}:{READY_PORT + number}") for host in ("127.0.0.1", "[::1]")):
+            time.sleep(0.1)
+    return 0
+
+
+def _is_ready(address: str) -> bool:
     from http_client.blocking import send
     from http_client.request import Request
     from http_client.response import ExchangeError
 
-    deadline, number = time.monotonic() + PROXY_TIMEOUT, 0
-    while time.monotonic() < deadline:
-        try:
-            with send(Request("GET", f"http://127.0.0.1:{READY_PORT + number}/ready"), 2) as response:
-                if response.status == 200:
-                    number += 1
-                    if number > flags["number"]:
-                        return 0
-                    continue
-        except ExchangeError:
-            pass
-        time.sleep(0.1)
-    print(f"the proxy does not run after {PROXY_TIMEOUT:.0f} seconds; going on without it", file=sys.stderr)
-    return 0
+    try:
+        with send(Request("GET", f"http://{address}/ready"), 2) as response:
+            return response.status == 200
+    except ExchangeError:
+        return False

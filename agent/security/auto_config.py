@@ -210,7 +210,7 @@ def _load_result(data_dir: Path, config: Config) -> AutoConfigResult | None:
         return result
     except FileNotFoundError:
         return None
-    except (OSError, ValueError, WireError) as error:
+    except (OSError, ValueError, WireError, msgspec.DecodeError) as error:
         log.warning(
             "cannot read the stored configuration, asking the servers again: file=%s error=%s", data_dir / FILE, error
         )

@@ -15,6 +15,8 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import NamedTuple
 
+import msgspec
+
 SOCKET_NAME = "\0lictor-node-proxy"
 _CLONE_NEWNET = 0x40000000
 """Restricts `setns` to network namespaces."""
@@ -122,7 +124,7 @@ class NetnsListeners:
                 return
             connections.add(writer)
             # The client may disconnect, send garbage, or never close.
-            with contextlib.suppress(OSError, ValueError, RecursionError):
+            with contextlib.suppress(OSError, ValueError, RecursionError, msgspec.DecodeError):
                 try:
                     async with asyncio.timeout(CONNECTION_TIMEOUT):
                         await self._handler(name, reader, writer)

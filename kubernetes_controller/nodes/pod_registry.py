@@ -101,7 +101,7 @@ class PodRegistry:
                 version = stat.st_ino, stat.st_mtime_ns  # Two may be written in one tick of the kernel's clock.
                 if name not in self._records or self._records[name][0] != version:
                     self._records[name] = version, msgspec.json.decode(path.read_bytes(), type=PodRecord)
-            except (OSError, ValueError) as error:
+            except (OSError, ValueError, msgspec.DecodeError) as error:
                 log.warning("cannot read a file: file=%s error=%s", path, error)
         for name in self._records.keys() - (files.keys() & set(networks)):
             del self._records[name]

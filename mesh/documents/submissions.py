@@ -264,7 +264,7 @@ def decode_makers(rows: Iterable[tuple[str, str]]) -> dict[DocumentId, list[Key]
                 for document in map(_decode_id, msgspec.json.decode(text, type=_RecordDocuments).documents):
                     if document in result:
                         result[document].append(_parse_record_key(key))
-        except (ValueError, TypeError) as error:
+        except (ValueError, TypeError, msgspec.DecodeError) as error:
             raise ValueError(f"{key} cannot be read by this version: {error}") from None
     return result
 

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import copy
 import json
-from typing import Any
+from types import SimpleNamespace
+from typing import Any, cast
 
 import msgspec
 import pytest
 
+from agent.cli import kubernetes_proxy
+from agent.cli.flags import Flags
 from kubernetes_controller.annotations import PREFIX, Defaults
 from kubernetes_controller.injection import JOIN, SIDECAR, WAIT, Injection, inject, json_patch
 from kubernetes_controller.offline import InjectError, inject_documents
@@ -169,3 +172,33 @@ items: [{kind: CronJob, spec: {jobTemplate: {spec: {template: {spec: {containers
 def test_what_cannot_be_read_is_named(text: str) -> None:
     with pytest.raises(InjectError):
         inject_documents([text], Injection(image="lictor", servers="a", defaults=Defaults(inject=True)))
+
+
+@pytest.mark.parametrize("minor", [28, 34])
+def test_each_proxy_of_a_pod_has_a_readiness_probe(minor: int) -> None:
+    injection = msgspec.structs.replace(INJECTION, minor=minor)
+    spec = changed(injection, connect_service="web,admin", connect_service_port="8080,9090")["spec"]
+    proxies = [item for item in (*spec["initContainers"], *spec["containers"]) if item["name"].startswith(SIDECAR)]
+    assert [item["readinessProbe"]["httpGet"]["port"] for item in proxies] == [21000, 21001]
+
+
+@pytest.mark.parametrize("proxies", ["pod", "node"])
+def test_every_added_container_has_the_resources_that_a_quota_requires(proxies: str) -> None:
+    injection = msgspec.structs.replace(INJECTION, defaults=Defaults(proxies=proxies))
+    spec = changed(injection, transparent_proxy="true", sidecar_proxy_cpu_limit="100m")["spec"]
+    added = [item for item in spec["initContainers"] if item["name"] != "first"]
+    assert len(added) > 1
+    assert all(item["resources"] == {"limits": {"cpu": "100m"}} for item in added)
+
+
+def test_containers_wait_for_their_proxy_without_a_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    seconds = 0
+
+    def sleep(duration: float) -> None:
+        nonlocal seconds
+        seconds += 60
+
+    monkeypatch.setattr(kubernetes_proxy, "time", SimpleNamespace(sleep=sleep, monotonic=lambda: seconds))
+    monkeypatch.setattr(kubernetes_proxy, "_is_ready", lambda address: address == "[::1]:21000" and seconds >= 3600)
+    assert kubernetes_proxy.await_proxy(cast(Flags, {"number": 0})) == 0
+    assert seconds == 3600

@@ -62,3 +62,10 @@ def test_a_pod_that_waits_for_longer_than_usual_gets_an_event_with_the_reason() 
     assert events.keys() == {"refused", "slow"}
     assert events["refused"].endswith("no leader")
     assert "`kubectl -n shop logs slow -c lictor-join`" in events["slow"]
+
+
+@pytest.mark.parametrize(("is_ready", "waiting"), [(False, "lictor-proxy"), (True, "")])
+def test_a_proxy_that_is_an_ordinary_container_is_waited_for(is_ready: bool, waiting: str) -> None:
+    states = [{"name": "app", "state": RUNNING}, {"name": "lictor-proxy", "state": RUNNING, "ready": is_ready}]
+    running = msgspec.convert({"metadata": {}, "status": {"phase": "Running", "containerStatuses": states}}, Pod)
+    assert waiting_container(running) == waiting

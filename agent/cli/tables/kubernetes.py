@@ -242,13 +242,13 @@ network.
     "kubernetes join-node": Command(
         "kubernetes_node",
         "join",
-        "Connects this Pod to the proxy of its node, and waits up to a minute for it",
+        "Connects this Pod to the proxy of its node, and waits until that serves it",
         (_LOGIN, _BEARER),
     ),
     "kubernetes await-proxy": Command(
         "kubernetes_proxy",
         "await_proxy",
-        "Waits up to a minute until the proxies of this Pod run",
+        "Waits until the proxies of this Pod run",
         (F("number", "Number of the last proxy to wait for, from 0.", "count", 0),),
     ),
 }

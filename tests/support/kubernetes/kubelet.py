@@ -301,7 +301,8 @@ class PodRun:
 
     async def tell(self) -> None:
         """Tell the API server how the Pod is."""
-        own = [self.containers.get(one["name"]) for one in self.spec["containers"]]
+        sidecars = [one for one in self.spec.get("initContainers", ()) if one.get("restartPolicy") == "Always"]
+        own = [self.containers.get(one["name"]) for one in (*sidecars, *self.spec["containers"])]
         up = self.phase == "Running" and all(one is not None and one.ready and one.running for one in own)
         now = _now()
         states = {"Initialized": self.phase != "Pending", "ContainersReady": up, "Ready": up, "PodScheduled": True}
