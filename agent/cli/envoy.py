@@ -19,11 +19,10 @@ from agent.cli.gateway import GATEWAYS, find_gateway, register_gateway
 from agent.proxies.envoy_binary import advise_installation, find_envoy
 from mesh import telemetry_socket
 from mesh.envoy.bootstrap import Address, Bootstrap, BootstrapError, bind_address, compose_bootstrap
+from mesh.envoy.versions import MIN_RELEASE, Release, format_release
 from model.anonymous_file import open_anonymous_file
 from model.goerrors import go_text
 
-MIN_VERSION = (1, 22)
-"""The oldest version that supports lictor's configuration."""
 _LOG_OPTIONS = ("-l", "--log-level", "--component-log-level")
 _HOT_RESTART_OPTIONS = (
     "--disable-hot-restart",
@@ -266,7 +265,7 @@ def find_binary(configured: str) -> str:
     return binary
 
 
-def check_version(binary: str, minimum: tuple[int, int] = MIN_VERSION) -> None:
+def check_version(binary: str, minimum: Release = MIN_RELEASE) -> None:
     """Raise Problem unless an Envoy is new enough."""
     try:
         output = subprocess.run([binary, "--version"], capture_output=True, text=True, timeout=30, check=False).stdout
@@ -279,9 +278,8 @@ def check_version(binary: str, minimum: tuple[int, int] = MIN_VERSION) -> None:
             f"{binary} --version does not look like Envoy's; -ignore-envoy-compatibility skips this check"
         )
     if (int(match[1]), int(match[2])) < minimum:
-        oldest = ".".join(map(str, minimum))
         raise CommandError(
-            f"Envoy version {match[0].strip('/')} is not supported: lictor needs {oldest} or newer. "
+            f"Envoy version {match[0].strip('/')} is not supported: lictor needs {format_release(minimum)} or newer. "
             "-ignore-envoy-compatibility skips this check"
         )
 

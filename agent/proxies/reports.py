@@ -149,7 +149,7 @@ class ProxyInspector:
         state = ProxyState(
             running=True,
             complete=snapshot is not None,
-            problems=list(snapshot.problems) if snapshot is not None else [],
+            problems=[*self._envoys.translation_problems(key), *snapshot.problems] if snapshot is not None else [],
             refused=self._envoys.problems.get(key, {}),
             valid_before=snapshot.leaf.valid_before if snapshot is not None else 0.0,
             carries_bytes=not reads_http,

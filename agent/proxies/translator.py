@@ -16,6 +16,7 @@ import msgspec
 
 from eventloop.offload import BudgetExceeded, run_within_budget
 from mesh.envoy.resource import Resources
+from mesh.envoy.versions import NETWORK_NAMESPACES, describe_requirement, parse_release
 from mesh.pod_proxies import Network
 from mesh.snapshot.parts import Snapshot
 from mesh.taps import TapFilter
@@ -86,9 +87,15 @@ class Translator:
                 thread.add_done_callback(lambda _: self._on_change())
                 return None
         for problem in translation.problems:
-            log.warning("proxy %s: %s", proxy_id, problem)
+            if previous is None or problem not in previous.problems:
+                log.warning("proxy %s: %s", proxy_id, problem)
         self._translations[proxy_id] = translation
         return translation
+
+    def problems_of(self, proxy_id: str) -> tuple[str, ...]:
+        """Return what the last translation of a proxy left out, and why."""
+        translation = self._translations.get(proxy_id)
+        return translation.problems if translation is not None else ()
 
     def prepare(self, proxy_id: str, snapshot: Snapshot) -> None:
         """Make the resources of what will be the next snapshot. Called by a thread."""
@@ -121,6 +128,7 @@ class Translator:
             and previous.source.taps == source.taps
             and translate.differs_only_in_endpoints(previous.source.snapshot, source.snapshot)
         ):
+            problems += previous.problems
             resources = translate.update_endpoints(
                 previous.resources, source.snapshot, problems.append, self._envoy_version
             )
@@ -128,8 +136,12 @@ class Translator:
             snapshot = source.snapshot
             if self._hosted is not None:  # Each of its proxies would have the same ports.
                 snapshot = msgspec.structs.replace(snapshot, name_servers=())
+            if source.network is not None and parse_release(self._envoy_version) < NETWORK_NAMESPACES:
+                # It would listen in the node's own network.
+                snapshot = msgspec.structs.replace(snapshot, listeners=(), udp_listeners=())
+                problems.append(describe_requirement("a node's proxy for Pods", NETWORK_NAMESPACES))
             resources = translate.translate_snapshot(snapshot, problems.append, self._envoy_version, source.taps)
         hosted_part = (
             self._hosted.rename_resources(proxy_id, resources, source.network) if self._hosted is not None else None
         )
-        return Translation(source, resources, hosted_part, tuple(problems))
+        return Translation(source, resources, hosted_part, tuple(dict.fromkeys(problems)))

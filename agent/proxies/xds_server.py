@@ -12,7 +12,7 @@ import logging
 import math
 import time
 import uuid
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from types import ModuleType
 from typing import TYPE_CHECKING, Protocol
 
@@ -26,6 +26,7 @@ from eventloop.fairness import checkpoint, defer
 from mesh.envoy.bootstrap import PROXY_SEPARATOR, WHOLE_HOST, name_prefix
 from mesh.envoy.delta import DeltaStream, Request
 from mesh.envoy.resource import Resources
+from mesh.envoy.versions import MIN_RELEASE, describe_requirement, parse_release
 from mesh.snapshot.parts import Snapshot
 from model.acl.authorizer import Authorizer
 from model.errors import ACL_NOT_FOUND, PERMISSION_DENIED, RpcError
@@ -117,9 +118,12 @@ class XdsServer:
     @property
     def problems(self) -> dict[str, dict[str, str]]:
         """By proxy ID, the resources that its Envoy rejects: the reason for each type URL."""
-        return {
-            proxy_id: stream.problems for stream in self.streams if stream.problems for proxy_id in stream.snapshots
-        }
+        return {key: stream.problems for stream in self.streams if stream.problems for key in stream.proxy_keys}
+
+    def translation_problems(self, key: str) -> list[str]:
+        """Return what the Envoys of a proxy do not get, and why."""
+        streams = (stream for stream in self.streams if key in stream.proxy_keys)
+        return list(dict.fromkeys(problem for stream in streams for problem in stream.translation_problems(key)))
 
     def schedule(self, stream: "DeltaXdsStream") -> None:
         """Schedule a stream's `serve`, unless that is already pending."""
@@ -199,6 +203,15 @@ class DeltaXdsStream:
         """End the stream."""
         self._call.finish(code, reason)
 
+    @property
+    def proxy_keys(self) -> Collection[str]:
+        """The keys of its proxies in the agent's registry: their IDs, except for one on another node."""
+        return (self._known_as,) if self._known_as and self.snapshots else self.snapshots.keys()
+
+    def translation_problems(self, key: str) -> tuple[str, ...]:
+        """Return what this Envoy does not get for one of its `proxy_keys`, and why."""
+        return self._translator.problems_of(self.proxy_id if self._known_as else key)
+
     def refresh(self) -> None:
         """Make the resources again although the snapshot's version is the same."""
         self._version = -1
@@ -242,6 +255,10 @@ class DeltaXdsStream:
                 raise CallError(Code.INVALID_ARGUMENT, "node.id: must be the ID of a proxy service")
             self.proxy_id = node.id
             number = _format_version(node.user_agent_build_version)
+            if parse_release(number) < MIN_RELEASE:
+                problem = f"Envoy {number} is too old: {describe_requirement('lictor', MIN_RELEASE)} or newer"
+                log.warning("refused an Envoy: proxy=%s address=%s error=%s", node.id, self._call.client, problem)
+                raise CallError(Code.INVALID_ARGUMENT, problem)
             source = self._choose_source(node, token, self._authorizer)
             self._translator = Translator(self._on_change, number, is_shared=not isinstance(source, SingleProxySource))
             self._source = source
@@ -282,7 +299,7 @@ class DeltaXdsStream:
     def _decode(self, message: bytes) -> "_DeltaRequest":
         try:
             request: _DeltaRequest = self._discovery_pb2.DeltaDiscoveryRequest.FromString(message)
-        except ValueError:  # protobuf's DecodeError is one.
+        except importlib.import_module("google.protobuf.message").DecodeError:
             raise CallError(Code.INVALID_ARGUMENT, "not a DeltaDiscoveryRequest") from None
         return request
 

@@ -19,11 +19,11 @@ from envoy.extensions.filters.network.http_connection_manager.v3.http_connection
 from envoy.extensions.filters.network.tcp_proxy.v3 import tcp_proxy_pb2
 from envoy.extensions.transport_sockets.tls.v3 import secret_pb2
 from envoy.service.discovery.v3 import discovery_pb2
-from google.protobuf import any_pb2, descriptor_pool, message_factory
+from google.protobuf import any_pb2
 
 from mesh.envoy.bootstrap import AGENT_CLUSTER, PROXY_SEPARATOR, name_prefix
 from mesh.envoy.filters import ends_tunnels
-from mesh.envoy.messages import Message, encode_resource, pack
+from mesh.envoy.messages import Message, encode_resource, pack, unpack
 from mesh.envoy.resource import CLUSTER, FILTER, LISTENER, ORDER, SECRET, Resource, Resources
 from mesh.pod_proxies import Network
 
@@ -120,13 +120,13 @@ def rename_resources(proxy_id: str, resources: Resources, network: Network | Non
 
 @functools.lru_cache(CACHE_SIZE)
 def _listener_address(listener: Resource) -> bytes:
-    message = _unpack(discovery_pb2.Resource.FromString(listener.encoded).resource)
+    message = unpack(discovery_pb2.Resource.FromString(listener.encoded).resource)
     return bytes(message.address.SerializeToString(deterministic=True))
 
 
 def _rename_resource(owner: str, kind: str, resource: Resource, network: Network | None) -> Resource:
     body = discovery_pb2.Resource.FromString(resource.encoded).resource
-    message = _unpack(body)
+    message = unpack(body)
     _prefix_names(message, owner)
     name = f"{owner}{PROXY_SEPARATOR}{resource.name}"
     if kind == FILTER:
@@ -160,15 +160,10 @@ def _set_network(message: Message, kind: str, network: Network) -> None:
             source.extra_source_addresses.add(address={"address": "::", **anywhere})
 
 
-def _unpack(wrapped: Message) -> Message:
-    descriptor = descriptor_pool.Default().FindMessageTypeByName(wrapped.TypeName())
-    return message_factory.GetMessageClass(descriptor).FromString(wrapped.value)
-
-
 def _prefix_names(message: Message, owner: str) -> None:
     """Prefix the names in a message, and in all within it, with that of its owner."""
     if isinstance(message, any_pb2.Any):
-        inner = _unpack(message)
+        inner = unpack(message)
         _prefix_names(inner, owner)
         message.CopyFrom(pack(inner))
         return

@@ -19,7 +19,6 @@ from jwt import PyJWK
 from jwt.exceptions import PyJWTError
 
 from mesh.envoy.messages import ADS, Message, duration, pack
-from mesh.envoy.tls import system_authorities
 from mesh.snapshot.parts import ClientTls, Cluster, Endpoint
 from mesh.snapshot.requests import JwtProvider, JwtRequirement
 from model.durations import SECOND
@@ -183,7 +182,7 @@ def key_clusters(providers: Sequence[JwtProvider]) -> Iterator[Cluster]:
 def _key_server_tls(host: str, trusted: JWKSTLSCertTrustedCA | None) -> ClientTls:
     """Return the TLS settings for the server of the keys; without its own authority, the system's are trusted."""
     if trusted is None:
-        return ClientTls(host, mesh=False, ca_file=system_authorities())
+        return ClientTls(host, mesh=False, system_roots=True)
     return ClientTls(
         host,
         mesh=False,
@@ -201,14 +200,15 @@ def require_any_token(requirements: Sequence[JwtRequirement]) -> dict[str, Any]:
 
 def _require_token(requirement: JwtRequirement) -> dict[str, Any]:
     is_present = _match_metadata(requirement.provider, (), {"present_match": True})
-    claims = [_match_metadata(requirement.provider, path, _match_claim(value)) for path, value in requirement.claims]
+    claims = [_match_claim(requirement.provider, path, value) for path, value in requirement.claims]
     return {"and_rules": {"rules": [is_present, *claims]}}
 
 
-def _match_claim(value: str) -> dict[str, Any]:
+def _match_claim(provider: str, path: Sequence[str], value: str) -> dict[str, Any]:
     """Match a claim that is the string, or a list that contains it."""
     text = {"string_match": {"exact": value}}
-    return {"or_match": {"value_matchers": [text, {"list_match": {"one_of": text}}]}}
+    forms = (text, {"list_match": {"one_of": text}})
+    return {"or_rules": {"rules": [_match_metadata(provider, path, form) for form in forms]}}  # `or_match` needs 1.29.
 
 
 def _match_metadata(provider: str, path: Sequence[str], value: dict[str, Any]) -> dict[str, Any]:

@@ -6,6 +6,7 @@ another library than BoringSSL, or with that for FIPS, may lack it in any versio
 
 import msgspec
 
+from mesh.envoy.versions import parse_release
 from mesh.snapshot.parts import Cluster, FilterChain, Listener, TlsVersions
 from mesh.tls_rules import HYBRID
 
@@ -39,8 +40,7 @@ def _chain_with_groups(chain: FilterChain, envoy_version: str) -> FilterChain:
 
 def _choose(versions: TlsVersions, envoy_version: str) -> TlsVersions:
     """Return the same settings with the groups for a version ("": the present one); `+` stands before its library."""
-    number, _, library = envoy_version.partition("+")
-    release = tuple(map(int, number.split(".")[:2])) if number else _PREFERS_HYBRID
+    release, library = parse_release(envoy_version), envoy_version.partition("+")[2]
     knows_hybrid = release >= _KNOWS_HYBRID and not library
     if not versions.groups:
         needs_list = knows_hybrid and release < _PREFERS_HYBRID

@@ -5,7 +5,7 @@ from typing import Any
 
 from envoy.config.core.v3 import config_source_pb2, extension_pb2
 from envoy.service.discovery.v3 import discovery_pb2
-from google.protobuf import any_pb2, duration_pb2
+from google.protobuf import any_pb2, descriptor_pool, duration_pb2, message_factory
 
 from mesh.envoy.resource import Resource
 
@@ -30,6 +30,12 @@ def pack(message: Message) -> Message:
     result = any_pb2.Any()
     result.Pack(message, deterministic=True)
     return result
+
+
+def unpack(wrapped: Message) -> Message:
+    """Return a packed message; its module must be loaded."""
+    descriptor = descriptor_pool.Default().FindMessageTypeByName(wrapped.TypeName())
+    return message_factory.GetMessageClass(descriptor).FromString(wrapped.value)
 
 
 def named_config(name: str, config: Message) -> dict[str, Any]:

@@ -31,6 +31,8 @@ class Resource(NamedTuple):
     comes_last: bool = False
     """Whether it is sent after other changes: a cluster that only leads to others must not replace one before those
     have their endpoints, nor a filter lose its providers before the routes no longer need them."""
+    problems: tuple[str, ...] = ()
+    """The features that it lacks because its Envoy is too old."""
 
     def __repr__(self) -> str:  # It may hold a key.
         return f"Resource({self.name!r}, {self.version!r}, {len(self.encoded)} bytes)"

@@ -64,6 +64,12 @@ def route_table_message(table: RouteTable, taps: tuple[TapFilter, ...] = ()) -> 
     return message
 
 
+def refusing_table_message(name: str) -> Message:
+    """Return a route table that answers every request with 503."""
+    route = {"match": {"prefix": "/"}, "direct_response": {"status": 503}}
+    return route_pb2.RouteConfiguration(name=name, virtual_hosts=[{"name": name, "domains": ["*"], "routes": [route]}])
+
+
 def _virtual_host(host: VirtualHost) -> dict[str, Any]:
     return {
         "name": host.name,

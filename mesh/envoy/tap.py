@@ -14,6 +14,7 @@ from envoy.config.core.v3 import base_pb2
 from envoy.config.rbac.v3 import rbac_pb2
 from envoy.extensions.access_loggers.grpc.v3 import als_pb2
 from envoy.service.accesslog.v3 import als_pb2 as service_pb2
+from google.protobuf.message import DecodeError
 
 from mesh.envoy.bootstrap import AGENT_CLUSTER, PROXY_SEPARATOR, name_prefix
 from mesh.envoy.messages import Message, duration, named_config
@@ -72,7 +73,10 @@ def parse_log_message(message: bytes) -> tuple[str, str, Message]:
 
     The first two are "" in all messages but the first. Raises ValueError.
     """
-    parsed = service_pb2.StreamAccessLogsMessage.FromString(message)
+    try:
+        parsed = service_pb2.StreamAccessLogsMessage.FromString(message)
+    except DecodeError as error:
+        raise ValueError(str(error)) from None
     return parsed.identifier.node.id, parsed.identifier.log_name, parsed.http_logs.log_entry
 
 

@@ -4,22 +4,21 @@ Certificates and roots are secrets of their own, not parts of listeners and clus
 no connection, and clusters are the same for all proxies that call a service alike.
 """
 
-import os
-import ssl
-from collections.abc import Iterator
+import ipaddress
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 from envoy.config.core.v3 import base_pb2
 from envoy.extensions.transport_sockets.tls.v3 import common_pb2, secret_pb2, tls_pb2, tls_spiffe_validator_config_pb2
 
 from mesh.envoy.messages import ADS, Message, extension_config, named_config
-from mesh.snapshot.parts import ClientTls, ServerTls, Snapshot, TlsVersions, TrustBundle
+from mesh.envoy.system_roots import read_system_roots
+from mesh.snapshot.parts import ClientTls, Cluster, ServerTls, Snapshot, TlsVersions, TrustBundle
 from mesh.tls_rules import SUITES
 
 LEAF = "leaf"
 ROOTS = "roots"
-_CA_BUNDLES = ("/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem")
-"""The files with the trusted authorities of several systems."""
+SYSTEM_ROOTS = "system-roots"
 _VERSIONS = {
     "TLS_AUTO": "TLS_AUTO",
     "TLSv1_0": "TLSv1_0",
@@ -109,29 +108,48 @@ def client_socket(tls: ClientTls) -> dict[str, Any]:
             common["tls_certificates"] = [pair]
         elif tls.certificate:
             common["tls_certificate_sds_secret_configs"] = [_secret_config(certificate_name(tls.certificate))]
-        ca_file = system_authorities() if tls.system_roots else tls.ca_file
-        sources = {"filename": ca_file, "inline_string": tls.ca_text, "environment_variable": tls.ca_variable}
-        if trusted := {kind: value for kind, value in sources.items() if value}:
-            names = [
-                {"san_type": "URI" if "://" in name else "DNS", "matcher": {"exact": name}}
-                for name in tls.identities or (tls.server_name,)
-                if name
-            ]
-            common["validation_context"] = {"trusted_ca": trusted, "match_typed_subject_alt_names": names}
-    return named_config("tls", tls_pb2.UpstreamTlsContext(common_tls_context=common, sni=tls.server_name))
+        by_name = {"match_typed_subject_alt_names": list(_name_matchers(tls.identities or (tls.server_name,)))}
+        sources = {"filename": tls.ca_file, "inline_string": tls.ca_text, "environment_variable": tls.ca_variable}
+        if tls.system_roots:
+            common["combined_validation_context"] = {
+                "default_validation_context": by_name,
+                "validation_context_sds_secret_config": _secret_config(SYSTEM_ROOTS),
+            }
+        elif trusted := {kind: value for kind, value in sources.items() if value}:
+            common["validation_context"] = {"trusted_ca": trusted, **by_name}
+    server_name = "" if not tls.mesh and _canonical_address(tls.server_name) else tls.server_name.removesuffix(".")
+    return named_config("tls", tls_pb2.UpstreamTlsContext(common_tls_context=common, sni=server_name))
 
 
-def system_authorities() -> str:
-    """Return the file of the system's trusted authorities.
+def _name_matchers(names: Iterable[str]) -> Iterator[dict[str, Any]]:
+    """Yield the matchers for certificates that have one of some host names, addresses or URIs."""
+    for name in filter(None, names):
+        if "://" in name:
+            yield {"san_type": "URI", "matcher": {"exact": name}}
+            continue
+        if address := _canonical_address(name):
+            yield {"san_type": "IP_ADDRESS", "matcher": {"exact": address}}
+        # Some authorities write addresses as DNS names.
+        yield {"san_type": "DNS", "matcher": {"exact": name.removesuffix(".") or name}}
 
-    Not every system configures OpenSSL with it. A path is returned even if the file is missing: without one Envoy
-    verifies no server.
-    """
-    return ssl.get_default_verify_paths().cafile or next(filter(os.path.exists, _CA_BUNDLES), _CA_BUNDLES[0])
+
+def _canonical_address(name: str) -> str:
+    """Return an IP address as Envoy writes it; "" for anything else."""
+    try:
+        return str(ipaddress.ip_address(name))
+    except ValueError:
+        return ""
 
 
-def list_secrets(snapshot: Snapshot) -> Iterator[Message]:
-    """Yield every secret that the resources of a snapshot reference."""
+def trusts_system_roots(cluster: Cluster) -> bool:
+    """Return whether a cluster needs the secret `SYSTEM_ROOTS`."""
+    return cluster.tls is not None and cluster.tls.system_roots
+
+
+def list_secrets(snapshot: Snapshot, clusters: Iterable[Cluster]) -> Iterator[Message]:
+    """Yield every secret that the listeners of a snapshot and some clusters reference."""
+    if any(map(trusts_system_roots, clusters)) and (roots := read_system_roots()):
+        yield secret_pb2.Secret(name=SYSTEM_ROOTS, validation_context={"trusted_ca": _inline_source(roots)})
     yield _certificate_secret(
         LEAF, _inline_source(snapshot.leaf.certificate), _inline_source(snapshot.leaf.private_key)
     )

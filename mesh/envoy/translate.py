@@ -9,6 +9,7 @@ import msgspec
 from mesh.envoy.clusters import assignment_message, cluster_message
 from mesh.envoy.custom import custom_cluster, custom_listener
 from mesh.envoy.datagrams import udp_listener_message
+from mesh.envoy.downgrade import downgrade
 from mesh.envoy.extensions import (
     Assignment,
     apply_extensions,
@@ -20,11 +21,12 @@ from mesh.envoy.jwt import FILTER as JWT_FILTER
 from mesh.envoy.jwt import jwt_authentication, key_clusters
 from mesh.envoy.key_exchange import cluster_with_groups, listener_with_groups
 from mesh.envoy.listeners import listener_message
-from mesh.envoy.messages import encode_resource, extension_config
+from mesh.envoy.messages import Message, encode_resource, extension_config
 from mesh.envoy.name_servers import name_server_message
 from mesh.envoy.resource import CLUSTER, ENDPOINTS, FILTER, LISTENER, ORDER, ROUTES, SECRET, Resource, Resources
-from mesh.envoy.routes import route_table_message
-from mesh.envoy.tls import list_secrets
+from mesh.envoy.routes import refusing_table_message, route_table_message
+from mesh.envoy.tls import SYSTEM_ROOTS, list_secrets, trusts_system_roots
+from mesh.envoy.versions import Release, parse_release
 from mesh.snapshot.parts import Cluster, Endpoint, Extension, Listener, NameServer, Snapshot, Telemetry, UdpListener
 from mesh.snapshot.requests import RouteTable
 from mesh.taps import TapFilter
@@ -44,41 +46,55 @@ def translate_snapshot(
 ) -> Resources:
     """Return all resources of an Envoy for a snapshot, with logs of the live requests in `taps`.
 
-    Parts that cannot be translated, such as invalid custom configuration, are left out, and `problem` is called with
-    the reason.
+    Parts that cannot be translated, such as invalid custom configuration or what the Envoy is too old for, are left
+    out, and `problem` is called with the reason. In place of such a route table comes one that refuses all requests.
     """
     charge(50 * (len(snapshot.clusters) + len(snapshot.listeners) + len(snapshot.routes)))
     charge(sum(len(server.names) for server in snapshot.name_servers))
     extensions = select_by_version(snapshot.extensions, envoy_version)
+    release = parse_release(envoy_version)
     result: dict[str, list[Resource]] = {kind: [] for kind in ORDER}
-    result[SECRET] = [encode_resource(secret.name, secret) for secret in list_secrets(snapshot)]  # Keys are not cached.
 
-    def add(kind: str, name: str, make: Callable[[], Resource]) -> None:
+    def add(kind: str, name: str, make: Callable[[], Resource]) -> bool:
         try:
-            result[kind].append(make())
+            resource = make()
         except ValueError as error:  # Also from protobuf, for numbers out of range.
-            problem(f"{name} is left out: {error}")
+            problem(f"{name} {'refuses all requests' if kind == ROUTES else 'is left out'}: {error}")
+            return False
+        result[kind].append(resource)
+        for text in resource.problems:
+            problem(f"{text}: {name} goes without it")
+        return True
 
     def make_cluster(cluster: Cluster) -> Resource:
-        return _translate_cluster(cluster_with_groups(cluster, envoy_version), extensions)
+        if trusts_system_roots(cluster) and not has_system_roots:
+            raise ValueError("the agent's host has no bundle of certificate authorities")
+        return _translate_cluster(cluster_with_groups(cluster, envoy_version), extensions, release)
 
     def make_listener(listener: Listener) -> Resource:
-        return _translate_listener(listener_with_groups(listener, envoy_version), snapshot.telemetry, extensions)
+        return _translate_listener(listener_with_groups(listener, envoy_version), telemetry, extensions, release)
 
+    telemetry = snapshot.telemetry
     authorizations = [table.authorization for table in snapshot.routes if table.authorization is not None]
     providers = {item for authorization in authorizations for item in authorization.providers}
     issuers = sorted(providers.union(*(table.providers for table in snapshot.routes)), key=lambda item: item.name)
-    keys = key_clusters(issuers)
-    for cluster in (*snapshot.clusters, *extension_clusters(extensions), *keys):
+    clusters = (*snapshot.clusters, *extension_clusters(extensions), *key_clusters(issuers))
+    # Keys are not cached.
+    result[SECRET] = [encode_resource(secret.name, secret) for secret in list_secrets(snapshot, clusters)]
+    has_system_roots = any(secret.name == SYSTEM_ROOTS for secret in result[SECRET])
+    for cluster in clusters:
         add(CLUSTER, f"cluster {cluster.name}", functools.partial(make_cluster, cluster))
     for listener in snapshot.listeners:
         add(LISTENER, f"listener {listener.name}", functools.partial(make_listener, listener))
     for server in snapshot.name_servers:
         add(LISTENER, f"DNS server {server.name}", functools.partial(_translate_name_server, server))
     for udp in snapshot.udp_listeners:
-        add(LISTENER, f"listener {udp.name}", functools.partial(_translate_udp_listener, udp, snapshot.telemetry))
+        add(LISTENER, f"listener {udp.name}", functools.partial(_translate_udp_listener, udp, telemetry, release))
     for table in snapshot.routes:
-        add(ROUTES, f"route table {table.name}", functools.partial(_translate_route_table, table, extensions, taps))
+        make_table = functools.partial(_translate_route_table, table, extensions, taps, release)
+        if not add(ROUTES, f"route table {table.name}", make_table):
+            # Envoy ignores the removal of a table, and would go on with its earlier rules.
+            result[ROUTES].append(encode_resource(table.name, refusing_table_message(table.name)))
     by_route = snapshot.kind == "api-gateway"
     if authorizations or (by_route and snapshot.routes):
         config = jwt_authentication(issuers, by_route, any(item.validates for item in authorizations))
@@ -118,10 +134,10 @@ def update_endpoints(
 
 
 @functools.lru_cache(CACHE_SIZE)
-def _translate_cluster(cluster: Cluster, extensions: tuple[Extension, ...]) -> Resource:
+def _translate_cluster(cluster: Cluster, extensions: tuple[Extension, ...], release: Release) -> Resource:
     message = custom_cluster(cluster) if cluster.custom else cluster_message(cluster)
     apply_extensions(message, cluster, extensions)
-    return encode_resource(cluster.name, message)._replace(
+    return _encode(cluster.name, message, release)._replace(
         comes_last=cluster.discovery == "failover" and not cluster.custom
     )
 
@@ -141,15 +157,17 @@ def _translate_extended_endpoints(
 
 
 @functools.lru_cache(CACHE_SIZE)
-def _translate_listener(listener: Listener, telemetry: Telemetry, extensions: tuple[Extension, ...]) -> Resource:
+def _translate_listener(
+    listener: Listener, telemetry: Telemetry, extensions: tuple[Extension, ...], release: Release
+) -> Resource:
     message = custom_listener(listener) if listener.custom else listener_message(listener, telemetry)
     message.name = listener.name
     apply_extensions(message, listener, extensions)
-    return encode_resource(listener.name, message)
+    return _encode(listener.name, message, release)
 
 
-def _translate_udp_listener(listener: UdpListener, telemetry: Telemetry) -> Resource:
-    return encode_resource(listener.name, udp_listener_message(listener, telemetry))
+def _translate_udp_listener(listener: UdpListener, telemetry: Telemetry, release: Release) -> Resource:
+    return _encode(listener.name, udp_listener_message(listener, telemetry), release)
 
 
 def _translate_name_server(server: NameServer) -> Resource:
@@ -158,8 +176,14 @@ def _translate_name_server(server: NameServer) -> Resource:
 
 @functools.lru_cache(CACHE_SIZE)
 def _translate_route_table(
-    table: RouteTable, extensions: tuple[Extension, ...], taps: tuple[TapFilter, ...]
+    table: RouteTable, extensions: tuple[Extension, ...], taps: tuple[TapFilter, ...], release: Release
 ) -> Resource:
     message = route_table_message(table, taps)
     apply_extensions(message, table, extensions)
-    return encode_resource(table.name, message)
+    return _encode(table.name, message, release)
+
+
+def _encode(name: str, message: Message, release: Release) -> Resource:
+    """Encode a resource as a release of Envoy understands it. Raises ValueError if that is too old for it."""
+    problems = downgrade(message, release)
+    return encode_resource(name, message)._replace(problems=problems)

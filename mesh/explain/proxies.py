@@ -47,10 +47,12 @@ def check_proxy(registration: NodeService, state: ProxyState, service: str, now:
         else:
             findings.warn("envoy-refuses", text)
     for problem in state.problems or ():
-        if service not in problem and not problem.startswith(_PROXY_CONTEXT):
+        if not (service in problem or "public_listener" in problem or problem.startswith(_PROXY_CONTEXT)):
             continue  # It is about another upstream.
         text = f"The proxy {proxy_id} goes without something: {problem}"
         if service in problem and (PERMISSION_DENIED in problem or ACL_NOT_FOUND in problem):
             findings.fault("proxy-lacks-rights", text)
+        elif "refuses all requests" in problem:
+            findings.fault("proxy-problem", text)
         else:
             findings.warn("proxy-problem", text)

@@ -156,6 +156,36 @@ async def test_extensions_may_be_for_some_versions_of_envoy(agent: Agent) -> Non
         await caller.close()
 
 
+async def test_an_envoy_older_than_the_minimum_is_refused(agent: Agent) -> None:
+    caller = Caller(agent, ROOT, "web-sidecar-proxy", 22)
+    assert await caller.ask(CLUSTER) is None
+    expected = "Envoy 1.22.0 is too old: lictor needs Envoy 1.23 or newer"
+    assert await caller.end() == (grpc.StatusCode.INVALID_ARGUMENT, expected)
+    await caller.close()
+
+
+async def test_what_an_envoy_is_too_old_for_is_a_problem_of_its_proxy(agent: Agent) -> None:
+    extension = {"Name": "lictor/tracing", "Arguments": {"OpenTelemetry": "127.0.0.1:1"}}
+    entry = {"Kind": "service-defaults", "Name": "traced", "Protocol": "http", "EnvoyExtensions": [extension]}
+    agent.json("PUT", f"/v1/config?token={ROOT}", entry)
+    agent.json("PUT", f"/v1/agent/service/register?token={ROOT}", sidecar("traced"))
+    caller = Caller(agent, ROOT, "traced-sidecar-proxy", 26)
+    assert (await caller.ask(CLUSTER)).resources
+    state = agent.json("GET", f"/v1/agent/connect/proxy-status/traced-sidecar-proxy?token={ROOT}")
+    assert "tracing with OpenTelemetry needs Envoy 1.28" in state["Problems"][0]
+    await caller.close()
+
+
+async def test_bytes_that_are_no_request_are_an_invalid_argument(agent: Agent) -> None:
+    async with grpc.aio.insecure_channel(f"127.0.0.1:{agent.ports['grpc']}") as channel:
+        call = channel.stream_stream(METHOD)(metadata=[("x-consul-token", ROOT)], timeout=60)
+        await call.write(b"\xff\xff")
+        assert (await call.code(), await call.details()) == (
+            grpc.StatusCode.INVALID_ARGUMENT,
+            "not a DeltaDiscoveryRequest",
+        )
+
+
 async def test_a_caller_without_a_name_is_told_so(agent: Agent) -> None:
     caller = Caller(agent, ROOT, "")
     assert await caller.ask(CLUSTER) is None

@@ -15,12 +15,14 @@ from cryptography import x509
 
 from mesh import certificates
 from mesh.envoy.translate import translate_snapshot
+from mesh.envoy.versions import MIN_RELEASE
 from mesh.snapshot.dependencies import Dependency, Identity, Roots
 from mesh.snapshot.parts import Leaf, TrustBundle
 from mesh.spiffe import ServiceIdentity
 from model.structs.catalog import NodeService
 from tests.mesh.envoy.apps import HOST, HttpApp, TcpApp, envoy_binary
 from tests.mesh.envoy.control_plane import ControlPlane
+from tests.mesh.envoy.fields import unknown_fields
 from tests.mesh.snapshot.world import TRUST, World
 from tests.support.process import free_ports
 
@@ -34,6 +36,8 @@ class Stand(World):
         super().__init__()
         self.folder = folder
         self.plane = ControlPlane()
+        self.envoy_version = ""
+        """The version that resources are made for."""
         self._key = certificates.generate_key()
         self._root = certificates.create_root(self._key, TRUST, 7, time.time(), 3600, "test")
         self.root = certificates.to_pem(self._root)
@@ -90,7 +94,13 @@ class Stand(World):
     async def push(self) -> None:
         """Bring every Envoy up to date."""
         for name, service in self.proxies.items():
-            self.plane.set(name, translate_snapshot(await self.compose(service)))
+            snapshot = await self.compose(service)
+            self.plane.set(name, translate_snapshot(snapshot, envoy_version=self.envoy_version))
+            if not any(part.custom for part in (*snapshot.listeners, *snapshot.clusters)):
+                for minor in (MIN_RELEASE[1], 28, 99):
+                    resources = translate_snapshot(snapshot, lambda _: None, f"1.{minor}.0")
+                    unknown = unknown_fields(resources, (1, minor))
+                    assert not unknown, f"Envoy 1.{minor} may not know these; see fields.py: {sorted(unknown)}"
 
     def _run(self, name: str) -> subprocess.Popen[bytes]:
         binary = envoy_binary()

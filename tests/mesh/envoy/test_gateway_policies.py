@@ -44,7 +44,9 @@ def tokens(provider: str, **claims: str) -> dict[str, Any]:
     return {"Providers": [{"Name": provider, "VerifyClaims": verified}]}
 
 
-async def test_listeners_and_routes_require_tokens(stand: Stand) -> None:
+@pytest.mark.parametrize("envoy_version", ["", "1.26.6"])
+async def test_listeners_and_routes_require_tokens(stand: Stand, envoy_version: str) -> None:
+    stand.envoy_version = envoy_version
     (okta, sign), (other, sign_other), (_, forge) = issuer("okta"), issuer("other"), issuer("okta")
     await stand.write(**okta)
     await stand.write(**other)
@@ -84,6 +86,8 @@ async def test_listeners_and_routes_require_tokens(stand: Stand) -> None:
     assert ask(mixed, Authorization=pet).headers["authorization"] == pet, "open routes leave tokens to the service"
     preflight = ask(mixed, "/pets", "OPTIONS", Origin="https://shop.example", Access_Control_Request_Method="GET")
     assert (preflight.status, preflight.got["access-control-allow-origin"]) == (200, "https://shop.example")
+    foreign = ask(mixed, "/pets", "OPTIONS", Origin="https://evil.example", Access_Control_Request_Method="GET")
+    assert foreign.status == 200 and "access-control-allow-origin" not in foreign.got
     assert not stand.plane.refused
 
 

@@ -14,3 +14,8 @@ def test_a_method_that_nobody_knows_yet_is_left_out() -> None:
     message = als_pb2.StreamAccessLogsMessage(http_logs={"log_entry": entries}).SerializeToString()
     found = parse_requests("web-sidecar-proxy", parse_log_message(message)[2])
     assert [(one.method, one.path) for one in found] == [("GET", "/a"), ("", "/a")]
+
+
+def test_bytes_that_are_no_log_message_are_a_value_error() -> None:
+    with pytest.raises(ValueError, match="StreamAccessLogsMessage"):
+        parse_log_message(b"\xff\xff")

@@ -1,0 +1,28 @@
+"""Envoy's releases, as far as lictor's configuration depends on them. Needs no protobuf."""
+
+Release = tuple[int, int]
+"""Major and minor number."""
+
+MIN_RELEASE: Release = (1, 23)
+"""The oldest supported release. Earlier ones reject the regular expressions that every intention has."""
+NETWORK_NAMESPACES: Release = (1, 35)
+"""The first release that can create sockets in another network namespace."""
+_LATEST: Release = (1 << 32, 0)
+
+
+def parse_release(envoy_version: str) -> Release:
+    """Return the release of a version such as `1.26.6+BoringSSL-FIPS`; an unknown one ("") counts as the latest."""
+    if not envoy_version:
+        return _LATEST
+    major, minor, *_ = envoy_version.partition("+")[0].split(".")
+    return int(major), int(minor)
+
+
+def format_release(release: Release) -> str:
+    """Return a release as `1.26`."""
+    return f"{release[0]}.{release[1]}"
+
+
+def describe_requirement(feature: str, release: Release) -> str:
+    """Return the problem of a proxy that is too old for a feature."""
+    return f"{feature} needs Envoy {format_release(release)}"
