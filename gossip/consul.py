@@ -1,6 +1,7 @@
 """The tags of Consul's agents, and the rules for admission to a pool."""
 
 import re
+from collections.abc import Iterable
 from dataclasses import dataclass
 
 from gossip.core import Member, Status
@@ -15,7 +16,7 @@ LOG_FORMAT, _LOG_FORMAT_TAG = 5, "ft_log"
 """What this release may write to the log. Whatever older servers would drop from it raises the number:
 
 - 2 (0.2.0): templated policies, binding rules for policies, the kind `file-system-certificate`;
-- 3 (0.3.0): the fields of that number in `server/endpoints/newer_fields.py`, feature gates;
+- 3 (0.3.0): the fields of that number in `model/log_formats.py`, feature gates;
 - 4 (0.4.0): those of the number 4 there, checks of the type `session`, the kind `rate-limit`;
 - 5 (0.5.0): those of the number 5 there, keys with a time to live, the history of keys, `JudgedAt` of locks.
 """
@@ -86,6 +87,12 @@ def parse_server(member: Member) -> ServerInfo | None:
         log_format=_integer_tag(tags, _LOG_FORMAT_TAG) or (1 + has_templated_policies),
         release=read_release(member),
     )
+
+
+def find_log_format(members: Iterable[Member], address: str) -> int | None:
+    """Return the `LOG_FORMAT` of the live server whose RPC is at `ip:port`; None if there is none among the members."""
+    servers = (parse_server(member) for member in members if member.status in (Status.ALIVE, Status.LEAVING))
+    return min((info.log_format for info in servers if info is not None and info.address == address), default=None)
 
 
 def read_release(member: Member) -> str:

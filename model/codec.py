@@ -542,8 +542,28 @@ def raw_bytes(value: Any, where: str) -> bytes:
 
 def unpack_sequence(data: bytes, maximum: int | None, minimum: int = 1) -> list[Any]:
     """Decode a sequence of msgpack values; raises WireError beyond `maximum` and below `minimum` of them."""
+    try:
+        return _unpack_sequence(data, maximum, minimum, None)
+    except WireError as error:
+        if "unhashable" not in str(error):
+            raise
+        return _unpack_sequence(data, maximum, minimum, _map_by_names)
+
+
+def _map_by_names(pairs: list[tuple[Any, Any]]) -> dict[Any, Any]:
+    """Build a map whose keys may be structs with a name, as Consul's services of a `bound-api-gateway` are."""
+    return {key.get("Name", key) if isinstance(key, dict) else key: value for key, value in pairs}
+
+
+def _unpack_sequence(
+    data: bytes, maximum: int | None, minimum: int, build_map: Callable[[list[tuple[Any, Any]]], Any] | None
+) -> list[Any]:
     unpacker = msgpack.Unpacker(
-        raw=False, unicode_errors="surrogateescape", strict_map_key=False, max_buffer_size=max(1, len(data))
+        raw=False,
+        unicode_errors="surrogateescape",
+        strict_map_key=False,
+        max_buffer_size=max(1, len(data)),
+        object_pairs_hook=build_map,
     )
     unpacker.feed(data)
     values: list[Any] = []

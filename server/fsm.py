@@ -19,6 +19,7 @@ import msgpack
 from eventloop import memory
 from model.codec import WireError, from_wire, pack_builtins, raw_bytes, unpack, unpack_builtins
 from model.commands import IGNORE_IF_UNKNOWN, SNAPSHOT_ORDER, Command, CommandType, Record, encode_command
+from model.consul_support import RECORD_TYPES
 from model.errors import RpcError, StaleCommand, UnreadableCommand
 from model.metrics import METRICS
 from model.structs.coordinate import Coordinate
@@ -26,7 +27,7 @@ from model.structs.operator import IndexEntry
 from model.structs.txn import TxnRequest, TxnResponse
 from server.failed_commands import FailedCommands
 from server.raft.chunking import encode_chunk
-from server.state import txn
+from server.state import stash, txn
 from server.state.store import Store
 
 __all__ = ["Fsm", "encode_command"]
@@ -64,6 +65,7 @@ _ENTRY_COMMANDS = frozenset((CommandType.CONFIG_ENTRY, CommandType.INTENTION))
 _NO_CHUNKS: dict[str, Any] = {"ChunkMap": {}}
 _HEADER_FIELDS = ("LastIndex", "IndexOffset", "EntriesSince")
 """The fields of a snapshot's header."""
+_ARCHIVE_ORDER = tuple(kind for kind in SNAPSHOT_ORDER if kind in RECORD_TYPES)
 _RESTORE = bytes((CommandType.RESTORE,))
 _ARCHIVE_INDEX = struct.Struct(">BQ")
 
@@ -178,30 +180,16 @@ class Fsm:
             "IndexOffset": self.index_offset,
             "LockDelays": self.store.kv.remaining_lock_delays(),
         }
-        return self._make_writer({name: value for name, value in header.items() if value}, SNAPSHOT_ORDER)
+        header = {name: value for name, value in header.items() if value}
+        return _make_writer(self.store, header, _records_of(self.store), SNAPSHOT_ORDER)
 
     def export(self) -> Callable[[BinaryIO], None]:
-        """Capture the rows; return a function that writes the records of an archive and may run in a thread."""
-        return self._make_writer({}, [kind for kind in SNAPSHOT_ORDER if kind != CommandType.KV_HISTORY])
+        """Capture the rows; return a function that writes the records for a restore and may run in a thread."""
+        return _make_writer(self.store, {}, _records_of(self.store), _ARCHIVE_ORDER)
 
-    def _make_writer(self, extra_header: dict[str, Any], kinds: Iterable[int]) -> Callable[[BinaryIO], None]:
-        captured = list(_capture(self.store, kinds))
-        header = pack_builtins({**extra_header, "LastIndex": self.store.indexes.highest()})
-
-        def write(target: BinaryIO) -> None:
-            # Whole chunks are quicker, and while one is hashed and written the event loop's thread may run.
-            chunk = bytearray(header)
-            for kind, rows, value in captured:
-                prefix = bytes((kind,))
-                for row in rows:
-                    chunk += prefix
-                    chunk += pack_builtins(value(row))
-                    if len(chunk) >= _CHUNK:
-                        target.write(bytes(chunk))
-                        chunk.clear()
-            target.write(bytes(chunk))
-
-        return write
+    def export_archive(self) -> Callable[[BinaryIO], None]:
+        """Like `export`, with records that Consul 1.16 can restore (`server.state.stash`). The function works once."""
+        return _make_writer(self.store, {}, stash.archive_records(self.store, _records_of(self.store)), _ARCHIVE_ORDER)
 
     def restore(self, source: BinaryIO) -> None:
         """Replace the state by a snapshot's. Raises RpcError and changes nothing when a record cannot be read."""
@@ -295,9 +283,36 @@ def _identity(value: Any) -> Any:
     return value
 
 
-def _capture(store: Store, kinds: Iterable[int]) -> Iterator[tuple[int, Iterable[Any], Callable[[Any], Any]]]:
+def _records_of(store: Store) -> dict[CommandType, Record]:
+    return {record.kind: record for part in store.parts for record in part.records()}
+
+
+def _make_writer(
+    store: Store, extra_header: dict[str, Any], records: dict[CommandType, Record], kinds: Iterable[int]
+) -> Callable[[BinaryIO], None]:
+    captured = list(_capture(store, records, kinds))
+    header = pack_builtins({**extra_header, "LastIndex": store.indexes.highest()})
+
+    def write(target: BinaryIO) -> None:
+        # Whole chunks are quicker, and while one is hashed and written the event loop's thread may run.
+        chunk = bytearray(header)
+        for kind, rows, value in captured:
+            prefix = bytes((kind,))
+            for row in rows:
+                chunk += prefix
+                chunk += pack_builtins(value(row))
+                if len(chunk) >= _CHUNK:
+                    target.write(bytes(chunk))
+                    chunk.clear()
+        target.write(bytes(chunk))
+
+    return write
+
+
+def _capture(
+    store: Store, records: dict[CommandType, Record], kinds: Iterable[int]
+) -> Iterator[tuple[int, Iterable[Any], Callable[[Any], Any]]]:
     """Iterate over type, rows and encoder of these kinds of records."""
-    records = {record.kind: record for part in store.parts for record in part.records()}
     indexes = store.indexes.snapshot()
     unknown_records: dict[int, list[Any]] = {}
     for number, value in store.unknown_records:
@@ -318,24 +333,10 @@ def load_records(store: Store, source: BinaryIO) -> dict[str, Any]:
 
     Raises WireError, ValueError or RpcError with the reason; then the store must not be used.
     """
-    unpacker = msgpack.Unpacker(
-        source, raw=False, unicode_errors="surrogateescape", strict_map_key=False, max_buffer_size=MAX_RECORD
-    )
-    header: dict[str, Any] = _read_next(unpacker, "its header")
-    numbers = [header.get(name, 0) for name in _HEADER_FIELDS] if isinstance(header, dict) else [""]
-    if not all(isinstance(number, int) and 0 <= number < MAX_INDEX for number in numbers):
-        raise ValueError("the snapshot does not begin with a header")
-    records: dict[int, Record] = {int(record.kind): record for part in store.parts for record in part.records()}
-    valid_kinds = frozenset(SNAPSHOT_ORDER) | {CommandType.LEGACY_ACL, CommandType.ACL_BOOTSTRAP}
+    header, values = read_records(source)
+    records = {int(kind): record for kind, record in _records_of(store).items()}
     indexes: list[IndexEntry] = []
-    while True:
-        try:
-            kind = unpacker.unpack()
-        except msgpack.OutOfData:
-            break
-        if not isinstance(kind, int) or kind not in valid_kinds:
-            raise ValueError(f"unrecognized record type {kind!r}")
-        value = _read_next(unpacker, f"the record of type {kind}")
+    for kind, value in values:
         record = records.get(kind)
         if kind == CommandType.INDEX:
             indexes.append(from_wire(IndexEntry, value))
@@ -357,6 +358,30 @@ def load_records(store: Store, source: BinaryIO) -> dict[str, Any]:
     store.catalog.connect_floor = store.indexes.get("services", "nodes", "checks")
     store.journal.commit()
     return header
+
+
+def read_records(source: BinaryIO) -> tuple[dict[str, Any], Iterator[tuple[int, Any]]]:
+    """Return a snapshot's header, and an iterator over the type and value of its records. Both raise ValueError."""
+    unpacker = msgpack.Unpacker(
+        source, raw=False, unicode_errors="surrogateescape", strict_map_key=False, max_buffer_size=MAX_RECORD
+    )
+    header: dict[str, Any] = _read_next(unpacker, "its header")
+    numbers = [header.get(name, 0) for name in _HEADER_FIELDS] if isinstance(header, dict) else [""]
+    if not all(isinstance(number, int) and 0 <= number < MAX_INDEX for number in numbers):
+        raise ValueError("the snapshot does not begin with a header")
+    return header, _iterate_records(unpacker)
+
+
+def _iterate_records(unpacker: Any) -> Iterator[tuple[int, Any]]:
+    valid_kinds = frozenset(SNAPSHOT_ORDER) | {CommandType.LEGACY_ACL, CommandType.ACL_BOOTSTRAP}
+    while True:
+        try:
+            kind = unpacker.unpack()
+        except msgpack.OutOfData:
+            return
+        if not isinstance(kind, int) or kind not in valid_kinds:
+            raise ValueError(f"unrecognized record type {kind!r}")
+        yield kind, _read_next(unpacker, f"the record of type {kind}")
 
 
 def _read_next(unpacker: Any, description: str) -> Any:

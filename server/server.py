@@ -15,7 +15,7 @@ from typing import IO, TYPE_CHECKING, Any
 import msgspec
 
 from eventloop.supervisor import supervise
-from gossip.consul import ServerInfo, check_admission, parse_server, server_tags
+from gossip.consul import ServerInfo, check_admission, find_log_format, parse_server, server_tags
 from gossip.core import LAN, LOCAL, WAN, EventKind, Member, MemberEvent, Status
 from gossip.driver import Event, Gossip
 from gossip.options import PoolOptions
@@ -25,6 +25,7 @@ from model.commands import CommandType, encode_command
 from model.durable import sync_directory
 from model.errors import NO_LEADER, NO_PATH_TO_DATACENTER, RpcError
 from model.load import USAGE
+from model.log_formats import check_receiver
 from model.metrics import METRICS
 from model.structs.coordinate import Coordinate
 from model.structs.operator import SnapshotRequest, SnapshotResponse
@@ -410,11 +411,16 @@ class Server(GossipPools):
                 raise RpcError(NO_LEADER) from None
 
     async def forward(self, method: str, args: Wire, address: str, passed: ForwardingInfo = NOT_FORWARDED) -> Any:
-        """Call a method of another server."""
+        """Call a method of another server, unless that is too old to understand all of the call."""
+        check_receiver(args, lambda: self._find_log_format(address))
         usage = USAGE.get()
         if usage is not None:
             passed = passed._replace(client=usage.address)
         return await self.pool.call(address, method, args, passed=passed)
+
+    def _find_log_format(self, address: str) -> int | None:
+        members = [*self.lan_servers(), *(self.wan.gossip.members() if self.wan is not None else ())]
+        return find_log_format(members, address.rpartition("/")[2])  # Without the name that a detour adds.
 
     async def _require_snapshot_right(self, request: SnapshotRequest) -> None:
         """Check the right to save or restore, before an archive fills the disk. Raises RpcError."""

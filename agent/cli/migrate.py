@@ -1,25 +1,38 @@
-"""`migrate check`: examines a running Consul and its files for differences to lictor."""
+"""`migrate check`: examines a running Consul and its files for differences to lictor, or the other way round."""
 
 from __future__ import annotations
 
 import json
 import os
 import re
+import tempfile
 from collections.abc import Callable, Iterable
 from pathlib import Path
-from typing import Any
+from typing import Any, BinaryIO, cast
 
-from agent.cli import migration_findings
+import msgpack
+
+from agent.cli import migration_findings, return_findings
 from agent.cli.client import ApiClient
 from agent.cli.errors import ApiError
 from agent.cli.flags import Flags, fail
 from agent.cli.migration_findings import DIFFERS, MUST, UNKNOWN, Finding
+from agent.cli.snapshot import download
+from agent.cli.terminal import printable, printable_lines
 from model.goerrors import go_text
 from model.structs.config_rpc import CONFIG_ENTRY_KINDS
 from server.raft.errors import RaftError, StorageFailed
 from server.raft.hashicorp.state_import import check_import
+from server.snapshot_archive import read_archive
 
 _TITLES = {MUST: "Change before you move", DIFFERS: "Different in lictor", UNKNOWN: "Could not be checked"}
+_RETURN_TITLES = {
+    MUST: "Change before you return to Consul",
+    DIFFERS: "Lost or without effect in Consul",
+    UNKNOWN: "Could not be checked",
+}
+_VERDICTS = ("Nothing needs a change.", "Not everything could be checked.", "Some settings need a change first.")
+"""By exit code."""
 _UNSUPPORTED_STATUSES = (404, 500)
 """The status codes of features that a Consul version lacks."""
 
@@ -28,6 +41,8 @@ def check(flags: Flags) -> int:
     """Collect and print findings; the exit code tells whether a migration is possible."""
     if flags["format"] not in ("pretty", "json"):
         return fail(f"Unknown format: {flags['format']}\n\nAvailable formats are: json, pretty")
+    if flags["back"] or flags["snapshot"]:
+        return _check_return(flags)
     if flags["offline"] and not flags.arguments and not flags["data-dir"]:
         return fail("With -offline, name configuration files or a -data-dir")
     findings: list[Finding] = []
@@ -44,27 +59,66 @@ def check(flags: Flags) -> int:
     if flags["data-dir"]:
         findings += _check_data(Path(flags["data-dir"]), consul_info)
     code = migration_findings.exit_code(findings)
+    losses = _find_losses(flags) if "Program" in consul_info else []
     if flags["format"] == "json":
-        rows = [{key.capitalize(): value for key, value in finding._asdict().items()} for finding in findings]
-        print(json.dumps({"Ready": code == 0, "Consul": consul_info, "Findings": rows}, indent=4))
-    else:
-        _print_findings(consul_info, findings, code)
+        report = {"Ready": code == 0, "Consul": consul_info, "Findings": _to_rows(findings)}
+        print(json.dumps(report | ({"Back": _to_rows(losses)} if losses else {}), indent=4))
+        return code
+    for name, value in consul_info.items():
+        print(f"{name + ':':<13}{printable(str(value))}")
+    _print_findings(findings, _TITLES)
+    print(f"\n{_VERDICTS[code]}")
+    if losses:
+        print("\nA return to Consul is another matter; only with -back does it decide the exit code.")
+        _print_findings(losses, _RETURN_TITLES)
     return code
 
 
-def _print_findings(consul_info: dict[str, Any], findings: list[Finding], code: int) -> None:
-    for name, value in consul_info.items():
-        print(f"{name + ':':<13}{value}")
-    for level, title in _TITLES.items():
+def _check_return(flags: Flags) -> int:
+    """Print what a return to Consul would lose; the exit code is 2 if that includes a restriction."""
+    if flags.arguments or flags["data-dir"] or (flags["offline"] and not flags["snapshot"]):
+        return fail("-back checks a running cluster or a -snapshot, and no other files")
+    losses = _find_losses(flags)
+    code = migration_findings.exit_code(losses)
+    if flags["format"] == "json":
+        print(json.dumps({"Ready": code == 0, "Findings": _to_rows(losses)}, indent=4))
+    else:
+        _print_findings(losses, _RETURN_TITLES)
+        print(f"\n{_VERDICTS[code]}" if losses else "Consul 1.16 supports all of this state.")
+    return code
+
+
+def _find_losses(flags: Flags) -> list[Finding]:
+    """Check the named snapshot, or a new one of the cluster."""
+    try:
+        with open(flags["snapshot"], "rb") if flags["snapshot"] else tempfile.TemporaryFile() as archive:
+            if not flags["snapshot"]:
+                download(ApiClient(flags), archive)
+                archive.seek(0)
+            with read_archive(archive)[1] as state:
+                return list(return_findings.check_snapshot(cast(BinaryIO, state)))
+    except ApiError as error:
+        advice = "A snapshot needs a token with acl:write." if error.status == 403 else ""
+        return [Finding(UNKNOWN, "snapshot", str(error).partition("\n")[0], advice)]
+    except OSError as error:
+        return [Finding(UNKNOWN, "snapshot", go_text(error))]
+    except (ValueError, TypeError, msgpack.exceptions.UnpackException) as error:
+        return [Finding(UNKNOWN, "snapshot", f"cannot be read: {error}")]
+
+
+def _to_rows(findings: list[Finding]) -> list[dict[str, str]]:
+    return [{key.capitalize(): value for key, value in finding._asdict().items()} for finding in findings]
+
+
+def _print_findings(findings: list[Finding], titles: dict[str, str]) -> None:
+    for level, title in titles.items():
         matching = [finding for finding in findings if finding.level == level]
         if matching:
             print(f"\n{title}")
         for finding in matching:
-            print(f"  {finding.subject}: {finding.text}")
+            print(f"  {printable(finding.subject)}: {printable_lines(finding.text)}")
             if finding.advice:
                 print(f"      {finding.advice}")
-    verdicts = ("Nothing needs a change.", "Not everything could be checked.", "Some settings need a change first.")
-    print(f"\n{verdicts[code]}")
 
 
 def _check_cluster(api: ApiClient, consul_info: dict[str, Any]) -> list[Finding]:

@@ -6,18 +6,20 @@ import math
 import random
 import time
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import IO, Any
 
 from agent.cluster.stale_reads import StaleReads
 from eventloop.offload import run_or_offload
 from eventloop.retries import pause_before_retry
-from gossip.consul import check_admission, client_tags, parse_server
+from gossip.consul import check_admission, client_tags, find_log_format, parse_server
 from gossip.core import LAN, LOCAL, EventKind, Member, MemberEvent, Status
 from gossip.driver import Event, Gossip, JoinError
 from gossip.options import PoolOptions
 from model.codec import Wire
 from model.errors import NO_SERVERS, RATE_LIMITED, RpcError
+from model.log_formats import check_receiver
 from model.metrics import METRICS
 from model.structs.base import Query
 from model.structs.coordinate import CoordinateVector
@@ -160,6 +162,8 @@ class Client:
         is_read = isinstance(args, Query)
         while True:
             address = self.router.pick(loop.time())
+            if address is not None and not is_read:
+                check_receiver(args, partial(self._find_log_format, address))
             try:
                 if address is None:
                     raise RpcError(NO_SERVERS)
@@ -176,6 +180,9 @@ class Client:
                     raise _to_rpc_error(error) from None
                 args = reset_index(args, error)
             await pause_before_retry(hold / 16 * random.random(), deadline - loop.time())
+
+    def _find_log_format(self, address: str) -> int | None:
+        return find_log_format(self.gossip.servers(), address)
 
     async def _stale_call(self, method: str, args: Query, finish: Finish | None) -> Any:
         """Make a read that any server may answer, or return the last reply when none can. Raises RpcError."""

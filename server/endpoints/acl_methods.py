@@ -30,13 +30,14 @@ from model.structs.acl import (
     ACLBindingRuleSetRequest,
 )
 from model.tables import Watch
-from server.acl.login.binding import POLICY, TEMPLATED_POLICY, check_rule
+from server.acl.login.binding import check_rule
 from server.acl.login.errors import InvalidRule, InvalidSettings
-from server.acl.login.oidc_settings import OIDC, find_newer_keys, hide_private_key
+from server.acl.login.oidc_settings import OIDC, hide_private_key
 from server.endpoints.acl_rules import check_logins_enabled, generate_id, is_uuid
 from server.endpoints.acl_tokens import HIDDEN_SECRET
 from server.endpoints.authorizer import authorizer
-from server.endpoints.context import Context, one_at_a_time, propose, read, require_current_servers, write
+from server.endpoints.context import Context, one_at_a_time, propose, read, write
+from server.endpoints.newer_fields import require_known_fields
 from server.state.acl import check_uuid
 
 _METHOD_NAME = re.compile(r"[A-Za-z0-9\-_]{1,128}", re.ASCII)
@@ -109,8 +110,7 @@ def _validate_method(context: Context, method: ACLAuthMethod) -> ACLAuthMethod:
         check_settings(method.type, method.config)
     except InvalidSettings as error:
         raise RpcError(f"Invalid Auth Method: {error}") from None
-    if method.type == OIDC and (newer := find_newer_keys(method.config)):
-        require_current_servers(context, f"auth methods with {', '.join(newer)}", 5)
+    require_known_fields(context, method)
     return method
 
 
@@ -179,8 +179,7 @@ async def set_rule(context: Context, args: ACLBindingRuleSetRequest) -> ACLBindi
         raise RpcError(f"Invalid Auth Method: {error}") from None
     except InvalidRule as error:
         raise RpcError(str(error)) from None
-    if rule.bind_type in (POLICY, TEMPLATED_POLICY):
-        require_current_servers(context, f'binding rules of type "{rule.bind_type}"', 2)
+    require_known_fields(context, rule)
     try:
         await propose(context, CommandType.ACL_BINDING_RULE, ACLBindingRuleBatchSetRequest(binding_rules=[rule]))
     except RpcError as error:

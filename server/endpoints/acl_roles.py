@@ -31,7 +31,8 @@ from server.endpoints.acl_rules import (
     normalize_service_identities,
 )
 from server.endpoints.authorizer import authorizer
-from server.endpoints.context import Context, one_at_a_time, propose, read, require_current_servers, write
+from server.endpoints.context import Context, one_at_a_time, propose, read, write
+from server.endpoints.newer_fields import require_known_fields
 from server.state.acl import check_uuid
 
 
@@ -108,8 +109,7 @@ async def set_role(context: Context, args: ACLRoleSetRequest) -> ACLRole:
     services = normalize_service_identities(role.service_identities, "role")
     nodes = normalize_node_identities(role.node_identities, "role")
     templated = templated_policies(role.templated_policies)
-    if templated:
-        require_current_servers(context, "templated policies", 2)
+    require_known_fields(context, role)
     role = msgspec.structs.replace(
         role,
         policies=normalize_links(role.policies, acl, "policy"),

@@ -44,7 +44,8 @@ from server.endpoints.acl_rules import (
     normalize_service_identities,
 )
 from server.endpoints.authorizer import Authorizer, authorizer
-from server.endpoints.context import Context, confirm_leadership, propose, read, require_current_servers, write
+from server.endpoints.context import Context, confirm_leadership, propose, read, write
+from server.endpoints.newer_fields import require_known_fields
 from server.state.acl import check_uuid, is_expired
 
 log = logging.getLogger("lictor.acl")
@@ -262,8 +263,7 @@ async def _store(context: Context, token: ACLToken) -> ACLToken | None:
             name = identity.service_name
             raise RpcError(f'Service identity "{name}" cannot specify a list of datacenters on a local token')
     templated = templated_policies(token.templated_policies)
-    if templated:
-        require_current_servers(context, "templated policies", 2)
+    require_known_fields(context, token)
     for policy in templated or ():
         if token.local and policy.datacenters:
             raise RpcError(f"Templated policy {policy.template_name} cannot have Datacenters on a local token")

@@ -12,7 +12,6 @@ from mesh.entry_rules import normalize_entry
 from mesh.extensions.builtin import Patch, PropertyOverride
 from mesh.extensions.rules import decode_arguments
 from model.errors import RpcError
-from model.structs.api_gateway import FileSystemCertificateConfigEntry
 from model.structs.config_entries import GlobalRateLimitConfigEntry, ProxyConfigEntry, ServiceConfigEntry
 from model.structs.config_rpc import (
     KINDS_TO_READ,
@@ -30,7 +29,7 @@ from model.structs.config_rpc import (
 from model.tables import Watch
 from model.weak_decode import format_errors
 from server.endpoints.authorizer import Authorizer, authorizer
-from server.endpoints.context import Context, confirm_leadership, read, require_current_servers, write
+from server.endpoints.context import Context, confirm_leadership, read, write
 from server.endpoints.entry_changes import write_entry
 from server.endpoints.entry_rights import can_read, require_read, require_write
 from server.endpoints.newer_fields import require_known_fields
@@ -46,11 +45,8 @@ async def apply(context: Context, args: ConfigEntryRequest) -> bool:
         raise RpcError("missing config entry")
     entry = normalize_entry(args.entry)
     require_write(authorizer(context, args.token), entry)
-    if isinstance(entry, FileSystemCertificateConfigEntry):
-        require_current_servers(context, "entries of the kind file-system-certificate", 2)
     require_known_fields(context, entry)
     if isinstance(entry, GlobalRateLimitConfigEntry):
-        require_current_servers(context, "entries of the kind rate-limit", 4)
         check_limit(context, args.token, entry)
     await check_overrides(entry)
     request = ConfigEntryRequest(op=args.op or "upsert", datacenter=args.datacenter or context.datacenter, entry=entry)

@@ -10,15 +10,15 @@ from model.commands import CommandType
 from model.structs.catalog import HealthCheck
 from model.structs.session import Session
 from model.structs.txn import TxnCheckOp, TxnOp, TxnRequest
-from server.endpoints.context import Context, propose, require_current_servers
+from server.endpoints.context import Context, propose
+from server.endpoints.newer_fields import require_known_fields
 
 TYPE = "session"
 
 
 def require_known_check(context: Context, check: HealthCheck) -> None:
     """Raise RpcError if a server here would drop the name of a check's session."""
-    if check.definition.session_name:
-        require_current_servers(context, f"checks of the type {TYPE}", 4)
+    require_known_fields(context, check)
 
 
 async def update_check(context: Context, check: HealthCheck, passes: bool) -> None:

@@ -7,17 +7,22 @@ nothing.
 
 import asyncio
 import io
+import logging
 from typing import IO, BinaryIO, cast
 
+from gossip.consul import LOG_FORMAT
 from model.errors import RpcError
 from model.goerrors import go_text
 from model.structs.operator import SnapshotRequest, SnapshotResponse
 from rpc.snapshot_stream import RESTORE, SAVE, spool
 from server.endpoints.authorizer import authorizer
-from server.endpoints.context import Context
-from server.fsm import restore_command
+from server.endpoints.context import Context, find_older_servers
+from server.fsm import Fsm, restore_command
 from server.raft.errors import RaftError
 from server.snapshot_archive import ArchiveError, ArchiveMeta, ArchiveServer, read_archive, write_archive
+from server.state import stash
+
+log = logging.getLogger("lictor.snapshot")
 
 CHUNK_TIMEOUT = 60.0
 """Seconds for each chunk of a restore to be committed."""
@@ -63,7 +68,7 @@ async def _save(context: Context, request: SnapshotRequest) -> tuple[SnapshotRes
         servers=[ArchiveServer(server.id, server.address, server.voter) for server in raft.servers],
         configuration_index=raft.configuration_index,
     )
-    write = context.fsm.export()
+    write = context.fsm.export_archive()
     saved = spool()
     try:
         await asyncio.to_thread(write_archive, cast(BinaryIO, saved), meta, write, context.now_nanoseconds() / 1e9)
@@ -76,20 +81,30 @@ async def _save(context: Context, request: SnapshotRequest) -> tuple[SnapshotRes
     return response, saved
 
 
-def _read_archive(context: Context, archive: IO[bytes]) -> tuple[int, bytes]:
-    """Return the archive's index and records, fully validated. Raises RpcError."""
+def _read_archive(context: Context, archive: IO[bytes], can_unstash: bool) -> tuple[int, bytes]:
+    """Return the archive's index and records, fully validated, with its stash in the tables. Raises RpcError."""
     try:
         meta, state = read_archive(cast(BinaryIO, archive))
     except ArchiveError as error:
         raise RpcError(str(error)) from None
     with state:
         records = state.read()
-    context.fsm.decode(io.BytesIO(records))
-    return meta.index, records
+    store, _ = context.fsm.decode(io.BytesIO(records))
+    recoveries = list(stash.unstash(store)) if can_unstash else []
+    if not recoveries:
+        return meta.index, records
+    for key, recovery in recoveries:
+        if recovery.lost_fields:
+            log.warning("%s", stash.describe_loss(key, recovery))
+    unstashed = io.BytesIO()
+    Fsm(store).export()(unstashed)
+    return meta.index, unstashed.getvalue()
 
 
 async def _restore(context: Context, archive: IO[bytes]) -> None:
-    index, records = await asyncio.to_thread(_read_archive, context, archive)
+    # Older servers may not read what the stash holds: then `server.leader.stash_recovery` waits for their upgrade.
+    can_unstash = not find_older_servers(context, LOG_FORMAT)
+    index, records = await asyncio.to_thread(_read_archive, context, archive, can_unstash)
     try:
         async with context.edits:  # What was validated against the old state must not be applied to the new one.
             await context.raft.propose(restore_command(index, records), CHUNK_TIMEOUT)

@@ -26,6 +26,7 @@ from server.leader.reaper import Reaper
 from server.leader.reconcile import BATCH_SIZE, Reconciler
 from server.leader.secondary_ca import SecondaryCa
 from server.leader.session_checks import SessionChecks
+from server.leader.stash_recovery import StashRecovery
 from server.raft.driver import RaftNode
 from server.raft.errors import RaftError
 
@@ -47,6 +48,7 @@ class LeaderTask(Protocol):
 LEADER_TASKS: dict[str, Callable[[Context], LeaderTask]] = {
     "housekeeping": Housekeeping,
     "removal of dead nodes": Reaper,
+    "recovery of stashed rows": StashRecovery,
     "autopilot": AutopilotLoop,
     "replication of access control": AclReplication,
     "replication of configuration": ConfigurationReplication,

@@ -6,7 +6,7 @@ import pytest
 
 from model.config_entry_input import parse_entry
 from model.errors import RpcError
-from server.endpoints.newer_fields import newer_fields
+from model.log_formats import newer_fields
 from tests.mesh.snapshot.world import World
 
 OKTA = {"Providers": [{"Name": "okta"}]}

@@ -23,8 +23,6 @@ _JWT_KEYS = (
     *("ExpirationLeeway", "NotBeforeLeeway", "ClockSkewLeeway"),
 )
 """Keys of the type `jwt`, which Go's client always sends, with empty values."""
-_NEWER_KEYS = ("OIDCClientAssertion", "OIDCClientUsePKCE", "OIDCLogoutURL", "OIDCPostLogoutRedirectURIs", *_JWT_KEYS)
-"""Keys for which servers before `LOG_FORMAT` 5 refuse all logins."""
 
 
 class OidcConfig(Wire, frozen=True):
@@ -135,12 +133,6 @@ def _read_client_credentials(config: OidcConfig) -> ClientAssertion | None:
     if assertion is None and not config.oidc_client_secret and not config.oidc_client_use_pkce:
         raise InvalidSettings("without 'OIDCClientUsePKCE', 'OIDCClientSecret' or 'OIDCClientAssertion' must be set")
     return read_assertion(assertion, config.oidc_discovery_url) if assertion is not None else None
-
-
-def find_newer_keys(config: dict[str, Any] | None) -> list[str]:
-    """Return the keys of settings that need `LOG_FORMAT` 5."""
-    present = {key.lower() for key in config or ()}
-    return [key for key in _NEWER_KEYS if key.lower() in present]
 
 
 def hide_private_key(value: Any, placeholder: str) -> Any:

@@ -114,3 +114,14 @@ def test_policies_that_cannot_be_read_are_named(tmp_path: Path) -> None:
         done = agent.cli("migrate", "check", "-token=root")
         assert done.returncode == 0, done.stdout
         assert "/v1/acl/polic" in agent.cli("migrate", "check", "-token=").stdout  # Nobody may look.
+
+
+def test_a_running_lictor_is_checked_for_the_return_to_consul(tmp_path: Path) -> None:
+    entry = {"Kind": "mesh", "HTTP": {"Incoming": {"RequestNormalization": {"MergeSlashes": True}}}}
+    with dev_agent(tmp_path) as agent:
+        assert agent.cli("migrate", "check", "-back").stdout == "Consul 1.16 supports all of this state.\n"
+        agent.json("PUT", "/v1/config", entry)
+        for flags, code in (((), 0), (("-back",), 2)):
+            done = agent.cli("migrate", "check", *flags)
+            assert done.returncode == code
+            assert "Change before you return to Consul\n  mesh/mesh: Consul drops HTTP.Incoming\n" in done.stdout

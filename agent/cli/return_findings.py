@@ -1,0 +1,95 @@
+"""Lists what would stop working if Consul 1.16 restored a snapshot. Pure."""
+
+from collections.abc import Iterator
+from typing import Any, BinaryIO
+
+from agent.cli.migration_findings import DIFFERS, MUST, Finding
+from mesh.documents.submissions import DOCUMENTS
+from model.codec import Wire, from_wire
+from model.commands import CommandType
+from model.consul_support import ENTRY_KINDS, RECORD_TYPES, find_unsupported
+from model.gojson import decode_json
+from model.structs.acl import ACLAuthMethod, ACLBindingRule, ACLRole, ACLToken
+from model.structs.catalog_rpc import RegisterRequest
+from model.structs.config_rpc import CONFIG_ENTRY_KINDS, ConfigEntryRequest, kind_of
+from model.structs.kv import DirEntry
+from model.structs.operator import AutopilotConfig, Retention, SystemMetadataEntry
+from server.endpoints.feature_gates import POLICY
+from server.fsm import read_records
+from server.state import stash
+from server.state.config_entries import entry_name
+from server.state.small_tables import RETENTION
+
+_ROW_TYPES: dict[int, tuple[type[Wire], str]] = {
+    CommandType.ACL_AUTH_METHOD: (ACLAuthMethod, "auth method {0.name}"),
+    CommandType.ACL_BINDING_RULE: (ACLBindingRule, "binding rule {0.id} of {0.auth_method}"),
+    CommandType.ACL_ROLE: (ACLRole, "role {0.name}"),
+    CommandType.ACL_TOKEN: (ACLToken, "token {0.accessor_id}"),
+    CommandType.AUTOPILOT: (AutopilotConfig, "autopilot"),
+    CommandType.KVS: (DirEntry, "key {0.key}"),
+}
+"""By the type of a record, its struct and its name in findings."""
+_RESTRICTION_ADVICE = "Consul may allow what lictor refuses. Replace the setting, or remove what it protects."
+_FATAL_ADVICE = "Do not restore this file in Consul. Save a new snapshot with lictor 0.7 or later."
+
+
+def check_snapshot(state: BinaryIO) -> Iterator[Finding]:
+    """Check the records of an archive. Raises ValueError for invalid ones."""
+    documents = 0
+    for kind, value in read_records(state)[1]:
+        if kind not in RECORD_TYPES:
+            yield Finding(MUST, f"record of type {kind}", "crashes Consul", _FATAL_ADVICE)
+        elif kind == CommandType.CONFIG_ENTRY:
+            yield from _check_entry(from_wire(ConfigEntryRequest, value).entry)
+        elif kind == CommandType.REGISTER:
+            yield from _check_registration(from_wire(RegisterRequest, value))
+        elif kind == CommandType.SYSTEM_METADATA:
+            metadata = from_wire(SystemMetadataEntry, value)
+            documents += metadata.key.startswith(DOCUMENTS)
+            yield from _check_metadata(metadata)
+        elif kind in _ROW_TYPES:
+            cls, name = _ROW_TYPES[kind]
+            row = from_wire(cls, value)
+            yield from _check_row(name.format(row), row)
+    if documents:
+        yield Finding(DIFFERS, "documents", f"Consul keeps the entries made from them, and ignores all {documents}")
+
+
+def _check_row(subject: str, row: Wire) -> Iterator[Finding]:
+    settings = find_unsupported(row)
+    for level, advice in ((MUST, _RESTRICTION_ADVICE), (DIFFERS, "")):
+        matching = [setting for setting in settings if setting.is_restriction == (level == MUST)]
+        if dropped := [setting.path for setting in matching if not setting.value]:
+            yield Finding(level, subject, f"Consul drops {', '.join(dropped)}", advice)
+        if values := [f'{setting.path} "{setting.value}"' for setting in matching if setting.value]:
+            yield Finding(level, subject, f"Consul does not support {', '.join(values)}", advice)
+
+
+def _check_entry(entry: Any) -> Iterator[Finding]:
+    subject = f"{kind_of(entry)}/{entry_name(entry)}"
+    if kind_of(entry) in ENTRY_KINDS:
+        yield from _check_row(subject, entry)
+    else:
+        yield Finding(MUST, subject, "this kind of entry crashes Consul", _FATAL_ADVICE)
+
+
+def _check_registration(registration: RegisterRequest) -> Iterator[Finding]:
+    if registration.service is not None:
+        yield from _check_row(f"service {registration.service.id} on {registration.node}", registration.service)
+    if registration.check is not None:
+        yield from _check_row(f"check {registration.check.check_id} on {registration.node}", registration.check)
+
+
+def _check_metadata(metadata: SystemMetadataEntry) -> Iterator[Finding]:
+    if metadata.key.startswith(stash.PREFIX):
+        subject = metadata.key.removeprefix(stash.PREFIX)
+        if subject.partition("/")[0] in CONFIG_ENTRY_KINDS.keys() - ENTRY_KINDS:
+            yield Finding(DIFFERS, subject, "Consul lacks this kind of entry, so it has no effect there")
+    elif metadata.key == POLICY:
+        yield Finding(DIFFERS, "feature gates", "have no effect in Consul")
+    elif metadata.key == RETENTION:
+        settings = decode_json(Retention, metadata.value.encode(), unknown="ignore")
+        if settings.key_history_bytes:
+            yield Finding(DIFFERS, "history of keys", "is not part of a snapshot, and Consul records none")
+        if settings.dead_node_timeout or settings.dead_service_timeout:
+            yield Finding(DIFFERS, "retention", "Consul ignores the timeouts for dead nodes and services")

@@ -1,0 +1,53 @@
+"""Keeps text that others wrote from controlling the terminal: names, check output and errors are shown as text.
+
+Everything that commands print passes `escape_output`, also into a pipe, which often ends at a terminal. Line breaks
+pass there, so text that belongs on one line needs `printable` as well. Raw values go to the stream's `buffer`.
+"""
+
+import re
+import sys
+from typing import Any, TextIO, cast
+
+_INVISIBLE = "\x7f-\x9f\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ud800-\udfff\ufeff"
+"""DEL and C1, bidirectional and other format controls, line separators, and bytes that were not UTF-8."""
+_IN_LINE = re.compile(f"[\x00-\x1f{_INVISIBLE}]")
+_IN_TEXT = re.compile(f"[\x00-\x08\x0b\x0c\x0e-\x1f{_INVISIBLE}]|\r(?!\n)")
+
+
+def _escape(match: re.Match[str]) -> str:
+    """Return a character's escape sequence. For those that JSON may contain, it means the same there."""
+    character = match[0]
+    return repr(character)[1:-1] if character < " " else f"\\u{ord(character):04x}"
+
+
+def printable(text: str) -> str:
+    """Return text for one line or cell, with all control characters escaped."""
+    return _IN_LINE.sub(_escape, text)
+
+
+def printable_lines(text: str) -> str:
+    """Return text with all control characters escaped, except line breaks and tabs."""
+    return _IN_TEXT.sub(_escape, text)
+
+
+def shorten(text: str, width: int) -> str:
+    """Return at most `width` characters; an ellipsis marks the cut."""
+    return text if len(text) <= width else f"{text[: width - 1]}…"
+
+
+class _EscapingStream:
+    def __init__(self, stream: TextIO) -> None:
+        self._stream = stream
+
+    def write(self, text: str) -> int:
+        self._stream.write(printable_lines(text))
+        return len(text)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._stream, name)
+
+
+def escape_output() -> None:
+    """Escape the control characters in all text that is written to standard output and standard error from now on."""
+    sys.stdout = cast(TextIO, _EscapingStream(sys.stdout))
+    sys.stderr = cast(TextIO, _EscapingStream(sys.stderr))

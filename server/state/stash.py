@@ -1,0 +1,150 @@
+"""Carries through Consul 1.16 what it cannot store, in system metadata, which it keeps without reading it.
+
+An archive has the entries of kinds that Consul lacks only in this stash. Entries, tokens, roles and binding rules from
+which Consul drops fields are in both places, and get the fields back unless they have been changed in the meantime.
+Applying the log never reads the stash: the leader turns it into ordinary records or commands, which mean the same to
+every release (docs/decisions/return-to-consul.md).
+"""
+
+import base64
+import itertools
+from collections.abc import Iterable, Iterator
+from typing import Any, NamedTuple
+
+import msgspec
+
+from model.codec import WireError, from_wire, pack_builtins, to_wire, unpack_builtins
+from model.commands import CommandType, Record
+from model.consul_support import ENTRY_KINDS, find_dropped, without_dropped
+from model.structs.acl import ACLBindingRule, ACLRole, ACLToken
+from model.structs.api_gateway import BoundAPIGatewayConfigEntry
+from model.structs.config_rpc import ConfigEntryRequest, kind_of
+from model.structs.operator import SystemMetadataEntry
+from model.tables import Table
+from server.state.config_entries import entry_name
+from server.state.store import Store
+
+PREFIX = "lictor/stash/"
+"""Of the keys, which go on with the kind of the row and its name or ID. A value is the row's record in base64."""
+_ACL_KINDS: dict[str, type[ACLToken | ACLRole | ACLBindingRule]] = {
+    "token": ACLToken,
+    "role": ACLRole,
+    "binding-rule": ACLBindingRule,
+}
+
+
+class Recovery(NamedTuple):
+    """What becomes of a stashed row: `row` is to be written, if anything is.
+
+    `lost_fields` stay dropped, because the row has been changed since.
+    """
+
+    row: Any = None
+    lost_fields: tuple[str, ...] = ()
+
+
+def archive_records(store: Store, records: dict[CommandType, Record]) -> dict[CommandType, Record]:
+    """Return the records of a store as an archive has them. Their rows are captured now, and read in a thread."""
+    entries, metadata = store.config_entries.rows, store.metadata.rows
+    captured = [table.snapshot() for table in (entries, store.acl.tokens, store.acl.roles, store.acl.rules)]
+    stashed = (_encode(row) for rows in captured for row in rows if _needs_stash(row))
+    restorable = (_for_consul(entry) for entry in entries.snapshot() if kind_of(entry) in ENTRY_KINDS)
+    replaced: dict[CommandType, Iterable[Any]] = {
+        CommandType.CONFIG_ENTRY: restorable,
+        CommandType.SYSTEM_METADATA: itertools.chain(metadata.snapshot(), stashed),
+    }
+    return records | {kind: records[kind]._replace(rows=rows.__iter__) for kind, rows in replaced.items()}
+
+
+def _is_entry(row: Any) -> bool:
+    return type(row) not in _ACL_KINDS.values()
+
+
+def _needs_stash(row: Any) -> bool:
+    if _is_entry(row) and (kind_of(row) not in ENTRY_KINDS or _for_consul(row) is not row):
+        return True
+    return bool(find_dropped(row))
+
+
+def _for_consul(entry: Any) -> Any:
+    """Return an entry without what Consul encodes otherwise: the keys of this map are structs there. Its leader
+    fills the map again.
+    """
+    if isinstance(entry, BoundAPIGatewayConfigEntry) and entry.services:
+        return msgspec.structs.replace(entry, services=None)
+    return entry
+
+
+def _encode(row: Any) -> SystemMetadataEntry:
+    if _is_entry(row):
+        name, row = f"{kind_of(row)}/{entry_name(row)}", ConfigEntryRequest(entry=row)
+    elif isinstance(row, ACLToken):  # The copy may outlive the token, so it has no secret.
+        name, row = f"token/{row.accessor_id}", msgspec.structs.replace(row, secret_id="")
+    else:
+        name = f"{'role' if isinstance(row, ACLRole) else 'binding-rule'}/{row.id}"
+    return SystemMetadataEntry(key=PREFIX + name, value=base64.b64encode(pack_builtins(to_wire(row))).decode())
+
+
+def _decode(stashed: SystemMetadataEntry) -> Any:
+    try:
+        value = unpack_builtins(base64.b64decode(stashed.value, validate=True))
+    except ValueError as error:
+        raise WireError(f"not a stashed row: {error}") from None
+    cls = _ACL_KINDS.get(stashed.key.removeprefix(PREFIX).partition("/")[0])
+    return from_wire(cls, value) if cls is not None else from_wire(ConfigEntryRequest, value).entry
+
+
+def list_stashed(store: Store) -> list[SystemMetadataEntry]:
+    """Return the rows of the stash."""
+    return [row for row in store.metadata.rows.rows() if row.key.startswith(PREFIX)]
+
+
+def _locate(store: Store, row: Any) -> tuple[Table[Any], Any]:
+    """Return the table of a row, and its key there."""
+    if isinstance(row, ACLToken):
+        return store.acl.tokens, row.accessor_id
+    if isinstance(row, ACLRole | ACLBindingRule):
+        return (store.acl.roles if isinstance(row, ACLRole) else store.acl.rules), row.id
+    return store.config_entries.rows, (kind_of(row), entry_name(row))
+
+
+def plan_recovery(store: Store, stashed: SystemMetadataEntry) -> Recovery:
+    """Compare a stashed row with the present one. Raises WireError for one that this release cannot read."""
+    row = _decode(stashed)
+    table, key = _locate(store, row)
+    present = table.get(key)
+    if present is None:
+        return Recovery(row if _is_entry(row) and kind_of(row) not in ENTRY_KINDS else None)
+    if isinstance(row, ACLToken):
+        row = msgspec.structs.replace(row, secret_id=present.secret_id)
+    if getattr(present, "status", None) != getattr(row, "status", None):
+        # A new status of a gateway or a route is the work of a leader, and no change by a user.
+        updated = msgspec.structs.replace(row, status=present.status, modify_index=present.modify_index, hash=0)
+        if without_dropped(updated) == msgspec.structs.replace(present, hash=0):
+            row = updated
+    if present.modify_index != row.modify_index:
+        return Recovery(lost_fields=tuple(path for path in find_dropped(row) if path not in find_dropped(present)))
+    return Recovery(row if row != present else None)
+
+
+def unstash(store: Store) -> Iterator[tuple[str, Recovery]]:
+    """Empty the stash of a store that is not in use, into its tables; yield each key and what became of its row.
+
+    Rows that this release cannot read stay in the stash.
+    """
+    for stashed in list_stashed(store):
+        try:
+            recovery = plan_recovery(store, stashed)
+        except WireError:
+            continue
+        if recovery.row is not None:
+            _locate(store, recovery.row)[0].put(recovery.row)
+        store.metadata.rows.delete(stashed.key)
+        store.journal.commit()
+        yield stashed.key, recovery
+
+
+def describe_loss(key: str, recovery: Recovery) -> str:
+    """Return the warning for a row whose fields do not come back."""
+    fields = ", ".join(recovery.lost_fields)
+    return f"{key.removeprefix(PREFIX)} has been changed since Consul dropped {fields}, which is not restored"
