@@ -32,9 +32,9 @@ def encode_key(key: bytes) -> str:
 
 
 def decode_key(text: str) -> bytes:
-    """Decode a base64 key. Raises KeyringError with Go's error for the position."""
+    """Decode a base64 key, skipping line ends as Go does. Raises KeyringError with Go's error for the position."""
     try:
-        return base64.b64decode(text, validate=True)
+        return base64.b64decode(text.replace("\n", "").replace("\r", ""), validate=True)
     except (binascii.Error, ValueError):
         raise KeyringError(f"illegal base64 data at input byte {find_invalid_byte(text)}") from None
 
@@ -43,7 +43,7 @@ def find_invalid_byte(text: str) -> int:
     """Return the position at which Go's decoder rejects a string that is not base64."""
     alphabet = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/"
     for position, character in enumerate(text):
-        if character not in alphabet:
+        if character not in alphabet and character not in "\r\n":
             return position
     return len(text) - len(text) % 4
 

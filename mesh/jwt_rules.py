@@ -3,8 +3,6 @@
 Source: error texts as recorded from Consul 1.16.
 """
 
-import base64
-import binascii
 from collections.abc import Iterable
 from urllib.parse import urlsplit
 
@@ -15,6 +13,7 @@ from mesh.header_rules import line_problem
 from mesh.number_rules import count_problem
 from model.durations import MILLISECOND, SECOND
 from model.errors import RpcError
+from model.gojson import decode_base64
 from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.intentions import IntentionJWTProvider, IntentionJWTRequirement
 from model.structs.jwt import (
@@ -112,8 +111,8 @@ def _check_local(keys: LocalJWKS) -> None:
     if bool(keys.jwks) == bool(keys.filename):
         raise RpcError("must specify exactly one of String or filename for local keyset")
     try:
-        base64.b64decode(keys.jwks, validate=True)
-    except (binascii.Error, ValueError):
+        decode_base64(keys.jwks)
+    except ValueError:
         raise RpcError("JWKS must be valid base64 encoded string") from None
 
 

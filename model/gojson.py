@@ -186,27 +186,34 @@ def free_form_to_json(value: Any) -> Any:
 # Reading
 
 
-def parse_json(raw: bytes) -> Any:
+def parse_json(raw: bytes, allow_trailing: bool = True) -> Any:
     """Decode JSON to builtins; raises JsonError with Go's text for invalid syntax and for nesting beyond
     MAX_DEPTH.
 
-    Text that is not UTF-8, and lone surrogates, become U+FFFD, as in Go.
+    Text that is not UTF-8, and lone surrogates, become U+FFFD, as in Go. With `allow_trailing`, whatever follows the
+    first value is ignored, as by Go's `Decoder`; `Unmarshal` refuses it.
     """
     charge(len(raw) / 64)
     try:
         value = msgspec.json.decode(raw)
     except msgspec.DecodeError as error:
-        first = _extract_first_value(raw, str(error)) or _replace_lone_surrogates(raw)
+        first = (_extract_first_value(raw, str(error)) if allow_trailing else None) or _replace_lone_surrogates(raw)
         if first is None:
             raise JsonError(_explain_syntax_error(raw, str(error))) from None
-        return parse_json(first)
+        return parse_json(first, allow_trailing)
     except RecursionError:
         raise JsonError("exceeded max depth") from None
     except UnicodeDecodeError:
-        return parse_json(raw.decode("utf-8", "replace").encode())
+        return parse_json(raw.decode("utf-8", "replace").encode(), allow_trailing)
     if value.__class__ in CONTAINERS and is_nested_deeper(value, MAX_DEPTH):
         raise JsonError("exceeded max depth")
     return value
+
+
+def match_fields(members: dict[str, Any], *names: str) -> dict[str, Any]:
+    """Return an object with the fields `names` spelled so. As in Go, case is ignored, and so is a null value."""
+    spellings = {name.lower(): name for name in names}
+    return {spellings.get(key.lower(), key): value for key, value in members.items() if value is not None}
 
 
 MAX_EXPLAINED = 16 << 10
@@ -480,15 +487,17 @@ def _to_float(value: int | float) -> float:
 
 
 def decode_base64(text: str) -> bytes:
-    """Decode a base64 string. Raises JsonError."""
+    """Decode base64 as Go does, which skips line ends. Raises JsonError."""
     import base64
     import binascii
 
-    raw = text.encode("utf-8", "surrogateescape")
+    raw = text.encode("utf-8", "replace")
     try:
         return base64.b64decode(raw.replace(b"\n", b"").replace(b"\r", b""), validate=True)
     except binascii.Error:
-        position = next((i for i, c in enumerate(raw) if not (chr(c).isalnum() or c in b"+/=") or c > 127), len(raw))
+        position = next(
+            (i for i, c in enumerate(raw) if not (chr(c).isalnum() or c in b"+/=\r\n") or c > 127), len(raw)
+        )
         raise JsonError(f"illegal base64 data at input byte {position}") from None
 
 

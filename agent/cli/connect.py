@@ -120,18 +120,19 @@ def get_ca_config(flags: Flags) -> int:
 
 def set_ca_config(flags: Flags) -> int:
     """Change the CA's configuration."""
-    from model.gojson import parse_json
+    from model.config_json import decode_text
+    from model.gojson import match_fields, parse_json
 
     if not flags["config-file"]:
         return fail("The -config-file flag is required")
     try:
-        body = parse_json(Path(flags["config-file"]).read_bytes())
+        body = parse_json(decode_text(Path(flags["config-file"]).read_bytes()).encode())
     except (OSError, ValueError) as error:
         return fail(f"Error reading config file: {go_text(error)}")
     if not isinstance(body, dict):
         return fail("Error reading config file: it must be an object with Provider and Config")
     if flags["force-without-cross-signing"]:
-        body["ForceWithoutCrossSigning"] = True
+        body = match_fields(body, "ForceWithoutCrossSigning") | {"ForceWithoutCrossSigning": True}
     ApiClient(flags).put("/v1/connect/ca/configuration", body)
     print("Configuration updated!")
     return 0

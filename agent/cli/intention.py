@@ -46,12 +46,15 @@ def create(flags: Flags) -> int:
 
 
 def _read_intention(name: str) -> dict[str, Any]:
-    from model.gojson import parse_json
+    from model.config_json import decode_text
+    from model.gojson import match_fields, parse_json
 
     try:
-        body = parse_json(Path(name).read_bytes())
+        body = parse_json(decode_text(Path(name).read_bytes()).encode())
     except (OSError, ValueError) as error:
         raise CommandError(f"Error parsing {name}: {go_text(error)}") from None
+    if isinstance(body, dict):
+        body = match_fields(body, "SourceName", "DestinationName", "SourceType", "Action", "Description", "Permissions")
     if not isinstance(body, dict) or not all(
         isinstance(body.get(key), str) and body[key] for key in ("SourceName", "DestinationName")
     ):

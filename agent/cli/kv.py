@@ -1,8 +1,8 @@
 """`kv`."""
 
 import base64
-import binascii
 import json
+import os
 import sys
 from pathlib import Path
 from typing import Any
@@ -13,6 +13,11 @@ from model.goerrors import go_text
 
 MAX_INPUT = 1 << 29
 """The maximum bytes read from a file or standard input."""
+_EXPORTED_FIELDS = (
+    *("key", "flags", "value", "namespace", "partition"),
+    *("createindex", "modifyindex", "lockindex", "session", "expirationtime"),
+)
+"""The fields of `kv export` and of the HTTP API's rows, in lower case."""
 
 
 def parse_key(flags: Flags, optional: bool = False) -> str:
@@ -97,7 +102,7 @@ def _read_data(text: str) -> bytes:
         except (OSError, ValueError) as error:
             raise CommandError(f"Error! Failed to read file: {go_text(error)}") from None
     else:
-        data = text.encode("utf-8", "surrogateescape")
+        data = os.fsencode(text)
     if len(data) > MAX_INPUT:
         raise CommandError(f"Error! The data is larger than {MAX_INPUT} bytes")
     return data
@@ -119,8 +124,11 @@ def put(flags: Flags) -> int:
         return fail("Error! Only one of -acquire and -release can be given")
     data = _read_data(flags.arguments[1]) if len(flags.arguments) == 2 else b""
     if flags["base64"]:
+        from model.config_json import decode_text
+        from model.gojson import decode_base64
+
         try:
-            data = base64.b64decode(data.strip(), validate=True)
+            data = decode_base64(decode_text(data).strip())
         except ValueError as error:
             return fail(f"Error! Cannot base 64 decode data: {error}")
     params: dict[str, Any] = {"flags": flags["flags"] or None, "ttl": flags["ttl"] and f"{flags['ttl']}ns"}
@@ -182,7 +190,7 @@ def import_(flags: Flags) -> int:
     if problem or not flags.arguments:
         return fail(f"Error! {problem or 'Missing DATA argument'}")
     try:
-        document = parse_json(decode_text(_read_data(flags.arguments[0])).encode())
+        document = parse_json(decode_text(_read_data(flags.arguments[0])).encode(), allow_trailing=False)
     except ValueError as error:
         return fail(f"Cannot unmarshal data: {error}")
     pairs = [_parse_import_entry(number, row, flags["prefix"]) for number, row in enumerate(_require_list(document))]
@@ -194,6 +202,8 @@ def import_(flags: Flags) -> int:
 
 
 def _require_list(document: Any) -> list[Any]:
+    if document is None:
+        return []
     if not isinstance(document, list):
         raise CommandError("Cannot unmarshal data: it must be a list of objects with key, flags and value")
     return document
@@ -201,10 +211,13 @@ def _require_list(document: Any) -> list[Any]:
 
 def _parse_import_entry(number: int, row: Any, prefix: str) -> tuple[str, int, bytes]:
     """Parse one key of an import, with its flags and value. Raises Problem."""
+    from model.gojson import decode_base64, match_fields
+
     error_prefix = f"Cannot unmarshal data: entry {number}"
     if not isinstance(row, dict):
         raise CommandError(f"{error_prefix} is not an object")
-    key, flags, value = row.get("key"), row.get("flags", 0), row.get("value", "") or ""
+    fields = match_fields(row, "key", "flags", "value")
+    key, flags, value = fields.get("key"), fields.get("flags", 0), fields.get("value", "")
     if not isinstance(key, str) or not key:
         raise CommandError(f"{error_prefix}: key must be a non-empty string")
     if not isinstance(flags, int) or isinstance(flags, bool) or not 0 <= flags < 1 << 64:
@@ -212,7 +225,9 @@ def _parse_import_entry(number: int, row: Any, prefix: str) -> tuple[str, int, b
     if not isinstance(value, str):
         raise CommandError(f"{error_prefix} ({key}): value must be a base64 string")
     try:
-        content = base64.b64decode(value, validate=True)
-    except (binascii.Error, ValueError) as error:
+        content = decode_base64(value)
+    except ValueError as error:
         raise CommandError(f"{error_prefix} ({key}): value is not base64: {error}") from None
+    if not content and (unknown := [name for name in fields if name.lower() not in _EXPORTED_FIELDS]):
+        print(f"Warning: entry {number} ({key}) has no value; its field {unknown[0]!r} is ignored.", file=sys.stderr)
     return (f"{prefix.rstrip('/')}/{key}" if prefix else key), flags, content

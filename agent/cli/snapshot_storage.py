@@ -63,7 +63,8 @@ def rotate(store: SnapshotStore, retain: int, snapshot_id: int) -> str:
         names = store.list_names() or []
     except (CloudError, OSError) as error:
         return describe_error(error)
-    problems, deadline = [], time.monotonic() + ROTATION_TIMEOUT
+    problems: list[str] = []
+    deadline = time.monotonic() + ROTATION_TIMEOUT
     for name in find_outdated(names, retain):
         if problems and time.monotonic() > deadline:
             break

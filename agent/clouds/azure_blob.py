@@ -15,6 +15,7 @@ from urllib.parse import quote, urlencode, urlsplit
 from agent.clouds.azure_account import request_token, select_cloud
 from agent.clouds.buckets import MAX_PAGES, TokenCache, check_endpoint, parse_xml, read_parts, send_to_store
 from agent.clouds.errors import CloudError
+from model.gojson import decode_base64
 
 API_VERSION = "2019-07-07"
 """The newest one that private clouds have, too."""
@@ -49,7 +50,7 @@ class AzureContainer:
         if settings.service_principal_secret and settings.account_key:
             raise CloudError("Azure's account_key cannot be combined with a service principal")
         try:
-            self._key = base64.b64decode(settings.account_key.strip(), validate=True)
+            self._key = decode_base64(settings.account_key.strip())
         except ValueError:
             raise CloudError("Azure's account_key is not in base64") from None
         cloud = select_cloud(settings.environment, env)

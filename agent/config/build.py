@@ -18,6 +18,7 @@ from agent.config.addresses import (
 )
 from agent.config.auto_config import merge_certificate_settings, read_auto_config
 from agent.config.ca import read_ca_config, read_ca_provider
+from agent.config.data_path import locate_data_dir
 from agent.config.gossip import read_gossip_config
 from agent.config.limits import read_limits as connection_limits
 from agent.config.limits import read_unix_sockets
@@ -61,7 +62,7 @@ def build_config(read: SettingsReader, dev: bool) -> Config:
         primary_datacenter=read.string("primary_datacenter").lower(),
         domain=_normalize_domain(read.string("domain", "consul.")),
         alt_domain=_normalize_domain(read.string("alt_domain")),
-        data_dir=read.string("data_dir"),
+        data_dir=locate_data_dir(read.string("data_dir")),
         dev=dev,
         server=server,
         bootstrap=read.flag("bootstrap") or (dev and server and not read.number("bootstrap_expect")),

@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import Any
 
 from agent.config.addresses import parse_address, parse_join_addresses
+from agent.config.data_path import locate_data_dir
 from agent.config.gossip_settings import GossipConfig
 from agent.config.settings import ConfigError
 from agent.config.settings_reader import SettingsReader
@@ -20,7 +21,7 @@ LAN_KEYRING, WAN_KEYRING = "serf/local.keyring", "serf/remote.keyring"
 def read_gossip_config(read: SettingsReader, dev: bool, server: bool, advertise: str) -> GossipConfig:
     """Read the settings of gossip; `advertise` is the address for other datacenters. Raises ConfigError."""
     key = _parse_key(read.string("encrypt"))
-    data_dir = None if dev or read.flag("disable_keyring_file") else read.string("data_dir") or None
+    data_dir = None if dev or read.flag("disable_keyring_file") else locate_data_dir(read.string("data_dir"))
     shared: dict[str, Any] = {
         "key": key,
         "verify_incoming": read.flag("encrypt_verify_incoming", True),

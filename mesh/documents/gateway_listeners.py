@@ -1,6 +1,5 @@
 """Translates the Gateways of the Gateway API, their certificates, and references across namespaces."""
 
-import base64
 from collections.abc import Mapping
 
 import msgspec
@@ -8,6 +7,7 @@ import msgspec
 from mesh.direct_response_rules import authorities_problem
 from mesh.documents.document import Document, Fields, Reference
 from mesh.documents.draft import Draft
+from model.gojson import decode_base64
 from model.structs.api_gateway import (
     APIGatewayConfigEntry,
     APIGatewayListener,
@@ -190,7 +190,7 @@ def read_certificate(
     values = {}
     for part in ("tls.crt", "tls.key"):
         try:
-            values[part] = (plain or {}).get(part) or base64.b64decode(data.get(part, ""), validate=True).decode()
+            values[part] = (plain or {}).get(part) or decode_base64(data.get(part, "")).decode()
         except ValueError:
             raise ValueError(f"{part} must be base64 of a string") from None
     return InlineCertificateConfigEntry(

@@ -1,6 +1,5 @@
 """Translates the HTTP routes of a VirtualService."""
 
-import base64
 import re
 from collections.abc import Iterable, Iterator, Set
 from typing import Any, NamedTuple
@@ -12,6 +11,7 @@ from mesh.documents.istio_matches import read_condition
 from mesh.documents.routing import Backend, Route
 from mesh.extensions.own import Cors
 from model.durations import format_duration
+from model.gojson import decode_base64
 from model.goregexp import RegexpError
 from model.structs.catalog import EnvoyExtension
 from model.structs.routing import (
@@ -104,7 +104,7 @@ def _read_direct_response(fields: Fields) -> HTTPDirectResponse:
     text = body.string("string") if body is not None else ""
     if body is not None and "bytes" in body:
         try:
-            text = base64.b64decode(body.string("bytes"), validate=True).decode()
+            text = decode_base64(body.string("bytes")).decode()
         except ValueError:
             raise body.refuse("bytes", "must be base64 of a string") from None
     return HTTPDirectResponse(status=fields.integer("status") or 0, body=text)

@@ -144,6 +144,7 @@ class SubprocessEngine:
             self._process = await asyncio.create_subprocess_exec(
                 sys.executable,
                 "-P",
+                *("-X", f"utf8={sys.flags.utf8_mode}"),  # Both processes must spell the data directory alike.
                 "-m",
                 "server.raft.process",
                 *map(str, numbers),

@@ -5,15 +5,13 @@ The bearer token holds a signed `sts:GetCallerIdentity` request, and inside its 
 who signed. Everything about them is checked first: they may go nowhere but to AWS, and ask nothing else.
 """
 
-import base64
-import binascii
 import re
 from typing import Any, NamedTuple
 from urllib.parse import parse_qsl, urlsplit
 from xml.etree import ElementTree
 
 from model.aws_regions import DOMAINS, REGION
-from model.gojson import JsonError, parse_json
+from model.gojson import JsonError, decode_base64, parse_json
 from server.acl.login.asking import HttpRequest, HttpResponse
 from server.acl.login.aws_settings import WILDCARD, AwsSettings
 from server.acl.login.errors import LoginRefused
@@ -126,8 +124,8 @@ def _decode_field(outer: dict[str, Any], name: str) -> bytes:
     if not isinstance(value, str):
         raise LoginRefused(f"invalid token: {name} is missing")
     try:
-        return base64.b64decode(value, validate=True)
-    except (binascii.Error, ValueError):
+        return decode_base64(value)
+    except ValueError:
         raise LoginRefused(f"invalid token: {name} is not base64") from None
 
 

@@ -1,0 +1,97 @@
+"""Commands and other readers accept the base64 and JSON that Go's decoders accept."""
+
+import base64
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from agent.cli.client import ApiClient
+from agent.cli.run import run
+from gossip.key_answers import decode_key
+from mesh import jwt_rules
+from model.structs.jwt import LocalJWKS
+
+VALUE = bytes(range(100))
+FLAT, WRAPPED = base64.b64encode(VALUE).decode(), base64.encodebytes(VALUE).decode()
+
+Requests = list[tuple[str, dict[str, Any], Any]]
+
+
+@pytest.fixture
+def requests(monkeypatch: pytest.MonkeyPatch) -> Requests:
+    """Path, parameters and body of the requests that commands would have sent."""
+    recorded: Requests = []
+
+    def call(_api: ApiClient, _method: str, path: str, params: dict[str, Any] | None = None, body: Any = None) -> bool:
+        recorded.append((path, {name: value for name, value in (params or {}).items() if value}, body))
+        return True
+
+    monkeypatch.setattr(ApiClient, "call", call)
+    return recorded
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("line_end", ["\n", "\r\n"])
+def test_put_accepts_base64_in_lines(line_end: str, encoding: str, requests: Requests, tmp_path: Path) -> None:
+    (tmp_path / "value").write_bytes(WRAPPED.replace("\n", line_end).encode(encoding))
+    assert run(["kv", "put", "-base64", "a", f"@{tmp_path / 'value'}"]) == 0
+    assert requests == [("/v1/kv/a", {}, VALUE)]
+
+
+def test_the_position_of_invalid_base64_counts_line_ends(
+    requests: Requests, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert run(["kv", "put", "-base64", "a", "AAAA\nAA!A"]) == 1
+    assert "illegal base64 data at input byte 7" in capsys.readouterr().err and not requests
+
+
+@pytest.mark.parametrize(
+    ("entry", "params", "value"),
+    [
+        ({"key": "a", "value": WRAPPED}, {}, VALUE),
+        ({"Key": "a", "Flags": 3, "Value": FLAT, "LockIndex": 0}, {"flags": 3}, VALUE),
+        ({"key": "a", "VALUE": FLAT, "flags": None}, {}, VALUE),
+        ({"key": "a", "value": "AAAA", "Value": FLAT, "VALUE": None}, {}, VALUE),
+        ({"Key": "a", "Value": None, "CreateIndex": 1}, {}, b""),
+    ],
+)
+def test_import_ignores_case_and_nulls(
+    entry: dict[str, Any], params: dict[str, int], value: bytes, requests: Requests, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert run(["kv", "import", json.dumps([entry])]) == 0
+    assert requests == [("/v1/kv/a", params, value)] and not capsys.readouterr().err
+
+
+@pytest.mark.parametrize("text", ['[{"key": "a"}]\n[{"key": "b"}]', '[{"key": "a", "value": false}]'])
+def test_import_refuses_what_it_would_have_to_drop(text: str, requests: Requests) -> None:
+    assert run(["kv", "import", text]) == 1 and not requests
+
+
+def test_import_of_null_writes_nothing(requests: Requests) -> None:
+    assert run(["kv", "import", "null"]) == 0 and not requests
+
+
+def test_import_warns_of_a_misspelled_value(requests: Requests, capsys: pytest.CaptureFixture[str]) -> None:
+    assert run(["kv", "import", '[{"key": "a", "val": "AAAA"}]']) == 0
+    assert "entry 0 (a) has no value; its field 'val' is ignored" in capsys.readouterr().err
+
+
+def test_an_intention_file_may_have_fields_in_any_case(requests: Requests, tmp_path: Path) -> None:
+    file = tmp_path / "intention.json"
+    file.write_text('{"sourceName": "a", "destinationname": "b", "action": "deny"}', "utf-8-sig")
+    assert run(["intention", "create", "-file", str(file)]) == 0
+    assert requests[0][2] == {"SourceType": "consul", "SourceName": "a", "DestinationName": "b", "Action": "deny"}
+
+
+def test_a_ca_configuration_may_begin_with_a_byte_order_mark(requests: Requests, tmp_path: Path) -> None:
+    file = tmp_path / "ca.json"
+    file.write_text('{"Provider": "consul", "forcewithoutcrosssigning": false}', "utf-16")
+    assert run(["connect", "ca", "set-config", f"-config-file={file}", "-force-without-cross-signing"]) == 0
+    assert requests[0][2] == {"Provider": "consul", "ForceWithoutCrossSigning": True}
+
+
+def test_keys_may_have_line_ends() -> None:
+    assert decode_key(WRAPPED) == VALUE
+    jwt_rules._check_local(LocalJWKS(jwks=WRAPPED))
