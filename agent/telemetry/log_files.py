@@ -2,126 +2,166 @@
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import logging.handlers
 import os
+import select
 import socket
+import stat
 import time
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from agent.telemetry.log_queue import QueuedHandler
+
 if TYPE_CHECKING:
     from agent.config.settings import LogFile
 
+LOG_FILE_MODE = 0o640
+_MIN_TIMESTAMP_DIGITS = 10
+"""Shorter numbers are part of other names: `consul-2.log` is the current file of another agent."""
 _SYSLOG_PATHS = ("/dev/log", "/var/run/syslog")
+_SYSLOG_SEVERITIES = {logging.CRITICAL: 2, logging.ERROR: 3, logging.WARNING: 4, logging.INFO: 6}
+_SYSLOG_DEBUG = 7
 
 
 class RotatingFile:
-    """A file `NAME-TIME.EXTENSION`; rotated when it is full or old; the oldest files are removed."""
+    """A file that is followed by a new one when it is full or old; the oldest files are removed.
 
-    def __init__(self, settings: LogFile, mode: int = 0o666) -> None:
+    Files are named `NAME-TIME.EXTENSION`. With `keeps_name`, the current one has the configured name instead, and is
+    renamed when it is rotated.
+    """
+
+    def __init__(self, settings: LogFile, mode: int, keeps_name: bool = False) -> None:
         """Open the first file, with these permissions as far as the umask allows. Raises OSError."""
         directory, name = os.path.split(settings.path)
         self._directory = Path(directory or ".")
         if not name and not directory:
             raise ValueError("log_file: the name is empty")
         if not name or Path(settings.path).is_dir():
-            self._directory, name = Path(settings.path), "consul-"
+            self._directory, name = Path(settings.path), "consul.log"
         stem, extension = os.path.splitext(name)
         self._stem = stem if stem.endswith("-") else f"{stem}-"
         self._extension = extension or ".log"
+        self._fixed_path = self._directory / name if keeps_name else None
         self._settings = settings
         self._mode = mode
         self._directory.mkdir(parents=True, exist_ok=True)
         self._open()
+        self._prune()
+
+    def _timestamped_path(self) -> Path:
+        return self._directory / f"{self._stem}{time.time_ns()}{self._extension}"
 
     def _open(self) -> None:
-        path = self._directory / f"{self._stem}{time.time_ns()}{self._extension}"
+        path = self._fixed_path or self._timestamped_path()
         self._file = open(path, "ab", buffering=0, opener=self._create)  # noqa: SIM115 (closed by close)
         self.path = path
-        self._size = 0
+        self._status = os.fstat(self._file.fileno())
+        # `/dev/stdout` must not be renamed, even if it leads to a regular file.
+        self._is_regular = stat.S_ISREG(self._status.st_mode) and self._directory != Path("/dev")
         self._opened = time.monotonic()
 
     def _create(self, path: str, flags: int) -> int:
         return os.open(path, flags, self._mode)
 
-    def write(self, line: bytes) -> None:
-        """Write a whole line, or raise OSError and leave none of it in the file."""
-        limit = self._settings.rotate_bytes
-        is_full = bool(limit) and self._size > 0 and self._size + len(line) > limit
-        is_old = time.monotonic() - self._opened >= self._settings.rotate_seconds
-        # A file that was deleted, perhaps to make room, would keep its space and take lines that cannot be read.
-        if is_full or is_old or not os.path.exists(self.path):
-            self._rotate()
+    def write(self, data: bytes) -> None:
+        """Write whole lines, or raise OSError and leave none of them in the file."""
+        if self._is_regular:
+            self._rotate_if_due(len(data))
         written = 0
         try:
-            while written < len(line):
-                written += self._file.write(line[written:] if written else line)
+            while written < len(data):
+                written += self._file.write(data[written:] if written else data)
         except OSError:
-            if written:
+            if written and self._is_regular:
                 self._file.truncate(self._file.tell() - written)
             raise
-        self._size += written
 
-    def _rotate(self) -> None:
+    def _rotate_if_due(self, length: int) -> None:
+        try:
+            status = os.stat(self.path)
+        except FileNotFoundError:
+            status = None
+        # A file that was deleted or moved away would keep its space, and take lines that are not looked for there.
+        if status is not None and os.path.samestat(status, self._status):
+            is_full = 0 < self._settings.rotate_bytes < status.st_size + length
+            is_old = time.monotonic() - self._opened >= self._settings.rotate_seconds
+            if not status.st_size or not (is_full or is_old):
+                return
+            if self._fixed_path is not None:
+                try:
+                    self._fixed_path.rename(self._timestamped_path())
+                except OSError:
+                    return  # Only the file is writable, not its directory: a long file is better than lost lines.
         previous = self._file
         self._open()
         previous.close()
+        self._prune()
+
+    def _prune(self) -> None:
+        """Remove the oldest files beyond the limit, as far as that is allowed."""
         max_files = self._settings.max_files
         if max_files == 0:
             return
         candidates = self._directory.glob(f"{_escape_glob(self._stem)}*{_escape_glob(self._extension)}")
-        older = sorted(path for path in candidates if path != self.path and self._is_log_file(path))
-        for path in older[: len(older) - max(max_files, 0)]:
-            path.unlink(missing_ok=True)
+        older = [path for path in candidates if path != self.path and self._is_log_file(path)]
+        for path in sorted(older, reverse=True)[max(max_files, 0) :]:
+            with contextlib.suppress(OSError):
+                path.unlink()
 
     def _is_log_file(self, path: Path) -> bool:
-        return path.name[len(self._stem) : len(path.name) - len(self._extension)].isdigit()
+        timestamp = path.name[len(self._stem) : len(path.name) - len(self._extension)]
+        return timestamp.isdigit() and len(timestamp) >= _MIN_TIMESTAMP_DIGITS
 
     def close(self) -> None:
         """Close the file."""
         self._file.close()
 
 
-class RotatingFileHandler(logging.Handler):
+class RotatingFileHandler(QueuedHandler):
     """Writes log lines to a `RotatingFile`."""
 
     def __init__(self, settings: LogFile) -> None:
         """Open the first file. Raises OSError."""
-        super().__init__()
-        self._file = RotatingFile(settings)
-
-    def emit(self, record: logging.LogRecord) -> None:
-        """Write a line; called by the logger, by any thread, but never concurrently."""
-        try:
-            self._file.write((self.format(record) + "\n").encode("utf-8", "backslashreplace"))
-        except Exception:
-            self.handleError(record)
-
-    def close(self) -> None:
-        """Close the file."""
-        self._file.close()
-        super().close()
+        file = RotatingFile(settings, LOG_FILE_MODE, keeps_name=True)
+        super().__init__("log_file", file, min(select.PIPE_BUF, settings.rotate_bytes or select.PIPE_BUF))
 
 
 def _escape_glob(text: str) -> str:
     return "".join(f"[{character}]" if character in "*?[" else character for character in text)
 
 
-class SyslogHandler(logging.handlers.SysLogHandler):
+class _SyslogOutput:
+    """The local syslog's socket. Each message is addressed anew, so a restarted syslog gets the next one."""
+
+    def __init__(self, path: str) -> None:
+        self._path = path
+        self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+
+    def write(self, data: bytes) -> None:
+        self._socket.sendto(data, self._path)
+
+    def close(self) -> None:
+        self._socket.close()
+
+
+class SyslogHandler(QueuedHandler):
     """Writes lines to the local syslog, as `consul[PID]: text`."""
 
     def __init__(self, facility: str) -> None:
-        """Connect. Raises OSError when the host has no syslog."""
+        """Raises OSError when the host has no syslog."""
         path = next((candidate for candidate in _SYSLOG_PATHS if Path(candidate).exists()), None)
         if path is None:
             raise OSError(f"Syslog setup error: there is no syslog at {' or '.join(_SYSLOG_PATHS)}")
-        super().__init__(path, self.facility_names[facility.lower()], socket.SOCK_DGRAM)
-        self.ident = f"consul[{os.getpid()}]: "
+        self._facility = logging.handlers.SysLogHandler.facility_names[facility.lower()]
+        super().__init__("syslog", _SyslogOutput(path), max_write=0)
 
-    def mapPriority(self, levelName: str) -> str:
-        """Return syslog's name of a level."""
-        return {"CRITICAL": "crit", "ERROR": "err", "WARNING": "warning", "INFO": "info"}.get(levelName, "debug")
+    def encode(self, record: logging.LogRecord) -> bytes:
+        """Return the datagram for a record."""
+        priority = self._facility * 8 + _SYSLOG_SEVERITIES.get(record.levelno, _SYSLOG_DEBUG)
+        return f"<{priority}>consul[{os.getpid()}]: {self.format(record)}\0".encode("utf-8", "backslashreplace")
 
 
 def create_handlers(settings: LogFile) -> list[logging.Handler]:

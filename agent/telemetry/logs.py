@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING
 
 from agent.telemetry.log_files import create_handlers
+from agent.telemetry.log_queue import QueuedHandler, StreamOutput
 
 if TYPE_CHECKING:  # Proxies use this module, too, and must not load an agent's settings.
     from agent.config.settings import LogFile
@@ -136,7 +137,8 @@ def configure_logging(level: str, as_json: bool = False, files: LogFile | None =
     if level.upper() not in LEVELS:
         raise ValueError(f"Invalid log level: {level}. Valid log levels are: TRACE, DEBUG, INFO, WARN, ERROR")
     formatter = JsonFormatter() if as_json else LineFormatter()
-    handlers = [logging.StreamHandler(sys.stdout), *(create_handlers(files) if files is not None else ())]
+    handlers = create_handlers(files) if files is not None else []
+    handlers.insert(0, QueuedHandler("stdout", StreamOutput(sys.stdout.fileno())))
     root = logging.getLogger("lictor")
     loop = logging.getLogger("asyncio")  # Logs the exceptions of tasks that nothing awaited.
     for logger in (root, loop):
@@ -151,6 +153,12 @@ def configure_logging(level: str, as_json: bool = False, files: LogFile | None =
     for handler in handlers:
         handler.addFilter(RateLimitFilter())
     set_level(level)
+
+
+def flush_logs() -> None:
+    """Wait until the queued lines are written, except to a destination that is stalled."""
+    for handler in logging.getLogger("lictor").handlers:
+        handler.flush()
 
 
 def set_level(level: str) -> None:

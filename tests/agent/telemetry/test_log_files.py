@@ -1,6 +1,7 @@
 """Log files that are rotated, and syslog."""
 
 import logging
+import os
 import socket
 from pathlib import Path
 
@@ -8,38 +9,75 @@ import pytest
 
 from agent.config.settings import LogFile
 from agent.telemetry import log_files
-from agent.telemetry.log_files import RotatingFileHandler, SyslogHandler, create_handlers
+from agent.telemetry.log_files import RotatingFile, RotatingFileHandler, SyslogHandler, create_handlers
 
 
 def _write(handler: logging.Handler, text: str) -> None:
     handler.handle(logging.LogRecord("lictor.x", logging.INFO, "", 0, text, None, None))
+    handler.flush()
 
 
 @pytest.mark.parametrize(
-    ("path", "begin", "end"),
-    [("app.log", "app-", ".log"), ("app", "app-", ".log"), ("app.txt", "app-", ".txt"), ("deep/", "consul-", ".log")],
+    ("path", "current", "rotated"),
+    [
+        ("app.log", "app.log", "app-*.log"),
+        ("app", "app", "app-*.log"),
+        ("app.txt", "app.txt", "app-*.txt"),
+        ("deep/", "deep/consul.log", "deep/consul-*.log"),
+    ],
 )
-def test_names_have_the_time_in_them(tmp_path: Path, path: str, begin: str, end: str) -> None:
-    handler = RotatingFileHandler(LogFile(path=f"{tmp_path}/{path}"))
-    _write(handler, "hello")
-    handler.close()
-    (found,) = [one for one in tmp_path.rglob("*") if one.is_file()]
-    assert found.name.startswith(begin) and found.name.endswith(end)
-    assert found.name[len(begin) : -len(end)].isdigit()
-    assert found.read_text() == "hello\n"
+def test_the_current_file_has_the_configured_name(tmp_path: Path, path: str, current: str, rotated: str) -> None:
+    for text in ("a", "b", "long line"):  # A restart continues the file.
+        handler = RotatingFileHandler(LogFile(path=f"{tmp_path}/{path}", rotate_bytes=10))
+        _write(handler, text)
+        handler.close()
+    assert (tmp_path / current).read_text() == "long line\n"
+    assert (tmp_path / current).stat().st_mode & 0o777 & ~0o640 == 0
+    assert [file.read_text() for file in tmp_path.glob(rotated)] == ["a\nb\n"]
 
 
-@pytest.mark.parametrize(("keep", "left"), [(0, 5), (2, 3), (-1, 1)])
-def test_a_full_file_is_followed_by_another_and_old_ones_go(tmp_path: Path, keep: int, left: int) -> None:
-    stranger = tmp_path / "app-notes.log"
-    stranger.write_text("not ours")
-    handler = RotatingFileHandler(LogFile(path=f"{tmp_path}/app.log", rotate_bytes=10, max_files=keep))
-    for number in range(5):
-        _write(handler, f"line {number}")
+@pytest.mark.parametrize("keeps_name", [True, False], ids=["log", "audit"])
+@pytest.mark.parametrize(("max_files", "kept"), [(0, 19), (2, 2), (15, 15), (30, 19), (-1, 0)])
+def test_rotation_keeps_the_newest_files(tmp_path: Path, keeps_name: bool, max_files: int, kept: int) -> None:
+    others = [tmp_path / "app-notes.log", tmp_path / "app-2.log"]
+    for other in others:
+        other.write_text("not ours")
+    file = RotatingFile(LogFile(path=f"{tmp_path}/app.log", rotate_bytes=1, max_files=max_files), 0o600, keeps_name)
+    for number in range(20):
+        file.write(b"%d" % number)
+    file.close()
+    older = sorted(set(tmp_path.iterdir()) - {file.path, *others})
+    assert [int(path.read_text()) for path in older] == list(range(19 - kept, 19))
+    assert all(other.exists() for other in others)
+
+
+def test_old_files_are_removed_at_the_start(tmp_path: Path) -> None:
+    for _ in range(5):
+        RotatingFile(LogFile(path=f"{tmp_path}/audit.json", max_files=2), 0o600).close()
+    assert len(list(tmp_path.iterdir())) == 3
+
+
+def test_a_file_that_logrotate_has_replaced_is_opened_again(tmp_path: Path) -> None:
+    path = tmp_path / "app.log"
+    handler = RotatingFileHandler(LogFile(path=str(path)))
+    _write(handler, "before")
+    path.rename(tmp_path / "app.log.1")
+    path.touch()
+    _write(handler, "after")
     handler.close()
-    found = sorted(path for path in tmp_path.glob("app-*.log") if path != stranger)
-    assert [path.read_text() for path in found] == [f"line {number}\n" for number in range(5)][-left:]
-    assert stranger.exists()
+    assert [file.read_text() for file in sorted(tmp_path.iterdir())] == ["after\n", "before\n"]
+
+
+def test_a_named_pipe_is_not_rotated(tmp_path: Path) -> None:
+    path = tmp_path / "pipe"
+    os.mkfifo(path)
+    with open(os.open(path, os.O_RDONLY | os.O_NONBLOCK), "rb", buffering=0) as reader:
+        handler = RotatingFileHandler(LogFile(path=str(path), rotate_bytes=1, rotate_seconds=0))
+        for text in ("a", "b"):
+            _write(handler, text)
+        handler.close()
+        assert reader.read(100) == b"a\nb\n"
+    assert list(tmp_path.iterdir()) == [path]
 
 
 def test_an_old_file_is_followed_by_another(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -71,3 +109,25 @@ def test_without_syslog_the_reason_is_said(monkeypatch: pytest.MonkeyPatch, tmp_
     monkeypatch.setattr(log_files, "_SYSLOG_PATHS", (str(tmp_path / "none"),))
     with pytest.raises(OSError, match="Syslog setup error"):
         SyslogHandler("LOCAL0")
+
+
+def test_lines_are_counted_while_syslog_is_away(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    path = tmp_path / "log"
+    path.touch()
+    monkeypatch.setattr(log_files, "_SYSLOG_PATHS", (str(path),))
+    handler = SyslogHandler("LOCAL0")
+    for _ in range(3):
+        _write(handler, "lost")
+    path.unlink()
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as daemon:
+        daemon.bind(str(path))
+        daemon.settimeout(60)
+        _write(handler, "back")
+        assert b"back" in daemon.recv(1000)
+    handler.close()
+    assert caplog.messages == [
+        "Cannot write the log, dropping lines: destination=syslog error=connection refused",
+        "Log lines were dropped: destination=syslog count=3",
+    ]
