@@ -20,12 +20,14 @@ from agent.config.settings import Config, ConfigError
 from agent.data_dir import DataDir
 from agent.gauges import count_initial_members
 from agent.http.early_ports import Ports
-from agent.process import raise_file_limit, remove_pid_file, write_pid_file
+from agent.process import remove_pid_file, write_pid_file
 from agent.security.auto_config import obtain_auto_config
 from agent.security.auto_encrypt import follow_roots
 from agent.security.tls_contexts import https_context
 from agent.systemd import SystemdNotifier
-from eventloop import memory
+from agent.telemetry.logs import flush_logs
+from eventloop import early_signals, memory
+from eventloop.open_files import raise_file_limit
 from eventloop.opening import CannotOpen
 from eventloop.watchdog import WATCHDOG
 from gossip.keyring import KeyringError
@@ -66,6 +68,7 @@ async def run_agent(config: Config, warnings: Iterable[str], argv: list[str], op
                 WATCHDOG.stop()
     except StartError as error:
         log.error("%s", error)
+        flush_logs()
         print(f"==> {error}", flush=True)
         return 1
 
@@ -141,6 +144,7 @@ async def _start_parts(agent: Agent, stack: contextlib.AsyncExitStack, systemd: 
     stack.callback(agent.all_proxies.close)
     stop_at_exit(agent.tasks.close)
     _start_tasks(agent, systemd)
+    _install_reload_handler(agent, systemd)
 
 
 async def _stop_safely(stop: Callable[[], Awaitable[None]]) -> None:
@@ -259,17 +263,26 @@ async def _reload(agent: Agent, systemd: SystemdNotifier) -> None:
 
 def _install_signal_handlers(agent: Agent, systemd: SystemdNotifier) -> None:
     loop = asyncio.get_running_loop()
-    for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
+    for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, _on_signal, agent, number, systemd)
     loop.add_signal_handler(signal.SIGUSR1, agent.telemetry.dump)
+
+
+def _install_reload_handler(agent: Agent, systemd: SystemdNotifier) -> None:
+    """Handle SIGHUP, including one that was held during the start: the files may have changed after they were read."""
+    asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, _on_signal, agent, signal.SIGHUP, systemd)
+    if early_signals.take(signal.SIGHUP):
+        _on_signal(agent, signal.SIGHUP, systemd)
 
 
 def _on_signal(agent: Agent, number: signal.Signals, systemd: SystemdNotifier) -> None:
     log.info("Caught: signal=%s", number.name)
     config = agent.config
     if number == signal.SIGHUP:
-        agent.tasks.run("reloading the configuration", _reload(agent, systemd))
+        if not agent.shutdown_signal.is_requested:
+            agent.tasks.run("reloading the configuration", _reload(agent, systemd))
     elif agent.shutdown_signal.is_requested:
+        flush_logs()
         os._exit(1)  # The second signal stops immediately.
     else:
         leaves_cluster = config.leave_on_terminate if number == signal.SIGTERM else not config.skip_leave_on_interrupt

@@ -1,30 +1,10 @@
-"""Settings of the agent's process: the limit on open files, garbage collection, the PID file."""
+"""Settings of the agent's process: garbage collection, the PID file."""
 
 import gc
-import logging
 import os
-import resource
 from pathlib import Path
 
 from model.goerrors import go_text
-
-log = logging.getLogger("lictor.agent")
-
-
-def raise_file_limit() -> int:
-    """Raise the soft limit on open files to the hard one, as Go programs do; returns the resulting limit.
-
-    Every connection needs a file descriptor, and Linux allows 1,024 by default, for programs that use select().
-    """
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if soft == hard:
-        return soft
-    try:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-    except (OSError, ValueError) as error:
-        log.warning("cannot raise the limit on open files: limit=%d error=%s", soft, error)
-        return soft
-    return hard
 
 
 def disable_garbage_collection() -> None:

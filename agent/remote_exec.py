@@ -10,12 +10,11 @@ import base64
 import contextlib
 import json
 import logging
-import os
-import signal
 import tempfile
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, NamedTuple
 
+from eventloop.programs import run_program
 from model.codec import Wire
 from model.errors import RpcError
 from model.structs.kv import DirEntry, KeyRequest, KVSRequest
@@ -158,25 +157,13 @@ class RemoteExec:
                 file.flush()
                 words = ["/bin/sh", file.name]
             log.info("running a remote command: session=%s", announcement.session)
-            process = await asyncio.create_subprocess_exec(
-                *words,
-                stdin=asyncio.subprocess.DEVNULL,
-                stdout=asyncio.subprocess.PIPE,
-                stderr=asyncio.subprocess.STDOUT,
-                start_new_session=True,  # Its own process group, so that child processes can be killed, too.
-            )
-            try:
-                assert process.stdout is not None
+            async with run_program(words) as program:
                 number, has_caller = 0, True
-                async for chunk in read_chunks(process.stdout):
+                async for chunk in read_chunks(program.output):
                     # The command continues without its caller: half of its work may be worse than all of it.
                     has_caller = has_caller and await self._write_output(announcement, f"out/{number:05x}", chunk)
                     number += 1
-                return await process.wait()
-            finally:
-                if process.returncode is None:
-                    with contextlib.suppress(ProcessLookupError):
-                        os.killpg(process.pid, signal.SIGKILL)
+                return await program.wait()
 
 
 async def read_chunks(source: asyncio.StreamReader) -> AsyncIterator[bytes]:

@@ -6,7 +6,7 @@ import os
 import socket
 from typing import Any
 
-from http_client.connection import resolve_host
+from eventloop.resolver import resolve_host
 
 
 async def connect(address: str, port: int) -> socket.socket:

@@ -7,7 +7,11 @@
     task_group thousands of tasks that begin and end together
     watchdog   reports code that blocks the loop
     memory     garbage collection, and the release of large lists
-    open_files refuses clients before the agent runs out of file descriptors
+    open_files raises the limit on file descriptors, and refuses clients before the agent runs out of them
+    threads    threads for calls that may block for long, and which nothing else waits for
+    resolver   looks up host names, each independently of the others
+    programs   runs script checks, watch handlers and remote commands
+    early_signals holds signals until the loop handles them
     supervisor restarts background work after a failure
     tasks      background tasks whose failures are always logged
 

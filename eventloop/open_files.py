@@ -1,4 +1,4 @@
-"""Refuse clients before the agent runs out of file descriptors.
+"""Raise the limit on file descriptors, and refuse clients before the agent runs out of them.
 
 The system gives each new file the lowest free number. So a connection's own number says how full the table is at least,
 and nothing has to be counted. Snapshots, calls to other servers and peers that reconnect need files at any time.
@@ -18,6 +18,26 @@ RESERVED: Final = 256
 """Files that clients leave alone; a quarter of the table where that is less."""
 _LOG_INTERVAL: Final = 10.0
 _said = float("-inf")
+initial_limits: tuple[int, int] | None = None
+"""The limits that the process was started with, if it has raised them. Other programs get these."""
+
+
+def raise_file_limit() -> int:
+    """Raise the soft limit on open files to the hard one, as Go programs do; returns the resulting limit.
+
+    Every connection needs a file descriptor, and Linux allows 1,024 by default, for programs that use select().
+    """
+    global initial_limits
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if soft == hard:
+        return soft
+    try:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+    except (OSError, ValueError) as error:
+        log.warning("cannot raise the limit on open files: limit=%d error=%s", soft, error)
+        return soft
+    initial_limits = soft, hard
+    return hard
 
 
 def is_short(transport: asyncio.BaseTransport, share: float = 1.0) -> bool:

@@ -3,6 +3,7 @@
 import asyncio
 import socket
 
+from eventloop.resolver import resolve_host
 from model.goerrors import dial_text, format_address, lookup_text
 
 MAX_READ = 65536
@@ -44,7 +45,7 @@ async def resolve(target: str, port: int) -> list[tuple[str, int]]:
     if not host:
         raise OSError("lookup : no such host")
     try:
-        infos = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
-    except (UnicodeError, socket.gaierror) as error:
+        infos = await resolve_host(host, port)
+    except socket.gaierror as error:
         raise OSError(lookup_text(host, error)) from None
     return list(dict.fromkeys((str(info[4][0]), int(info[4][1])) for info in infos))

@@ -7,8 +7,7 @@ import socket
 import ssl
 from typing import Any, cast
 
-from aiohappyeyeballs import start_connection
-
+from eventloop.resolver import connection_target, resolve_host
 from http_client.keepalive import enable_keepalive
 from http_client.proxies import is_address
 from http_client.request import Route, Tls
@@ -23,8 +22,8 @@ MAX_READ = 16 << 10
 """Bytes that one read returns: each may be a chunk of its own, and parsing many of them blocks the event loop."""
 TLS_SHUTDOWN_TIMEOUT = 1.0
 """Seconds that a server has to close TLS."""
-NEXT_ADDRESS_DELAY = 0.25
-"""Seconds until a name's next address is tried in parallel with the one before."""
+DESCRIBE_TIMEOUT = 0.1
+"""Seconds for looking up a name only to describe an error."""
 
 
 class Connection(asyncio.Protocol):
@@ -156,29 +155,6 @@ def _default_tls() -> Tls:
     return Tls(trusting_context())
 
 
-async def connection_target(host: str, port: int) -> dict[str, Any]:
-    """Return the arguments of `create_connection` and `open_connection` for a host, with its first reachable address.
-
-    Python tries one after the other, and waits for each as long as the system does. Raises OSError.
-    """
-    if is_address(host):
-        return {"host": host, "port": port}
-    addresses = await resolve_host(host, port)
-    if len(addresses) == 1:
-        return {"host": str(addresses[0][4][0]), "port": port}
-    return {"sock": await start_connection(addresses, happy_eyeballs_delay=NEXT_ADDRESS_DELAY, interleave=1)}
-
-
-async def resolve_host(
-    host: str, port: int, kind: socket.SocketKind = socket.SOCK_STREAM
-) -> list[tuple[int, int, int, str, Any]]:
-    """Return the addresses of a host, as `getaddrinfo` does. Raises OSError."""
-    try:
-        return list(await asyncio.get_running_loop().getaddrinfo(host, port, type=kind))
-    except UnicodeError:  # Python refuses invalid host names with an error of its own.
-        raise socket.gaierror(socket.EAI_NONAME, "Name or service not known") from None
-
-
 async def _dial(host: str, port: int, tls: Tls | None, timeout: float | None) -> Connection:
     """Connect to a host. Raises ExchangeError."""
     tls_options: dict[str, Any] = {}
@@ -204,5 +180,6 @@ async def describe_address(host: str, port: int, error: BaseException) -> str:
     """Return the address of a failed connection: Go's errors have the address, not the name."""
     if not isinstance(error, socket.gaierror) and not is_address(host):
         with contextlib.suppress(OSError):
-            host = str((await resolve_host(host, port))[0][4][0])
+            async with asyncio.timeout(DESCRIBE_TIMEOUT):
+                host = str((await resolve_host(host, port))[0][4][0])
     return format_address(host, port)

@@ -4,6 +4,7 @@ import asyncio
 import ssl
 from collections.abc import Awaitable, Callable
 
+from eventloop.resolver import connection_target
 from model.goerrors import dial_text, tls_text
 from rpc.security import RPC_PROTOCOL, SNAPSHOT_PROTOCOL, Security
 from rpc.tls import TlsProtocol
@@ -86,7 +87,7 @@ class Dialer:
         host, port = _split_address(address)
         try:
             async with asyncio.timeout(seconds):
-                return await asyncio.open_connection(host, port, local_addr=self.source)
+                return await asyncio.open_connection(**await connection_target(host, port, self.source))
         except TimeoutError:
             raise ConnectionRefusedError(f"dial tcp {address}: i/o timeout") from None
         except OSError as error:
@@ -121,8 +122,7 @@ async def dial_tls(
         async with asyncio.timeout(seconds):
             _, protocol = await loop.create_connection(
                 lambda: TlsProtocol(context, stream_protocol, False, name, handshake_timeout, preamble=first),
-                *(host, port),
-                local_addr=source,
+                **await connection_target(host, port, source),
             )
             try:
                 await protocol.ready

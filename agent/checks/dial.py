@@ -4,7 +4,8 @@ import asyncio
 import ssl
 from typing import Any
 
-from http_client.connection import Connection, connection_target, describe_address
+from eventloop.resolver import connection_target
+from http_client.connection import Connection, describe_address
 from model.goerrors import dial_text, parse_endpoint
 from rpc.contexts import tls_name
 

@@ -5,7 +5,7 @@ import socket
 
 from agent.checks.probe import ProbeContext, Result, probe_timeout
 from agent.checks.thresholds import CRITICAL, PASSING
-from http_client.connection import resolve_host
+from eventloop.resolver import resolve_host
 from model.goerrors import dial_text, io_text, parse_endpoint
 from model.structs.catalog import CheckType
 
@@ -19,7 +19,8 @@ async def probe_udp(check: CheckType, tools: ProbeContext) -> Result:
     except ValueError as error:
         return CRITICAL, f"dial udp: {error}"
     try:
-        family, *_, address = (await resolve_host(host, port, socket.SOCK_DGRAM))[0]
+        async with asyncio.timeout(probe_timeout(check)):
+            family, *_, address = (await resolve_host(host, port, socket.SOCK_DGRAM))[0]
     except OSError as error:
         return CRITICAL, dial_text("udp", check.udp, error)
     with socket.socket(family, socket.SOCK_DGRAM) as client:

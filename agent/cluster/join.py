@@ -4,6 +4,7 @@ import asyncio
 import logging
 import random
 from collections.abc import Awaitable, Callable, Container, Iterable, Iterator
+from functools import partial
 from typing import NamedTuple
 
 from agent.clouds import auto_join
@@ -11,6 +12,7 @@ from agent.clouds.auto_join import is_provider_query
 from agent.clouds.errors import CloudError
 from agent.config.gossip_settings import GossipConfig
 from agent.config.settings import Config
+from eventloop.threads import run_detached
 from gossip.addresses import split_target
 from gossip.consul import parse_server
 from gossip.core import Member, Status
@@ -138,8 +140,8 @@ async def discover_addresses(pool: str, places: list[str]) -> list[str]:
             resolved.append(address)
             continue
         try:
-            addresses = await asyncio.to_thread(auto_join.find_addresses, address)
-        except CloudError as error:
+            addresses = await run_detached(partial(auto_join.find_addresses, address))
+        except (CloudError, OSError) as error:
             log.error("Cannot discover address: cluster=%s error=%s", pool, error)
             continue
         log.info("Discovered servers: cluster=%s servers=%s", pool, " ".join(addresses) or "none")

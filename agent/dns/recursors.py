@@ -3,10 +3,12 @@
 import asyncio
 import logging
 import random
+import socket
 import struct
 
 from agent.config.settings import Config
 from agent.dns.wire import AAAA, REFUSED, SERVFAIL, A, Labels, Malformed, Record, parse_addresses
+from eventloop.resolver import connection_target, resolve_host
 
 log = logging.getLogger("lictor.agent.dns")
 
@@ -82,7 +84,7 @@ async def _exchange(recursor: str, packet: bytes, seconds: float, udp: bool) -> 
     host, port_number = split_address(recursor)
     async with asyncio.timeout(seconds):
         if not udp:
-            reader, writer = await asyncio.open_connection(host, port_number)
+            reader, writer = await asyncio.open_connection(**await connection_target(host, port_number))
             try:
                 writer.write(len(packet).to_bytes(2, "big") + packet)
                 return await reader.readexactly(int.from_bytes(await reader.readexactly(2), "big"))
@@ -100,7 +102,8 @@ async def _exchange(recursor: str, packet: bytes, seconds: float, udp: bool) -> 
                 if not response.done():
                     response.set_exception(exc)
 
-        transport, _ = await loop.create_datagram_endpoint(_Client, remote_addr=(host, port_number))
+        address = (await resolve_host(host, port_number, socket.SOCK_DGRAM))[0][4]
+        transport, _ = await loop.create_datagram_endpoint(_Client, remote_addr=address[:2])
         try:
             transport.sendto(packet)
             return await response

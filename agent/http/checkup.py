@@ -21,6 +21,7 @@ from agent.config.version import VERSION
 from agent.http.context import AgentContext
 from agent.http.described import Operation
 from agent.http.routing import ApiRequest, route
+from eventloop.resolver import resolve_host
 from gossip.consul import parse_server, read_release
 from gossip.core import Member, Status
 from model.errors import RpcError
@@ -37,8 +38,6 @@ ANSWER = {
     "Healthy": bool,
     "Findings": [{"Result": str, "Subject": str, "Text": str, "Advice": str}],
 }
-_lookups: dict[str, asyncio.Future[str]] = {}
-"""Running look-ups of the host's resolver by name: one that hangs holds a single thread."""
 _turn: asyncio.Semaphore | None = None
 
 
@@ -164,21 +163,12 @@ async def _call_server(agent: AgentContext, member: Member) -> float | str | Non
 
 async def _resolve(name: str) -> str:
     """Return why programs on this host cannot resolve a name; "" when they can."""
-    lookup = _lookups.get(name)
-    if lookup is None:
-        lookup = _lookups[name] = asyncio.ensure_future(_look_up(name))
-        lookup.add_done_callback(lambda _: _lookups.pop(name, None))
     try:
         async with asyncio.timeout(PROBE_TIMEOUT):
-            return await asyncio.shield(lookup)
+            await resolve_host(name, 0)
     except TimeoutError:
         return "the resolver does not respond"
-
-
-async def _look_up(name: str) -> str:
-    try:
-        await asyncio.get_running_loop().getaddrinfo(name, None)
-    except (OSError, UnicodeError) as error:
+    except OSError as error:
         return lookup_text(name, error)
     return ""
 

@@ -6,10 +6,11 @@ import logging
 from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
-from functools import cached_property
+from functools import cached_property, partial
 
 from agent.services.file_updates import FileUpdate, apply_updates
 from agent.services.registration_store import RegistrationStore
+from eventloop.threads import run_detached
 from model.durable import StorageError
 from model.goerrors import system_text
 from model.structs.catalog import CheckType, HealthCheck, NodeService
@@ -115,7 +116,10 @@ class ChangeQueue:
         try:
             while self._waiting:
                 updates = self._plan_batch()
-                errors = await asyncio.to_thread(apply_updates, updates)
+                try:
+                    errors = await run_detached(partial(apply_updates, updates))
+                except OSError:  # No thread can be started.
+                    errors = apply_updates(updates)
                 batch, self._batch = self._batch, []
                 for (change, done), error in zip(batch, errors, strict=True):
                     with _forward_errors(done):

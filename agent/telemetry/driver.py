@@ -6,6 +6,7 @@ import socket
 import sys
 import time
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any
 
 from agent.config.settings import Telemetry
@@ -18,8 +19,11 @@ from agent.telemetry.formats import (
     format_statsd,
     pack_datagrams,
 )
+from agent.telemetry.log_queue import StreamOutput
 from agent.telemetry.process_gauges import update_process_gauges
+from eventloop.resolver import connection_target, resolve_host
 from eventloop.tasks import Tasks
+from eventloop.threads import run_detached
 from model.gojson import encode_json
 from model.metrics import INTERVAL, METRICS, Interval, Metrics
 from rpc.streams import send
@@ -54,6 +58,7 @@ class TelemetryDriver:
         self._last_interval: Interval | None = None
         self._unsubscribers = [registry.on_roll(sources), registry.on_roll(update_process_gauges)]
         self._stream_count = 0
+        self._dump: asyncio.Future[None] | None = None
 
     async def start(self) -> None:
         """Start the tasks. Raises TelemetryError when statsite is unreachable and retries are disabled."""
@@ -102,8 +107,10 @@ class TelemetryDriver:
         return text.encode("utf-8", "replace")
 
     def dump(self) -> None:
-        """Write the last finished interval to standard error."""
-        print(format_dump(self._registry.latest_interval(), self.naming), file=sys.stderr, flush=True)
+        """Write the last finished interval to standard error, without waiting for its reader."""
+        if self._dump is None or self._dump.done():
+            text = f"{format_dump(self._registry.latest_interval(), self.naming)}\n".encode("utf-8", "replace")
+            self._dump = run_detached(partial(StreamOutput(sys.stderr.fileno()).write, text))
 
     def can_stream(self) -> bool:
         """Return whether another client may stream metrics."""
@@ -182,12 +189,12 @@ class TelemetryDriver:
 
 async def _open_datagram_socket(address: str) -> socket.socket:
     """Open a non-blocking socket to `host:port` or `unix:///path`. Raises OSError."""
-    family, path = socket.AF_UNIX, address.removeprefix("unix://")
+    family: int = socket.AF_UNIX
+    path = address.removeprefix("unix://")
     target: Any = path
     if path == address:
         host, _, port = address.rpartition(":")
-        loop = asyncio.get_running_loop()
-        infos = await loop.getaddrinfo(host.strip("[]") or "127.0.0.1", int(port), type=socket.SOCK_DGRAM)
+        infos = await resolve_host(host.strip("[]") or "127.0.0.1", int(port), socket.SOCK_DGRAM)
         family, target = infos[0][0], infos[0][4]
     client = socket.socket(family, socket.SOCK_DGRAM)
     try:
@@ -203,5 +210,5 @@ async def _connect(address: str) -> asyncio.StreamWriter:
     """Connect to `host:port`. Raises OSError."""
     host, _, port = address.rpartition(":")
     async with asyncio.timeout(CONNECT_TIMEOUT):
-        _, writer = await asyncio.open_connection(host.strip("[]") or "127.0.0.1", int(port))
+        _, writer = await asyncio.open_connection(**await connection_target(host.strip("[]") or "127.0.0.1", int(port)))
     return writer

@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 import json
 import logging
-import os
 import signal
 from collections.abc import Awaitable, Callable
 from typing import Any
@@ -13,6 +12,7 @@ from urllib.parse import quote, urlencode
 from agent.config.definitions.watch_types import next_index
 from agent.config.definitions.watches import HttpHandler, ScriptHandler, WatchDefinition, parse_watch
 from agent.config.urls import strip_credentials
+from eventloop.programs import Program, run_program
 from http_client.client import send
 from http_client.request import Request, Tls
 from http_client.response import ExchangeError
@@ -118,28 +118,17 @@ async def run_handler(watch: WatchDefinition, data: bytes, index: int) -> None:
 
 async def _run_script(handler: ScriptHandler, data: bytes, index: int) -> None:
     words = ["/bin/sh", "-c", handler.command[0]] if handler.shell else list(handler.command)
-    process = await asyncio.create_subprocess_exec(
-        *words,
-        stdin=asyncio.subprocess.PIPE,
-        stdout=asyncio.subprocess.PIPE,
-        stderr=asyncio.subprocess.STDOUT,
-        env={**os.environ, "CONSUL_INDEX": str(index)},
-        start_new_session=True,
-    )
-    assert process.stdin is not None
-    assert process.stdout is not None
-    feed_task = asyncio.get_running_loop().create_task(_feed(process.stdin, data))
-    try:
-        output, dropped = bytearray(), 0
-        while chunk := await process.stdout.read(65536):
-            room = MAX_OUTPUT - len(output)
-            output += chunk[:room]
-            dropped += max(0, len(chunk) - max(room, 0))
-        code = await process.wait()
-    finally:
-        feed_task.cancel()
-        if process.returncode is None:
-            await _terminate(process)
+    async with run_program(words, data, {"CONSUL_INDEX": str(index)}) as program:
+        try:
+            output, dropped = bytearray(), 0
+            while chunk := await program.output.read(65536):
+                room = MAX_OUTPUT - len(output)
+                output += chunk[:room]
+                dropped += max(0, len(chunk) - max(room, 0))
+            code = await program.wait()
+        finally:
+            if program.exit_code is None:
+                await _terminate(program)
     if output:
         suffix = f" ... {dropped} bytes more" if dropped else ""
         log.debug("watch handler output: %s%s", output.decode("utf-8", "replace").rstrip(), suffix)
@@ -147,24 +136,12 @@ async def _run_script(handler: ScriptHandler, data: bytes, index: int) -> None:
         log.error("Failed to run watch handler: error=exit status %d", code)
 
 
-async def _feed(stdin: asyncio.StreamWriter, data: bytes) -> None:
-    try:
-        stdin.write(data)
-        await stdin.drain()
-    except OSError:
-        pass  # The handler has closed its input.
-    finally:
-        stdin.close()
-
-
-async def _terminate(process: asyncio.subprocess.Process) -> None:
-    """End a handler and its child processes, which share a process group."""
-    for number in (signal.SIGTERM, signal.SIGKILL):
-        with contextlib.suppress(ProcessLookupError, TimeoutError):
-            os.killpg(process.pid, number)
-            async with asyncio.timeout(KILL_TIMEOUT):
-                await process.wait()
-                return
+async def _terminate(program: Program) -> None:
+    """Give a handler and its child processes a moment to exit before they are killed."""
+    program.signal_group(signal.SIGTERM)
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(KILL_TIMEOUT):
+            await program.wait()
 
 
 async def _post_result(handler: HttpHandler, data: bytes, index: int) -> None:

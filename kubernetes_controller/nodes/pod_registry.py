@@ -12,6 +12,7 @@ from typing import Annotated, NamedTuple, Protocol
 
 import msgspec
 
+from eventloop.threads import run_detached
 from mesh.pod_proxies import Network, PodProxy
 from model.durable import write_atomically
 
@@ -132,7 +133,7 @@ class PodRegistry:
 
     async def _wait_for_login(self, request: JoinRequest) -> ProxyIdentity:
         login, last_reason, pause = self._login(request), "", MIN_PAUSE
-        while isinstance(result := await asyncio.to_thread(login), str):
+        while isinstance(result := await run_detached(login), str):
             if result != last_reason:
                 last_reason = result
                 log.info("Pod %s/%s: waiting until %s", request.namespace, request.name, last_reason)

@@ -3,6 +3,7 @@
 import asyncio
 import ssl
 
+from eventloop.resolver import connection_target
 from rpc.contexts import tls_name
 from rpc.grpc.client_connection import ClientConnection
 from rpc.grpc.connection import MAX_MESSAGE
@@ -97,8 +98,9 @@ async def start_call(
     host, _, port = address.rpartition(":")
     try:
         async with asyncio.timeout(CONNECT_TIMEOUT):
+            target = await connection_target(host.strip("[]"), int(port))
             reader, writer = await asyncio.open_connection(
-                host.strip("[]"), int(port), ssl=context, server_hostname=tls_name(server_name) if context else None
+                **target, ssl=context, server_hostname=tls_name(server_name) if context else None
             )
     except TimeoutError:
         raise CallError(Code.UNAVAILABLE, f"dial tcp {address}: i/o timeout") from None

@@ -1,0 +1,123 @@
+"""Runs other people's programs, such as script checks, with the streams and limits that a shell would give them.
+
+uvloop's subprocesses get sockets instead of pipes, which cannot be opened as `/dev/stdout`, and stray descriptors.
+"""
+
+import asyncio
+import contextlib
+import errno
+import os
+import resource
+import shutil
+import signal
+import subprocess
+from collections.abc import AsyncIterator, Mapping, Sequence
+from functools import partial
+from typing import IO
+
+from eventloop import open_files
+
+_FIRST_POLL, _LAST_POLL = 0.001, 0.1
+"""Seconds between two checks whether a program has exited. Most have once their output ends."""
+
+
+class Program:
+    """A running program, the leader of its own process group."""
+
+    def __init__(self, process: subprocess.Popen[bytes]) -> None:
+        self._process = process
+        self.output = asyncio.StreamReader()
+        """Standard output and standard error."""
+        self.exit_code: int | None = None
+        """What `wait` has returned."""
+
+    async def wait(self) -> int:
+        """Return the exit code, or the negative number of the signal that ended the program."""
+        pause = _FIRST_POLL
+        while (code := self._process.poll()) is None:
+            await asyncio.sleep(pause)
+            pause = min(2 * pause, _LAST_POLL)
+        self.exit_code = code
+        return code
+
+    def signal_group(self, number: signal.Signals) -> None:
+        """Send a signal to the program and its child processes, which may outlive it."""
+        with contextlib.suppress(ProcessLookupError, PermissionError):
+            os.killpg(self._process.pid, number)
+
+
+@contextlib.asynccontextmanager
+async def run_program(
+    args: Sequence[str], stdin: bytes | None = None, variables: Mapping[str, str] | None = None
+) -> AsyncIterator[Program]:
+    """Start a program; `variables` are added to the environment. Raises OSError, or ValueError for a NUL.
+
+    Unless `wait` has returned within the block, the process group is killed at its end.
+    """
+    loop = asyncio.get_running_loop()
+    process = _start(args, stdin is not None, {**os.environ, **variables} if variables else None)
+    program = Program(process)
+    with contextlib.ExitStack() as stack:
+        try:
+            assert process.stdout is not None
+            if process.stdin is not None:
+                stack.callback(_Feeder(process.stdin, stdin or b"").close)
+            protocol = asyncio.StreamReaderProtocol(program.output)
+            transport, _ = await loop.connect_read_pipe(lambda: protocol, process.stdout)
+            stack.callback(transport.close)
+            yield program
+        finally:
+            if program.exit_code is None:
+                program.signal_group(signal.SIGKILL)
+                await asyncio.shield(program.wait())
+
+
+def _start(args: Sequence[str], has_input: bool, environment: Mapping[str, str] | None) -> subprocess.Popen[bytes]:
+    limits = open_files.initial_limits
+    # A single system call, which needs no lock that another thread might have held at the fork.
+    restore_limits = partial(resource.setrlimit, resource.RLIMIT_NOFILE, limits) if limits is not None else None
+
+    def start(command: Sequence[str]) -> subprocess.Popen[bytes]:
+        return subprocess.Popen(
+            command,
+            bufsize=0,
+            stdin=subprocess.PIPE if has_input else subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            env=environment,
+            start_new_session=True,
+            preexec_fn=restore_limits,
+        )
+
+    try:
+        return start(args)
+    except OSError as error:
+        if error.errno != errno.ENOEXEC:
+            raise
+    return start(["/bin/sh", shutil.which(args[0]) or args[0], *args[1:]])  # A script without `#!`, as `execvp` does.
+
+
+class _Feeder:
+    """Writes data to a pipe as fast as it is read, and then closes it."""
+
+    def __init__(self, pipe: IO[bytes], data: bytes) -> None:
+        self._pipe = pipe
+        self._rest = memoryview(data)
+        self._loop = asyncio.get_running_loop()
+        os.set_blocking(pipe.fileno(), False)
+        self._loop.add_writer(pipe.fileno(), self._write)
+
+    def _write(self) -> None:
+        try:
+            self._rest = self._rest[os.write(self._pipe.fileno(), self._rest) :]
+        except BlockingIOError:
+            return
+        except OSError:  # The program has closed its input.
+            self._rest = self._rest[:0]
+        if not self._rest:
+            self.close()
+
+    def close(self) -> None:
+        if not self._pipe.closed:
+            self._loop.remove_writer(self._pipe.fileno())
+            self._pipe.close()
