@@ -10,6 +10,7 @@ callers with a valid token.
 
 import base64
 import json
+import re
 from collections.abc import Iterator, Sequence
 from typing import Any
 from urllib.parse import urlsplit
@@ -18,6 +19,7 @@ from envoy.extensions.filters.http.jwt_authn.v3 import config_pb2
 from jwt import PyJWK
 from jwt.exceptions import PyJWTError
 
+from mesh.computed_headers import Claim, Pattern, parse_pattern
 from mesh.envoy.messages import ADS, Message, duration, pack
 from mesh.snapshot.parts import ClientTls, Cluster, Endpoint
 from mesh.snapshot.requests import JwtProvider, JwtRequirement
@@ -28,6 +30,8 @@ from model.weak_decode import decode_ignoring_unknown
 FILTER = "envoy.filters.http.jwt_authn"
 REQUIREMENT = "tokens"
 """The name by which routes of gateways have tokens verified; on their other routes tokens stay untouched."""
+_WORDS = {"exact": "{}", "prefix": "{}[^ ]*", "suffix": "[^ ]*{}", "any": "[^ ]+"}
+"""Expressions for a word that matches a pattern, by its kind."""
 
 
 def _decode_entry(provider: JwtProvider) -> JWTProviderConfigEntry | None:
@@ -209,6 +213,24 @@ def _match_claim(provider: str, path: Sequence[str], value: str) -> dict[str, An
     text = {"string_match": {"exact": value}}
     forms = (text, {"list_match": {"one_of": text}})
     return {"or_rules": {"rules": [_match_metadata(provider, path, form) for form in forms]}}  # `or_match` needs 1.29.
+
+
+def match_claim_patterns(claim: Claim) -> dict[str, Any]:
+    """Return the condition that a valid token has a claim that matches one of some patterns."""
+    forms = []
+    for pattern in map(parse_pattern, claim.values):
+        text = {"string_match": _match_string(pattern)}
+        forms.append({"list_match": {"one_of": text}})
+        if not claim.split:
+            forms.append(text)
+        elif pattern != ("exact", "") and " " not in pattern.text:
+            word = _WORDS[pattern.kind].format(re.escape(pattern.text))
+            forms.append({"string_match": {"safe_regex": {"regex": f"(?s)(?:.* )?{word}(?: .*)?"}}})
+    return {"or_rules": {"rules": [_match_metadata(claim.provider, claim.path, form) for form in forms]}}
+
+
+def _match_string(pattern: Pattern) -> dict[str, Any]:
+    return {"safe_regex": {"regex": "(?s).+"}} if pattern.kind == "any" else {pattern.kind: pattern.text}
 
 
 def _match_metadata(provider: str, path: Sequence[str], value: dict[str, Any]) -> dict[str, Any]:

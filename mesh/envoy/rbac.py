@@ -10,11 +10,12 @@ from typing import Any
 
 from envoy.config.rbac.v3 import rbac_pb2
 
-from mesh.envoy.jwt import require_any_token
-from mesh.envoy.matching import header_matchers
+from mesh.computed_headers import Claim, parse_header
+from mesh.envoy.jwt import match_claim_patterns, require_any_token
+from mesh.envoy.matching import header_matcher, method_matcher
 from mesh.envoy.messages import Message
 from mesh.intentions import WILDCARD, decide
-from mesh.snapshot.requests import Authorization, Permission, RequestMatch, Rule
+from mesh.snapshot.requests import Authorization, HeaderMatch, Permission, RequestMatch, Rule
 
 _ANY = {"any": True}
 
@@ -144,7 +145,9 @@ def _plain_permissions(rule: Rule, default_allow: bool) -> list[dict[str, Any]]:
 def _condition(permission: Permission) -> dict[str, Any]:
     """Return the condition of a permission. Denials ignore the case of paths."""
     match = permission.match
-    conditions: list[dict[str, Any]] = [{"header": header} for header in header_matchers(match)]
+    conditions = [_header_condition(header) for header in match.headers]
+    if match.methods:
+        conditions.append({"header": method_matcher(match.methods)})
     if permission.jwt:
         conditions.append(require_any_token(permission.jwt))
     path = _path(match, ignore_case=permission.action == "deny")
@@ -153,6 +156,14 @@ def _condition(permission: Permission) -> dict[str, Any]:
     if not conditions:
         return _ANY
     return conditions[0] if len(conditions) == 1 else {"and_rules": {"rules": conditions}}
+
+
+def _header_condition(header: HeaderMatch) -> dict[str, Any]:
+    computed = parse_header(header)
+    if computed is None or not isinstance(computed.condition, Claim):
+        return {"header": header_matcher(header)}
+    condition = match_claim_patterns(computed.condition)
+    return condition if computed.holds else {"not_rule": condition}
 
 
 def _path(match: RequestMatch, ignore_case: bool) -> dict[str, Any] | None:

@@ -1,6 +1,7 @@
 """Checks whether intentions allow the call, and reports the deciding one."""
 
 from mesh.chains import L7_PROTOCOLS
+from mesh.computed_headers import Claim, parse_header
 from mesh.explain.facts import Call, CallPath, Cluster, Unknown
 from mesh.explain.findings import Findings, Level
 from mesh.explain.requests import ALL_REQUESTS, Request, describe_match, has_token, permission_matches
@@ -71,9 +72,14 @@ def _check_request(call: Call, rule: Rule, words: str, cluster: Cluster, finding
     config = request_normalization(mesh) if isinstance(mesh, MeshConfigEntry) else None
     normalizes = config is None or not config.insecure_disable_path_normalization
     matching = [permission for permission in rule.permissions if permission_matches(permission, request, normalizes)]
+    computed = {permission: _meets_computed(permission, request, cluster) for permission in matching}
+    matching = [permission for permission in matching if computed[permission] is not False]
     applicable = [
         permission for permission in matching if not permission.jwt or may_have_token(request, permission.jwt, cluster)
     ]
+    while applicable and computed[applicable[0]] is None and applicable[0].action == "deny":
+        text = f"{words} denies {_describe_permission(applicable.pop(0))}, which only the proxy can check"
+        findings.add(Level.PARTIAL, "permissions-decide", text)
     decisive = applicable[0] if applicable else None
     allowed = decisive.action == "allow" if decisive is not None else cluster.default_allow()
     earlier = matching[: matching.index(decisive)] if decisive is not None else matching
@@ -89,6 +95,17 @@ def _check_request(call: Call, rule: Rule, words: str, cluster: Cluster, finding
         )
     elif check_tokens(call, decisive.jwt, f"{words} for {_describe_permission(decisive)}", cluster, findings):
         findings.note("allowed", f"{words} allows {description}: its permission for {_describe_permission(decisive)}")
+
+
+def _meets_computed(permission: Permission, request: Request, cluster: Cluster) -> bool | None:
+    """Return whether a request meets the conditions on claims and ports; None if only the proxy knows."""
+    result: bool | None = True
+    for condition, holds in filter(None, map(parse_header, permission.match.headers)):
+        if not isinstance(condition, Claim) or may_have_token(request, (JwtRequirement(condition.provider),), cluster):
+            result = None
+        elif holds and not permission.jwt:  # A missing token that is required gets a finding of its own.
+            return False
+    return result
 
 
 def _check_all_requests(rule: Rule, words: str, cluster: Cluster, findings: Findings) -> None:

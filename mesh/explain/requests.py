@@ -5,6 +5,9 @@ from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 from urllib.parse import parse_qsl, unquote
 
+import msgspec
+
+from mesh.computed_headers import Port, parse_header
 from mesh.snapshot.requests import HeaderMatch, Permission, QueryMatch, RequestMatch
 from mesh.snapshot.traffic import header_changes
 from model.goregexp import compile_regexp
@@ -73,10 +76,16 @@ def matches(match: RequestMatch, request: Request, ignore_case: bool = False) ->
 
 
 def permission_matches(permission: Permission, request: Request, normalizes: bool = True) -> bool:
-    """Return whether a permission matches a request, by its path as proxies see it; denials ignore case."""
+    """Return whether a permission matches a request, by its path as proxies see it; denials ignore case.
+
+    Computed headers are left to the caller.
+    """
     path, mark, query = request.path.partition("?")
     plain = request._replace(path=normalize_path(path) + mark + query) if normalizes else request
-    return matches(permission.match, plain, ignore_case=permission.action == "deny")
+    headers = tuple(header for header in permission.match.headers if parse_header(header) is None)
+    return matches(
+        msgspec.structs.replace(permission.match, headers=headers), plain, ignore_case=permission.action == "deny"
+    )
 
 
 def normalize_path(path: str) -> str:
@@ -131,12 +140,23 @@ def describe_match(match: RequestMatch) -> str:
     for label, value in (("path", match.path_exact), ("path prefix", prefix), ("path ~", match.path_regex)):
         if value and (label, value) != ("path prefix", "/"):
             words.append(f"{label} {value}{' in any case' if match.ignores_case and label != 'path ~' else ''}")
-    words += [f"header {_describe_header(condition)}" for condition in match.headers]
+    words += [_describe_computed(condition) or f"header {_describe_header(condition)}" for condition in match.headers]
     words += [
         f"query {condition.name}" + (f"={condition.exact or condition.regex}" if not condition.present else "")
         for condition in match.query
     ]
     return ", ".join(words) or ALL_REQUESTS
+
+
+def _describe_computed(header: HeaderMatch) -> str:
+    """Describe the condition of a computed header; "" for an ordinary one."""
+    computed = parse_header(header)
+    if computed is None:
+        return ""
+    condition, negation = computed.condition, "" if computed.holds else "not "
+    if isinstance(condition, Port):
+        return f"{negation}port {' or '.join(map(str, condition.numbers))}"
+    return f"{negation}claim {'.'.join(condition.path)} of {condition.provider}: {' or '.join(condition.values)}"
 
 
 def _describe_header(header: HeaderMatch) -> str:

@@ -1,15 +1,16 @@
 """The intentions to a service, as the proxy in front of it needs them."""
 
 import json
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 import msgspec
 
+from mesh.computed_headers import Claim, Port, parse_header
 from mesh.intentions import plain_intention
 from mesh.jwt_rules import provider_problem
 from mesh.snapshot.dependencies import Entry, Intentions, PeerRoots
 from mesh.snapshot.draft import Draft
-from mesh.snapshot.requests import Authorization, JwtProvider, JwtRequirement, Rule
+from mesh.snapshot.requests import Authorization, JwtProvider, Permission, Rule
 from model.gojson import to_json
 from model.structs.jwt import JWTProviderConfigEntry
 
@@ -22,7 +23,7 @@ def compose_authorization(
     With `validated` providers, invalid tokens are refused whatever the intentions say.
     """
     rules = draft.require(Intentions(service, draft.datacenter)) or ()
-    provider_names = {requirement.provider for rule in rules for requirement in _jwt_requirements(rule)}
+    provider_names = {name for rule in rules for name in _provider_names(rule)}
     providers = tuple(compose_provider(draft, name) for name in sorted(provider_names.union(validated)))
     peers = draft.require(PeerRoots(service, draft.datacenter)) or ()
     draft.peers.update((peer.peer, peer) for peer in peers)
@@ -39,8 +40,39 @@ def for_plain_callers(authorization: Authorization) -> Authorization:
     return msgspec.structs.replace(authorization, rules=(rule,), plain=True)
 
 
-def _jwt_requirements(rule: Rule) -> tuple[JwtRequirement, ...]:
-    return (*rule.jwt, *(requirement for permission in rule.permissions for requirement in permission.jwt))
+def for_port(authorization: Authorization, number: int) -> Authorization:
+    """Return the rules for requests to one port of the service, without conditions on ports."""
+    rules = []
+    for rule in authorization.rules:
+        permissions = tuple(filter(None, (_resolve_ports(permission, number) for permission in rule.permissions)))
+        if rule.permissions and not permissions:
+            permissions = (Permission("allow" if authorization.default_allow else "deny"),)
+        rules.append(msgspec.structs.replace(rule, permissions=permissions))
+    return msgspec.structs.replace(authorization, rules=tuple(rules))
+
+
+def _resolve_ports(permission: Permission, number: int) -> Permission | None:
+    """Return a permission without its conditions on ports; None if one of them does not hold."""
+    headers = []
+    for header in permission.match.headers:
+        computed = parse_header(header)
+        if computed is None or not isinstance(computed.condition, Port):
+            headers.append(header)
+        elif (number in computed.condition.numbers) != computed.holds:
+            return None
+    if len(headers) == len(permission.match.headers):
+        return permission
+    return msgspec.structs.replace(permission, match=msgspec.structs.replace(permission.match, headers=tuple(headers)))
+
+
+def _provider_names(rule: Rule) -> Iterator[str]:
+    """Yield the providers whose tokens a rule depends on."""
+    yield from (requirement.provider for requirement in rule.jwt)
+    for permission in rule.permissions:
+        yield from (requirement.provider for requirement in permission.jwt)
+        for computed in filter(None, map(parse_header, permission.match.headers)):
+            if isinstance(computed.condition, Claim):
+                yield computed.condition.provider
 
 
 def compose_provider(draft: Draft, name: str) -> JwtProvider:

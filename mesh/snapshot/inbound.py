@@ -9,7 +9,7 @@ from mesh.chains import UDP
 from mesh.default_rules import PERMISSIVE
 from mesh.extensions.rules import PLAIN_CALLERS, validated_providers
 from mesh.header_rules import MAX_HEADERS_KB
-from mesh.snapshot.authorization import compose_authorization, for_plain_callers
+from mesh.snapshot.authorization import compose_authorization, for_plain_callers, for_port
 from mesh.snapshot.datagrams import compose_tunnel_chains
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.endpoints import is_address
@@ -99,7 +99,8 @@ def _plain_chains(
             return TcpProxy((WeightedCluster(_local_cluster_name(port)),))
         proxy = secure[port].proxy
         assert not isinstance(proxy, UdpTunnel)
-        return _plain_proxy(draft, for_plain_callers(authorization), proxy)
+        at_port = draft.routes[proxy.routes].authorization if isinstance(proxy, HttpProxy) else None
+        return _plain_proxy(draft, for_plain_callers(at_port or authorization), proxy)
 
     for number, name in numbers.items():
         yield FilterChain(proxy_for(name), PERMISSIVE_LISTENER, port=number)
@@ -172,7 +173,8 @@ def _compose_chain(draft: Draft, authorization_rules: Authorization, port: str, 
             timeout=settings.milliseconds("local_request_timeout_ms"),
             idle_timeout=settings.milliseconds("local_idle_timeout_ms"),
         )
-        draft.routes[table] = RouteTable(table, (VirtualHost(table, ("*",), (route,)),), authorization_rules)
+        at_port = for_port(authorization_rules, draft.clusters[_local_cluster_name(port)].endpoints[0].port)
+        draft.routes[table] = RouteTable(table, (VirtualHost(table, ("*",), (route,)),), at_port)
     peers = tuple(name for name, _ in authorization_rules.peers)
     tls = ServerTls(
         peers=peers,
