@@ -10,6 +10,7 @@ from model.goerrors import go_text
 
 def main() -> int:
     """Run the command in the process's arguments; returns the exit code."""
+    _restart_in_utf8_mode()
     if sys.argv[1:2] == ["agent"]:  # Configuration management reloads right after a restart.
         early_signals.hold(signal.SIGHUP, signal.SIGUSR1)
     _restore_locale_variable()
@@ -65,6 +66,25 @@ def _restore_locale_variable() -> None:
         os.environb[b"LC_CTYPE"] = initial[b"LC_CTYPE"]
     else:
         del os.environ["LC_CTYPE"]
+
+
+def _restart_in_utf8_mode() -> None:
+    """Under a locale that is not UTF-8, replace this process with one that ignores the locale's encoding.
+
+    Arguments, the environment and file names then pass through as bytes, and files are UTF-8, as in a Go program.
+    Python can only be told so at its start. Child processes keep the user's locale.
+    """
+    arguments = sys.argv[1:]
+    if sys.getfilesystemencoding() == "utf-8" or "utf8" in sys._xoptions:
+        return
+    if not arguments or sys.orig_argv[-len(arguments) :] != arguments:  # Another program has called `main`.
+        return
+    try:
+        with open("/proc/self/cmdline", "rb") as file:  # Some multi-byte encodings do not survive a round trip.
+            words = file.read().split(b"\0")[1:-1]
+    except OSError:
+        words = [os.fsencode(word) for word in sys.orig_argv[1:]]
+    os.execv(sys.executable, [os.fsencode(sys.executable), b"-X", b"utf8", *words])
 
 
 def _prepare_streams() -> None:
