@@ -372,6 +372,7 @@ class Agent:
             self.delegate.limit_calls(config.rpc_limit.rate, config.rpc_limit.burst)
         if config.node_meta != previous.node_meta:
             self.local.replace_node(self._compose_node())
+        self.local.request_full_sync()  # Operators reload after fixing the permissions of a rejected registration.
 
 
 def _recursor_endpoints(config: Config) -> tuple[Endpoint, ...]:

@@ -12,6 +12,8 @@ from rpc.follower import Follower, Pace
 
 DEBOUNCE = 0.05
 """Seconds between two evaluations of this agent's checks."""
+_OWN_SERF_CHECK = HealthCheck(check_id="serfHealth", status=PASSING)
+"""An alias that names a node also covers its `serfHealth`, which only the catalog has."""
 
 
 class Local(Protocol):
@@ -64,7 +66,11 @@ def evaluate_local(check_id: str, check: CheckType, local: Local) -> Result:
     if check.alias_service and check.alias_service not in local.services:
         return service_not_found(check)
     checks = list(local.checks_of(check.alias_service))
-    return worst_result(check_id, [*checks, *_node_checks(local.checks_of(""))] if check.alias_service else checks)
+    if check.alias_service:
+        checks += _node_checks(local.checks_of(""))
+    if check.alias_node:
+        checks.append(_OWN_SERF_CHECK)
+    return worst_result(check_id, checks)
 
 
 def _node_checks(checks: Iterable[HealthCheck]) -> list[HealthCheck]:

@@ -16,11 +16,11 @@ def members(flags: Flags) -> int:
     except RegexpError as error:
         return fail(f"Failed to compile status regexp: {error}")
     matches = ApiClient(flags).get(
-        "/v1/agent/members", wan="1" if flags["wan"] else None, segment=flags["segment"] or None
+        "/v1/agent/members", wan="1" if flags["wan"] else None, segment=flags["segment"] or None, filter=flags["filter"]
     )
     matches = [member for member in matches if status_pattern.matches(_STATUS.get(member["Status"], ""))]
     if not matches:
-        if flags["wan"] and flags["status"] == ".*":
+        if flags["wan"] and flags["status"] == ".*" and not flags["filter"]:
             fail("This agent is a client, which is not in the WAN pool: ask a server, with -http-addr")
         return 2
     matches.sort(key=lambda member: (member["Tags"].get("role") != "consul", member["Name"]))

@@ -80,7 +80,7 @@ _WATCH: Stanza = {
     **dict.fromkeys(
         (
             *("args", "datacenter", "handler", "handler_type", "key", "name", "passingonly", "prefix", "service"),
-            *("state", "tag", "token", "type"),
+            *("filter", "state", "tag", "token", "type"),
         ),
         LEAF,
     ),

@@ -271,7 +271,7 @@ class Resolver:
             peer_name=asked.peer,
         )
         address = (await self._call("Catalog.VirtualIPForService", args)).value
-        record = records.address_record(ask.name, address, 0) if address else None
+        record = records.address_record(ask.name, address, valid_ttl(self.config.dns.node_ttl)) if address else None
         if record is not None:
             reply.answers.append(record)
 

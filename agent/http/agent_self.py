@@ -1,5 +1,7 @@
 """/v1/agent: this agent itself, its host, its members, and what can be done to it."""
 
+import asyncio
+import contextlib
 from typing import Any
 
 from agent.config.version import CONSUL_VERSION
@@ -17,6 +19,8 @@ WAN = Param("wan", "1 or true: the WAN pool, of the servers of all datacenters."
 SEGMENT = Param("segment", "_all or empty: this version has no segments.")
 ALL_SEGMENTS = "_all"
 _MEMBER_COST = 5
+RELOAD_SYNC_TIMEOUT = 2.0
+"""Seconds for which a reload waits until its services and checks are in the catalog."""
 
 
 @route("GET", "/v1/agent/self", Operation(answer=dict[str, Any]))
@@ -118,4 +122,7 @@ async def reload(request: ApiRequest) -> ApiResponse:
     problem = await request.agent.reload()
     if problem:
         raise HttpError(500, problem)
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(RELOAD_SYNC_TIMEOUT):
+            await request.agent.local.wait_for_sync()
     return ApiResponse()

@@ -76,11 +76,24 @@ def _execute_request(request: ApiRequest, name: str) -> PreparedQueryExecuteRequ
     return PreparedQueryExecuteRequest(
         query_id_or_name=name,
         limit=limit,
-        source=source(request),
+        source=_distance_source(request),
         agent=agent,
         connect=truth(request.param("connect"), prefix="Error parsing 'connect' value: "),
         **options,
     )
+
+
+def _distance_source(request: ApiRequest) -> QuerySource:
+    """Return the node of `?near`, with the client's address for `_ip`; behind proxies, that of `X-Forwarded-For`.
+
+    The header only affects the order of the results, which any client can choose with `?near` anyway.
+    """
+    near = source(request)
+    # The stored query may have `_ip`, too; but clients share a cached response, so it cannot depend on their address.
+    if near.node != "_ip" and (near.node or request.wants_cached):
+        return near
+    forwarded = request.headers.get("X-Forwarded-For", "").partition(",")[0].strip()
+    return msgspec.structs.replace(near, ip=forwarded or request.remote)
 
 
 def _instance_row(row: CheckServiceNode) -> dict[str, Any]:

@@ -238,7 +238,7 @@ class ApiRequest:
             if consistent:
                 raise HttpError(400, "Cannot specify ?stale with ?consistent, conflicting semantics.")
             stale = True
-        elif not (stale or consistent) and self.path.startswith(_DISCOVERY):
+        elif not (stale or consistent or self.has("leader")) and self.path.startswith(_DISCOVERY):
             limit = self.agent.config.discovery_max_stale
             if limit > 0:
                 self._max_stale, stale = round(limit * SECOND), True

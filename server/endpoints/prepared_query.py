@@ -177,7 +177,7 @@ def execute(context: Context, args: PreparedQueryExecuteRequest, watch: Watch | 
     store = context.fsm.store
     source = _distance_source(store, service, args)
     nodes = sort_by_distance(store, source, nodes, [row.node.node if row.node else "" for row in nodes])
-    if source.node and service.near == "_agent" and args.agent.node == source.node:
+    if source.node:  # A node is nearest to itself, even without a coordinate.
         nodes.sort(key=lambda row: row.node is None or row.node.node.lower() != source.node.lower())
     if args.limit > 0:
         nodes = nodes[: args.limit]

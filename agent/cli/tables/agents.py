@@ -188,6 +188,7 @@ Lists the keys that encrypt gossip, or changes them on all members at once. To r
         "Lists the members of the cluster",
         (
             Flag("detailed", "Show all tags; `build` ends with the version of lictor.", "bool", False),
+            Flag("filter", "Only members that match this expression, such as `Tags.role == consul`."),
             Flag("segment", "Network segment (Consul Enterprise only).", default="_all"),
             Flag(
                 "status",

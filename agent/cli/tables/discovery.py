@@ -281,6 +281,7 @@ across restarts, until they are deregistered.
         "watch",
         "Follows a part of the cluster, and runs a command when it changes",
         (
+            Flag("filter", "Expression that results must match (types services, nodes, service, checks)."),
             Flag("key", "Key to watch (type key).", names="key"),
             Flag("name", "Name of the events to watch; by default all (type event).", names="event"),
             Flag("passingonly", "true: only healthy instances (type service).", names="|true|false|"),

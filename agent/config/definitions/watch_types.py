@@ -131,10 +131,10 @@ def _events_query(parameters: WatchParameters) -> WatchQuery:
 TYPES: dict[str, tuple[Callable[[WatchParameters], WatchQuery], tuple[str, ...]]] = {
     "key": (_key_query, ("key",)),
     "keyprefix": (_keyprefix_query, ("prefix",)),
-    "services": (_services_query, ()),
-    "nodes": (_nodes_query, ()),
-    "service": (_service_query, ("service", "tag", "passingonly")),
-    "checks": (_checks_query, ("service", "state")),
+    "services": (_services_query, ("filter",)),
+    "nodes": (_nodes_query, ("filter",)),
+    "service": (_service_query, ("service", "tag", "passingonly", "filter")),
+    "checks": (_checks_query, ("service", "state", "filter")),
     "event": (_events_query, ("name",)),
 }
 """The types of watches: the function that creates the query, and the valid parameters."""
@@ -150,7 +150,10 @@ def create_query(kind: str, parameters: WatchParameters) -> WatchQuery:
     invalid = sorted(set(parameters) - set(names))
     if invalid:
         raise InvalidWatch(f"Invalid parameters: [{' '.join(invalid)}]")
-    return create(parameters)
+    query = create(parameters)
+    if "filter" in parameters:
+        query.params["filter"] = parameters["filter"]
+    return query
 
 
 def next_index(previous: int, reply_index: int, resets: bool) -> int:

@@ -200,6 +200,13 @@ async def test_an_alias_of_this_node_by_name_or_id_looks_here(world: Any) -> Non
     assert not around.asked
 
 
+async def test_an_alias_that_names_this_node_counts_its_serf_check(world: Any) -> None:
+    runner, seen, _ = world
+    runner.add("a", from_json(CheckType, {"AliasNode": "here"}), "critical")
+    await until(lambda: seen)
+    assert seen.pop() == ("a", "passing", "All checks passing.")
+
+
 async def test_an_alias_of_another_node_waits_for_its_changes(world: Any) -> None:
     runner, seen, around = world
     around.services["db"] = NodeService(id="db")

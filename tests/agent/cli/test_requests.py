@@ -85,6 +85,11 @@ def api(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
             "watch -type=service -service=w -tag=a -tag=b -passingonly=true",
             "GET /v1/health/service/w?tag=a&tag=b&passing=",
         ),
+        ("members -filter=Name==a", "GET /v1/agent/members?segment=_all&filter=Name%3D%3Da"),
+        ("watch -type=services -filter=a==b", "GET /v1/catalog/services?filter=a%3D%3Db"),
+        ("watch -type=nodes -filter=a==b", "GET /v1/catalog/nodes?filter=a%3D%3Db"),
+        ("watch -type=service -service=w -filter=a==b", "GET /v1/health/service/w?filter=a%3D%3Db"),
+        ("watch -type=checks -filter=a==b", "GET /v1/health/state/any?filter=a%3D%3Db"),
         ("watch -type=keyprefix -prefix=/a", "GET /v1/kv/a?recurse="),
     ],
 )

@@ -199,6 +199,8 @@ def test_headers_tell_how_answers_were_made(tmp_path: Path) -> None:
     with running(tmp_path, settings) as agent:
         assert _headers(agent, "/v1/catalog/nodes")["x-consul-effective-consistency"] == "stale"
         assert _headers(agent, "/v1/catalog/nodes?consistent")["x-consul-effective-consistency"] == "consistent"
+        assert _headers(agent, "/v1/catalog/nodes?leader")["x-consul-effective-consistency"] == "leader"
+        assert _headers(agent, "/v1/catalog/nodes?leader&stale")["x-consul-effective-consistency"] == "stale"
         found = _headers(agent, "/v1/health/service/consul?index=1&wait=1s")
         assert found["x-consul-query-backend"] == "blocking-query"
         assert found["x-consul-translate-addresses"] == "true"

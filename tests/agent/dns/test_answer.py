@@ -251,3 +251,10 @@ def test_no_response_is_longer_than_a_datagram() -> None:
     question = DNSRecord.question("web.service.consul")
     question.add_ar(EDNS0(udp_len=65535))
     assert room(parse(question.pack()), udp=True) == 65507
+
+
+def test_virtual_addresses_have_the_ttl_of_nodes(tmp_path: Path) -> None:
+    with dev_agent(tmp_path, dns_config={"node_ttl": "10s", "service_ttl": {"*": "5s"}}) as agent:
+        register(agent, "n5", "10.2.0.5", "native", Connect={"Native": True}, Port=9)
+        (record,) = agent.until(lambda: ask(agent, "native.virtual.consul").rr)
+        assert record.ttl == 10

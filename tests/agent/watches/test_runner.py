@@ -49,6 +49,7 @@ def test_what_each_type_asks(kind: str, given: dict[str, object], path: str, par
         ("key", {"key": "a", "prefix": "b", "name": "c"}, r"Invalid parameters: \[name prefix\]"),
         ("service", {}, "a single service"),
         ("service", {"service": "a", "passingonly": "x"}, "passingonly"),
+        ("key", {"key": "a", "filter": "x == y"}, "filter"),
         ("checks", {"service": "a", "state": "any"}, "service and state"),
     ],
 )
