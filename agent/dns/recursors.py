@@ -3,8 +3,10 @@
 import asyncio
 import logging
 import random
+import resource
 import socket
 import struct
+import time
 
 from agent.config.settings import Config
 from agent.dns.wire import AAAA, REFUSED, SERVFAIL, A, Labels, Malformed, Record, parse_addresses
@@ -12,8 +14,13 @@ from eventloop.resolver import connection_target, resolve_host
 
 log = logging.getLogger("lictor.agent.dns")
 
+MAX_FORWARDED = 2048
+"""Queries that wait for recursors at the same time."""
 _TRUNCATED = 0x02
 """In the third byte of a response."""
+_WARNING_INTERVAL = 10.0
+_forwarded = 0
+_last_warning = float("-inf")
 
 
 def split_address(recursor: str) -> tuple[str, int]:
@@ -23,7 +30,24 @@ def split_address(recursor: str) -> tuple[str, int]:
 
 
 async def pass_on(packet: bytes, config: Config, udp: bool) -> bytes | None:
-    """Return the first successful response of a recursor, marked as recursion; None when there is none."""
+    """Return the first successful response of a recursor, marked as recursion.
+
+    None when there is none, or when too many queries are waiting for one.
+    """
+    global _forwarded, _last_warning
+    if _forwarded >= min(MAX_FORWARDED, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 4):  # Each takes a socket.
+        if time.monotonic() - _last_warning >= _WARNING_INTERVAL:
+            _last_warning = time.monotonic()
+            log.warning("Too many queries are waiting for recursors, failing further ones: limit=%d", _forwarded)
+        return None
+    _forwarded += 1
+    try:
+        return await _ask_recursors(packet, config, udp)
+    finally:
+        _forwarded -= 1
+
+
+async def _ask_recursors(packet: bytes, config: Config, udp: bool) -> bytes | None:
     recursors = list(config.recursors)
     if config.dns.recursor_strategy == "random":
         random.shuffle(recursors)

@@ -7,10 +7,14 @@ import socket
 import time
 from typing import Any
 
+from agent.config.addresses import ANY
 from agent.config.settings import Config
 from agent.dns.packet_cache import PacketCache
+from agent.dns.recursors import MAX_FORWARDED
+from agent.dns.udp import ANCILLARY_SIZE, Ancillary, report_destinations, send_response
 from agent.dns.wire import SERVFAIL, echo_error
 from eventloop.metering import account_for
+from eventloop.resolver import resolve_host
 from model.load import LOAD, Usage
 from model.metrics import METRICS
 from rpc.addresses import ALL_ADDRESSES, bind_all, peer_host
@@ -22,8 +26,12 @@ _ARPA_SUFFIX = b"\x04arpa\x00"
 """What the names of addresses end with, in a question."""
 TCP_TIMEOUT = 10.0
 MAX_TCP = 256
+"""Open connections; one more closes an old one."""
+MIN_IDLE = 0.5
+"""Seconds after which a connection that waits for a query counts as idle."""
 MAX_PACKET = 65535
-MAX_PENDING = 2048
+MAX_PENDING = MAX_FORWARDED + 2048
+"""Queries in progress, over UDP and over TCP each; those that wait for recursors leave room for others."""
 BURST = 32
 """Datagrams that are read before others have their turn."""
 METHOD = "DNS"
@@ -41,7 +49,10 @@ class DnsServer:
         self._udp: list[socket.socket] = []
         self._tcp: list[asyncio.Server] = []
         self._tasks: set[asyncio.Task[None]] = set()
-        self._connections = 0
+        self._connections: dict[asyncio.StreamWriter, float | None] = {}
+        """Least recently active first, with the time since which each waits for a query; None while it has one."""
+        self._tcp_tasks = 0
+        """Includes those of evicted connections whose query is still in progress."""
         self._packets = 0
         self._times = METRICS.sample("dns.domain_query", node=config.node_name)
         self._reverse_times = METRICS.sample("dns.ptr_query", node=config.node_name)
@@ -57,12 +68,14 @@ class DnsServer:
                 self._udp.append(udp)
             else:
                 self._tcp.append(await asyncio.start_server(self._serve_tcp, host, port))
-                family, kind, _, _, address = (await loop.getaddrinfo(host, port, type=socket.SOCK_DGRAM))[0]
+                family, kind, _, _, address = (await resolve_host(host, port, socket.SOCK_DGRAM))[0]
                 udp = socket.socket(family, kind)
                 self._udp.append(udp)
                 udp.setblocking(False)
                 udp.bind(address)
-            loop.add_reader(udp.fileno(), self._receive, udp)
+            if host in ANY:
+                report_destinations(udp)
+            loop.add_reader(udp.fileno(), self._receive, udp, host in ANY)
 
     def reload(self, config: Config) -> None:
         """Apply a configuration and clear the cached responses, as they depend on it and on the token's rights."""
@@ -80,17 +93,24 @@ class DnsServer:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
-    def _receive(self, udp: socket.socket) -> None:
+    def _receive(self, udp: socket.socket, is_wildcard: bool) -> None:
         """Handle the datagrams that have arrived. What the system does not take is lost, and the client retries."""
+        ancillary: Ancillary = []
         for _ in range(BURST):
             try:
-                data, client = udp.recvfrom(MAX_PACKET)
+                if is_wildcard:
+                    data, ancillary, _, client = udp.recvmsg(MAX_PACKET, ANCILLARY_SIZE)
+                else:
+                    data, client = udp.recvfrom(MAX_PACKET)
                 started = time.perf_counter()
                 response = self.responses.find(data)
                 if response is None:
-                    self._start_response(udp, data, client)
+                    self._start_response(udp, data, client, ancillary)
                     continue
-                udp.sendto(response, client)
+                if is_wildcard:
+                    send_response(udp, response, client, ancillary)
+                else:
+                    udp.sendto(response, client)
             except OSError:
                 return
             seconds = time.perf_counter() - started
@@ -99,9 +119,9 @@ class DnsServer:
             if self._packets % SAMPLED == 0:
                 LOAD.add_sample(peer_host(client), METHOD, seconds, len(response), SAMPLED)
 
-    def _start_response(self, udp: socket.socket, data: bytes, client: Any) -> None:
+    def _start_response(self, udp: socket.socket, data: bytes, client: Any, ancillary: Ancillary) -> None:
         if len(self._tasks) < MAX_PENDING:  # Otherwise the client retries; this bounds memory.
-            task = self._loop.create_task(self._answer(udp, data, client))
+            task = self._loop.create_task(self._answer(udp, data, client, ancillary))
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
 
@@ -120,26 +140,30 @@ class DnsServer:
         times.add((time.perf_counter() - started) * 1000.0)
         return response
 
-    async def _answer(self, udp: socket.socket, data: bytes, client: Any) -> None:
+    async def _answer(self, udp: socket.socket, data: bytes, client: Any, ancillary: Ancillary) -> None:
         response = await self._respond(data, True, peer_host(client))
         if response is not None:
             with contextlib.suppress(OSError):
-                udp.sendto(response, client)
+                send_response(udp, response, client, ancillary)
 
     async def _serve_tcp(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        if self._connections >= MAX_TCP:
+        if self._tcp_tasks >= MAX_PENDING:
             writer.close()
             return
-        self._connections += 1
+        self._tcp_tasks += 1
+        if len(self._connections) >= MAX_TCP:
+            self._evict_connection()
+        self._connections[writer] = None
         peer = writer.get_extra_info("peername")
         try:
             with contextlib.suppress(OSError, TimeoutError, asyncio.IncompleteReadError):
-                while True:
+                while self._mark_active(writer, time.monotonic()):
                     async with asyncio.timeout(TCP_TIMEOUT):
                         length = int.from_bytes(await reader.readexactly(2), "big")
                         data = await reader.readexactly(length)
+                    self._mark_active(writer, None)
                     response = await self._respond(data, False, peer_host(peer))
-                    if response is None:
+                    if response is None or writer.is_closing():
                         return
                     send(writer, len(response).to_bytes(2, "big") + response)
                     async with asyncio.timeout(TCP_TIMEOUT):
@@ -147,5 +171,22 @@ class DnsServer:
         except Exception:
             log.exception("a DNS query failed")
         finally:
-            self._connections -= 1
+            self._tcp_tasks -= 1
+            self._connections.pop(writer, None)
             writer.close()
+
+    def _mark_active(self, writer: asyncio.StreamWriter, waiting_since: float | None) -> bool:
+        """Make a connection the most recently active one; returns False if it was evicted."""
+        if writer not in self._connections:
+            return False
+        del self._connections[writer]
+        self._connections[writer] = waiting_since
+        return True
+
+    def _evict_connection(self) -> None:
+        """Close the connection that has been idle for longest, or else the least recently active one."""
+        limit = time.monotonic() - MIN_IDLE
+        idle = (writer for writer, since in self._connections.items() if since is not None and since <= limit)
+        writer = next(idle, None) or next(iter(self._connections))
+        del self._connections[writer]
+        writer.transport.abort()
