@@ -279,7 +279,7 @@ class Core:
 
     def on_stream_ack(self, sequence: int) -> None:
         """Handle the reply to a TCP ping."""
-        self.prober.on_ack(sequence)
+        self.prober.on_stream_ack(sequence)
 
     # Joining and leaving
 

@@ -9,7 +9,6 @@ import contextlib
 import logging
 import math
 import random
-import socket
 import time
 from collections.abc import Callable, Collection, Iterable
 from itertools import islice
@@ -45,6 +44,7 @@ from gossip.transport import GatewayTransport, Transport
 from gossip.wire import GossipError
 from model.durable import write_atomically
 from model.goerrors import format_address
+from rpc.addresses import listen_hosts
 from rpc.streams import send
 
 log = logging.getLogger("lictor.gossip")
@@ -110,7 +110,7 @@ class Gossip:
         self._core: Core | None = None
         self._callbacks: list[Callable[[Event], None]] = []
         self._transport = Transport(bind, gateway_transport, self.packet_received)
-        self._tcp: asyncio.Server | None = None
+        self._tcp: list[asyncio.Server] = []
         self._ticker: asyncio.TimerHandle | None = None
         self._next_tick = 0.0
         self._tasks = Tasks(log)
@@ -132,17 +132,17 @@ class Gossip:
 
     async def start(self) -> None:
         """Begin to listen. Raises CannotOpen when the port is in use."""
-        family = socket.AF_INET6 if ":" in self._bind else socket.AF_INET
-        with opening("gossip", self._bind, self._settings.port):
-            self._tcp = await asyncio.start_server(self.serve_stream, self._bind, self._settings.port, family=family)
-            port = self._tcp.sockets[0].getsockname()[1]
-            try:
-                await self._transport.open(port)
-            except OSError:
-                self._tcp.close()
-                raise
-        if self._settings.port == 0:
-            self._settings.port = port
+        port = self._settings.port
+        try:
+            for host in listen_hosts(self._bind, self._settings.address):
+                with opening("gossip", host, port):
+                    self._tcp.append(await asyncio.start_server(self.serve_stream, host, port))
+                    port = self._tcp[0].sockets[0].getsockname()[1]
+                    await self._transport.open(host, port)
+        except OSError:
+            self._close_ports()
+            raise
+        self._settings.port = port
         self._core = Core(self._settings, random.Random(), time.monotonic())
         self._load_snapshot()
         self._schedule()
@@ -172,14 +172,17 @@ class Gossip:
         self._stopped = True
         if self._ticker is not None:
             self._ticker.cancel()
-        self._transport.close()
-        if self._tcp is not None:
-            self._tcp.close()
+        self._close_ports()
         await self._tasks.close()
         if self._write_task is not None:
             await self._write_task
         if not self._left:
             await self._write_snapshot()
+
+    def _close_ports(self) -> None:
+        self._transport.close()
+        for server in self._tcp:
+            server.close()
 
     async def leave(self) -> None:
         """Broadcast that this member leaves, and wait until that had time to spread; then `stop`."""

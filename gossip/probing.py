@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from gossip import wire
-from gossip.interface import MemberEndpoint, StreamPing
+from gossip.interface import MemberEndpoint, Notice, StreamPing
 from gossip.members import State
 from gossip.pool import Pool, format_address
 from gossip.table import MAX_HEALTH_SCORE, MemberTable
@@ -45,6 +45,8 @@ class Prober:
         self._pool = pool
         self._table = table
         self._probe: _Probe | None = None
+        self._tcp_only: _Probe | None = None
+        """The last probe, while it has been answered over TCP only."""
         self._relays: dict[int, _Relay] = {}
         self._next = pool.now + pool.random.random() * pool.timing.probe_interval
 
@@ -72,6 +74,7 @@ class Prober:
                 self._on_probe_failed(probe)
         if now >= self._next and self._probe is None:
             self._next = max(self._next + timing.probe_interval, now)
+            self._report_blocked_udp()
             self._start_probe()
         for sequence, relay in list(self._relays.items()):
             if now >= relay.nack_at and relay.nack:
@@ -79,6 +82,12 @@ class Prober:
                 self._pool.send(relay.requester, wire.message(wire.NACK, {"SeqNo": relay.sequence}))
             if now >= relay.deadline:
                 del self._relays[sequence]
+
+    def _report_blocked_udp(self) -> None:
+        probe, self._tcp_only = self._tcp_only, None
+        if probe is not None:
+            text = f"Was able to connect to {probe.node} over TCP but UDP probes failed, network may be misconfigured"
+            self._pool.outbox.append(Notice(text, f"UDP of {probe.node}"))
 
     def _start_probe(self) -> None:
         pool, ring = self._pool, self._table.probe_ring
@@ -151,9 +160,17 @@ class Prober:
             self._probe = None
             pool.health = max(0, pool.health - 1)
             return
+        if self._tcp_only is not None and self._tcp_only.sequence == sequence:
+            self._tcp_only = None
         relay = self._relays.pop(sequence, None)
         if relay is not None:
             pool.send(relay.requester, wire.message(wire.ACK, {"Payload": None, "SeqNo": relay.sequence}))
+
+    def on_stream_ack(self, sequence: int) -> None:
+        """Handle the reply to a ping over TCP."""
+        if self._probe is not None and self._probe.sequence == sequence:
+            self._tcp_only = self._probe
+            self.on_ack(sequence)
 
     def on_nack(self, sequence: int) -> None:
         """Handle a helper's report that it got no reply either, which shows that the helper is healthy."""

@@ -5,7 +5,9 @@ import socket
 from collections.abc import Callable
 from typing import Any, Protocol
 
+from eventloop.resolver import resolve_host
 from gossip.interface import MemberEndpoint, SendPacket
+from rpc.addresses import ALL_ADDRESSES, ALL_IPV4_ADDRESSES
 
 StreamPair = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
@@ -35,31 +37,58 @@ class Transport:
         self._bind = bind
         self._gateway_transport = gateway_transport
         self._receive = receive
-        self._udp: asyncio.DatagramTransport | None = None
+        self._udp: dict[socket.AddressFamily, asyncio.DatagramTransport] = {}
+        self._ipv6_sender: socket.socket | None = None
+        """Reaches members with IPv6 addresses while this one listens at all IPv4 addresses only."""
 
-    async def open(self, port: int) -> None:
-        """Begin to receive packets. Raises OSError when the port is in use."""
-        family = socket.AF_INET6 if ":" in self._bind else socket.AF_INET
-        self._udp, _ = await asyncio.get_running_loop().create_datagram_endpoint(
-            lambda: _PacketProtocol(self._receive), local_addr=(self._bind, port), family=family
+    async def open(self, host: str, port: int) -> None:
+        """Begin to receive packets at an address, one of each family. Raises OSError when the port is in use."""
+        family, *_, address = (await resolve_host(host, port))[0]
+        udp = socket.socket(family, socket.SOCK_DGRAM)
+        try:
+            if family == socket.AF_INET6:
+                udp.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+            udp.bind(address)
+        except OSError:
+            udp.close()
+            raise
+        self._udp[udp.family], _ = await asyncio.get_running_loop().create_datagram_endpoint(
+            lambda: _PacketProtocol(self._receive), sock=udp
         )
 
     def close(self) -> None:
         """Send and receive no more packets."""
-        if self._udp is not None:
-            self._udp.close()
+        while self._udp:
+            self._udp.popitem()[1].close()
+        if self._ipv6_sender is not None:
+            self._ipv6_sender.close()
 
     def send(self, packet: SendPacket) -> None:
         """Send a packet. Raises OSError or ValueError when it cannot go to that address."""
         if self._gateway_transport is not None and self._gateway_transport.is_remote(packet.node):
             self._gateway_transport.send(packet.node, packet.data)
-        elif self._udp is not None and not self._udp.is_closing():
-            self._udp.sendto(packet.data, packet.address)
+        elif (udp := self._udp.get(socket.AF_INET6 if ":" in packet.address[0] else socket.AF_INET)) is not None:
+            if not udp.is_closing():
+                udp.sendto(packet.data, packet.address)
+        elif self._udp:
+            if self._bind != ALL_IPV4_ADDRESSES:
+                raise self._family_error()
+            if self._ipv6_sender is None:
+                self._ipv6_sender = socket.socket(socket.AF_INET6, socket.SOCK_DGRAM)
+                self._ipv6_sender.setblocking(False)
+            self._ipv6_sender.sendto(packet.data, packet.address)
+
+    def _family_error(self) -> OSError:
+        return OSError(f"gossip is bound to {self._bind}, an address of the other IP version")
 
     async def dial(self, endpoint: MemberEndpoint) -> StreamPair:
         """Open a stream to a member. Raises OSError."""
         if self._gateway_transport is not None and self._gateway_transport.is_remote(endpoint.node):
             return await self._gateway_transport.dial(endpoint.node)
+        if self._bind in (ALL_ADDRESSES, ALL_IPV4_ADDRESSES):
+            return await asyncio.open_connection(*endpoint.address)
+        if (":" in self._bind) != (":" in endpoint.address[0]):
+            raise self._family_error()
         return await asyncio.open_connection(*endpoint.address, local_addr=(self._bind, 0))
 
 

@@ -6,6 +6,7 @@ import socket
 from typing import Any
 
 ALL_ADDRESSES = "::"
+ALL_IPV4_ADDRESSES = "0.0.0.0"
 _MAPPED_PREFIX = "::ffff:"
 
 
@@ -35,6 +36,18 @@ def bind_all(kind: socket.SocketKind, port: int) -> socket.socket:
         bound.close()
         raise
     return bound
+
+
+def listen_hosts(bind: str, *advertised: str) -> list[str]:
+    """Return the addresses at which a port for other agents listens, with a socket each.
+
+    `::` includes IPv4. `0.0.0.0` includes IPv6 only if such an address is advertised: a firewall may not cover it.
+    """
+    if bind == ALL_ADDRESSES:
+        return [ALL_ADDRESSES, ALL_IPV4_ADDRESSES]
+    if bind == ALL_IPV4_ADDRESSES and any(":" in address for address in advertised) and has_ipv6():
+        return [ALL_IPV4_ADDRESSES, ALL_ADDRESSES]
+    return [bind]
 
 
 def peer_host(peer: Any) -> str:

@@ -26,6 +26,7 @@ from model.methods import METHODS
 from model.metrics import METRICS
 from model.structs.base import Query
 from rpc import snapshot_stream
+from rpc.addresses import listen_hosts
 from rpc.grpc.server import GrpcServer
 from rpc.incoming_connection import (
     CALLS,
@@ -102,7 +103,7 @@ class Listener:
         self._dispatch = dispatch
         self._raft = raft
         self._snapshot = snapshot
-        self._server: asyncio.Server | None = None
+        self._servers: list[asyncio.Server] = []
         self.per_client: Counter[str] = Counter()
         self._sessions: set[Session] = set()
         self._tasks: set[asyncio.Task[Any]] = set()
@@ -111,12 +112,13 @@ class Listener:
         self._writes_finished: asyncio.Event | None = None
         """Set once there are none; None while new ones are accepted."""
 
-    async def start(self, host: str, port: int) -> int:
-        """Listen; return the port. Raises CannotOpen when it is in use."""
-        with opening("RPC", host, port):
-            self._server = await asyncio.get_running_loop().create_server(self._make_connection, host, port)
-        bound: int = self._server.sockets[0].getsockname()[1]
-        return bound
+    async def start(self, bind: str, port: int, *advertised: str) -> int:
+        """Listen, also in the families of the `advertised` addresses; return the port. Raises CannotOpen."""
+        for host in listen_hosts(bind, *advertised):
+            with opening("RPC", host, port):
+                self._servers.append(await asyncio.get_running_loop().create_server(self._make_connection, host, port))
+            port = self._servers[0].sockets[0].getsockname()[1]
+        return port
 
     async def finish_writes(self) -> None:
         """Accept no more connections and writes, and wait for the writes that have begun.
@@ -125,8 +127,8 @@ class Listener:
         asked to begin nothing new here; calls that still arrive get the error for a missing leader, which every agent
         retries. Reads are retried anyway.
         """
-        if self._server is not None:
-            self._server.close()
+        for server in self._servers:
+            server.close()
         self._writes_finished = asyncio.Event()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(WRITE_GRACE):
@@ -136,8 +138,8 @@ class Listener:
 
     async def stop(self) -> None:
         """Close the port and every connection."""
-        if self._server is not None:
-            self._server.close()
+        for server in self._servers:
+            server.close()
         await asyncio.gather(*(session.close() for session in list(self._sessions)), return_exceptions=True)
         if self._grpc is not None:
             self._grpc.close()

@@ -171,7 +171,8 @@ class Server(GossipPools):
             OSError: a port is in use. CorruptLog: the disk's state is damaged.
         """
         config = self.config
-        self.rpc_port = await self.listener.start(config.bind, config.rpc_port)
+        advertise_wan = config.wan.advertise if config.wan is not None else ""
+        self.rpc_port = await self.listener.start(config.bind, config.rpc_port, config.advertise, advertise_wan)
         try:
             await self._start_raft()
             self._serving.set()

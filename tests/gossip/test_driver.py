@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -11,6 +12,8 @@ import uvloop
 from gossip.consul import check_admission, client_tags, parse_server, server_tags
 from gossip.core import LOCAL, Settings, Status, UserEvent
 from gossip.driver import Gossip, JoinError
+from gossip.transport import Transport
+from rpc.addresses import has_ipv6
 
 FAST = replace(LOCAL, probe_interval=0.05, probe_timeout=0.05, gossip_interval=0.03, propagate_delay=0.1)
 
@@ -150,3 +153,40 @@ def test_a_member_whose_address_cannot_be_sent_to_is_nobody_elses_loss() -> None
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         runner.get_loop().set_exception_handler(lambda _, context: failures.append(str(context)))
         runner.run(scenario())
+
+
+@pytest.mark.skipif(not has_ipv6(), reason="this host has no IPv6")
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [
+        (("::", "127.0.0.1"), ("127.0.0.1", "127.0.0.1")),
+        (("0.0.0.0", "::1"), ("::1", "::1")),
+        (("::", "::1"), ("0.0.0.0", "127.0.0.1")),
+    ],
+)
+def test_members_at_all_addresses_speak_both_families(first: tuple[str, str], second: tuple[str, str]) -> None:
+    async def run() -> None:
+        a, b = (Gossip(Settings(bind, advertised, 0, {}, FAST), bind) for bind, advertised in (first, second))
+        try:
+            for gossip in (a, b):
+                await gossip.start()
+            assert await b.join([f"[{a.local.address}]:{a.local.port}"]) == 1
+            await until(lambda: len(a.members()) == 2)
+            for gossip in (a, b):  # Only replies over UDP update the coordinate.
+                await until(partial(gossip.core.coordinate, second[0] if gossip is a else first[0]))
+        finally:
+            await asyncio.gather(a.stop(), b.stop())
+
+    uvloop.run(run())
+
+
+async def test_blocked_udp_is_reported(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
+    monkeypatch.setattr(Transport, "send", lambda *_: None)
+    timing = replace(FAST, probe_interval=0.3)
+    a, b = (Gossip(Settings(name, "127.0.0.1", 0, {}, timing), "127.0.0.1") for name in "ab")
+    try:
+        await asyncio.gather(a.start(), b.start())
+        await b.join([at(a)])
+        await until(lambda: "Was able to connect to b over TCP but UDP probes failed" in caplog.text)
+    finally:
+        await asyncio.gather(a.stop(), b.stop())
