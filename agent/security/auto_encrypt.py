@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 from agent.cluster.join import discover_addresses
 from agent.config.settings import Config, ConfigError
-from agent.security.server_clock import RENEW_AT, ServerClock
+from agent.security.server_clock import ServerClock
 from agent.security.tls_contexts import (
     NO_CREDENTIALS,
     AutoTlsCredentials,
@@ -172,21 +172,17 @@ class AgentCertificate:
             )
         )
 
-    def _seconds_until_renewal(self) -> float:
-        begin, end = self._issued.valid_after.unix, self._issued.valid_before.unix
-        return begin + (end - begin) * RENEW_AT - self._clock()
-
     async def renew_forever(self, caller: Caller) -> None:
         """Renew the certificate in time, and when the CA has a new root."""
 
         def request() -> DCSpecificRequest:
-            wait = max(1.0, min(ROOTS_QUERY_TIME, self._seconds_until_renewal()))
+            wait = max(1.0, min(ROOTS_QUERY_TIME, self._clock.seconds_until_renewal(self._issued)))
             return DCSpecificRequest(
                 datacenter=self._config.datacenter, allow_stale=True, max_query_time=round(wait * SECOND)
             )
 
         async def renew_if_due(roots: IndexedCARoots) -> None:
-            if self._seconds_until_renewal() > 0 and roots.active_root_id == self._root_id:
+            if self._clock.seconds_until_renewal(self._issued) > 0 and roots.active_root_id == self._root_id:
                 return
             key, csr = certificate_request(self._config, roots.trust_domain)
             issued = await caller.call("ConnectCA.Sign", CASignRequest(csr=csr, datacenter=self._config.datacenter))
@@ -199,8 +195,8 @@ class AgentCertificate:
             )
 
         async def on_error(error: Exception) -> None:
-            if self._clock() > self._issued.valid_before.unix:
-                await self.obtain()  # Servers reject calls with an expired certificate.
+            if not self._clock.is_valid(self._issued):
+                await self.obtain()  # Servers reject calls with a certificate that is expired or not valid yet.
 
         description = "the roots for the agent's certificate"
         follower: Follower[None] = Follower(caller, "ConnectCA.Roots", request, renew_if_due, description, on_error)

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 
 import msgspec
 
-from agent.security.server_clock import RENEW_AT, ServerClock
+from agent.security.server_clock import POLL_INTERVAL, ServerClock
 from mesh import certificates
 from mesh.spiffe import ServiceIdentity
 from model.codec import Wire
@@ -80,14 +80,9 @@ class LeafCertificates:
 
     def _find_current(self, key: _Key, active_root: str) -> IssuedCert | None:
         certificate, root = self._certificates.get(key, (None, ""))
-        if certificate is None or root != active_root or self._seconds_until_renewal(certificate) <= 0:
+        if certificate is None or root != active_root or self._clock.seconds_until_renewal(certificate) <= 0:
             return None
         return certificate
-
-    def _seconds_until_renewal(self, certificate: IssuedCert) -> float:
-        """Return the seconds until a certificate is renewed."""
-        life = certificate.valid_before.unix - certificate.valid_after.unix
-        return certificate.valid_after.unix + life * RENEW_AT - self._clock()
 
     async def get(self, service: str, token: str = "", dns_names: Iterable[str] = ()) -> IssuedCert:
         """A certificate with its key; a new one when the old is old or the root has changed. Raises RpcError when there
@@ -110,11 +105,7 @@ class LeafCertificates:
     def _find_valid(self, key: _Key, roots: IndexedCARoots) -> IssuedCert | None:
         certificate, root = self._certificates.get(key, (None, ""))
         trusted = any(item.id == root for item in roots.roots or ())
-        return (
-            certificate
-            if certificate is not None and trusted and self._clock() < certificate.valid_before.unix
-            else None
-        )
+        return certificate if certificate is not None and trusted and self._clock.is_valid(certificate) else None
 
     async def _renew(self, key: _Key, roots: IndexedCARoots, token: str) -> IssuedCert:
         """Return a new certificate, or the old one while it is valid and signing fails."""
@@ -151,8 +142,8 @@ class LeafCertificates:
             if certificate.modify_index != index or remaining <= 0:
                 return certificate
             is_retrying = (service, tuple(dns_names)) in self._retry_times
-            pause = RETRY_INTERVAL if is_retrying else self._seconds_until_renewal(certificate) + 0.05
-            await self._roots.wait(self._roots.version, min(remaining, pause))
+            pause = RETRY_INTERVAL if is_retrying else self._clock.seconds_until_renewal(certificate) + 0.05
+            await self._roots.wait(self._roots.version, min(remaining, pause, POLL_INTERVAL))
 
     async def call(self, method: str, args: Wire) -> LeafResponse:
         """Handle a `LeafRequest` as a server would, so that a `Follower` can keep a certificate fresh."""

@@ -17,6 +17,10 @@ RENEW_AT = 0.6
 """The fraction of a certificate's lifetime after which it is renewed."""
 BACKDATING = 60.0
 """Seconds by which certificates begin before they are issued."""
+RECHECK_INTERVAL = 300.0
+"""Seconds after which servers whose clock was ahead are asked for another certificate: it may have been corrected."""
+POLL_INTERVAL = 30.0
+"""Seconds for which to wait for a renewal at most without reading the clock, which may be set meanwhile."""
 
 
 class ServerClock:
@@ -27,14 +31,29 @@ class ServerClock:
         self._monotonic = monotonic
         self._start: float | None = None
         """The servers' time at zero of the monotonic clock, while this host's is wrong."""
+        self._compared_at = 0.0
 
     def __call__(self) -> float:
         return self._clock() if self._start is None else self._start + self._monotonic()
 
+    def is_valid(self, issued: IssuedCert) -> bool:
+        """Return whether a certificate has begun and not expired."""
+        return issued.valid_after.unix - BACKDATING <= self() < issued.valid_before.unix
+
+    def seconds_until_renewal(self, issued: IssuedCert) -> float:
+        """Return the seconds until a certificate is renewed; 0 for one that was issued while a clock was ahead."""
+        if not self.is_valid(issued):
+            return 0.0
+        begin, end = issued.valid_after.unix, issued.valid_before.unix
+        seconds = begin + (end - begin) * RENEW_AT - self()
+        if self._clock() < begin - BACKDATING:
+            return min(seconds, self._compared_at + RECHECK_INTERVAL - self._monotonic())
+        return seconds
+
     def compare(self, issued: IssuedCert) -> None:
         """Compare this host's clock with a certificate that was issued a moment ago."""
         begin, end = issued.valid_after.unix, issued.valid_before.unix
-        now = self._clock()
+        now, self._compared_at = self._clock(), self._monotonic()
         if begin - BACKDATING <= now < begin + (end - begin) * RENEW_AT:
             self._start = None
             return

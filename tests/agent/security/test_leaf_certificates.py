@@ -9,7 +9,7 @@ import pytest
 
 from agent.security import leaf_certificates
 from agent.security.leaf_certificates import LeafCertificates
-from agent.security.server_clock import RENEW_AT, ServerClock
+from agent.security.server_clock import RECHECK_INTERVAL, RENEW_AT, ServerClock
 from mesh import certificates
 from model.codec import Wire
 from model.errors import PERMISSION_DENIED, SIGN_RATE_LIMITED, RpcError
@@ -186,3 +186,27 @@ async def test_keys_are_made_beside_the_event_loop(monkeypatch: pytest.MonkeyPat
     leafs = LeafCertificates(Servers(), "dc1")
     await asyncio.gather(*(leafs.get(f"web-{number}") for number in range(50)))
     assert threads and threading.get_ident() not in threads
+
+
+async def test_a_certificate_from_the_future_is_replaced_once_the_clock_is_corrected(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    offset, real_time = 4 * 86400, time.time_ns
+    monkeypatch.setattr(time, "time_ns", lambda: real_time() + offset * 10**9)
+    leafs = LeafCertificates(Servers(), "dc1", lambda: time.time_ns() / 1e9)
+    early = await leafs.get("web")
+    assert await leafs.get("web") is early
+    offset = 0
+    assert (await leafs.get("web")).valid_after.unix <= time.time()
+
+
+def test_servers_whose_clock_was_ahead_are_asked_again_after_a_while() -> None:
+    elapsed = 0.0
+    clock = ServerClock(lambda: 1e9 + elapsed, lambda: elapsed)
+    begin, end = (GoTime.from_unix_nanoseconds((10**9 + days * 86400) * 10**9) for days in (4, 7))
+    issued = IssuedCert(valid_after=begin, valid_before=end)
+    clock.compare(issued)
+    assert clock.seconds_until_renewal(issued) == RECHECK_INTERVAL
+    elapsed += RECHECK_INTERVAL
+    assert clock.seconds_until_renewal(issued) == 0
+    assert clock.is_valid(issued), "it is still used if the servers do not respond"
