@@ -42,6 +42,10 @@ class Unanswered(Exception):
     """The child could not answer: it took too much time or memory, or too many questions are waiting."""
 
 
+class CannotFork(Unanswered):
+    """The system allows no further process."""
+
+
 class _SplitResult(NamedTuple):
     """A struct without its long lists, and their rows by field, pickled in pieces."""
 
@@ -148,7 +152,7 @@ async def _run_in_child(loop: asyncio.AbstractEventLoop, question: Callable[[], 
     except OSError as error:
         os.close(read_end)
         os.close(write_end)
-        raise Unanswered(f"cannot start a process: {error.strerror}") from None
+        raise CannotFork(f"cannot start a process: {error.strerror}") from None
     if pid == 0:
         _run_child(question, write_end)
     os.close(write_end)

@@ -7,6 +7,8 @@ A long question is recognized by what it charges for (`model.budget`), before it
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import logging
 from collections.abc import Callable
 from typing import TypeVar
 
@@ -16,7 +18,12 @@ from model.budget import BUDGET, BudgetExceeded, run_within_budget
 
 __all__ = ["BUDGET", "BudgetExceeded", "Unanswered", "run_or_offload", "run_within_budget"]
 
+log = logging.getLogger("lictor.agent")
+
 T = TypeVar("T")
+
+FALLBACK_BUDGET = 25 * BUDGET
+"""The budget on the event loop where no process can be forked: a pause of up to half a second beats an error."""
 
 
 async def run_or_offload(question: Callable[[], T], cost: float = 0) -> T:
@@ -31,4 +38,12 @@ async def run_or_offload(question: Callable[[], T], cost: float = 0) -> T:
         except BudgetExceeded:
             pass
         await asyncio.sleep(0)  # Forking takes a moment, too.
-    return await child.answer(question)
+    try:
+        return await child.answer(question)
+    except child.CannotFork as error:
+        log.warning("Answering a long read on the event loop: error=%s", error)
+        if cost <= FALLBACK_BUDGET:
+            await asyncio.sleep(0)
+            with contextlib.suppress(BudgetExceeded):
+                return run_within_budget(question, FALLBACK_BUDGET - cost)
+        raise

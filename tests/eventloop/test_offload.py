@@ -1,6 +1,7 @@
 """Long questions are answered beside the event loop, with the state of the moment in which they were asked."""
 
 import asyncio
+import errno
 import os
 import time
 
@@ -101,3 +102,13 @@ async def test_long_lists_come_back_whole() -> None:
     found, number = await run_or_offload(question)
     assert (number, found.index) == (8, 7)
     assert [row.key for row in found.entries or ()] == list(map(str, range(3 * child.PIECE + 1)))
+
+
+async def test_without_a_process_a_long_read_is_answered_here_up_to_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    def fork() -> int:
+        raise BlockingIOError(errno.EAGAIN, "Resource temporarily unavailable")
+
+    monkeypatch.setattr(os, "fork", fork)
+    assert await run_or_offload(lambda: (charge(5 * BUDGET), "keys")[1]) == "keys"  # type: ignore[func-returns-value]
+    with pytest.raises(child.Unanswered, match="cannot start a process"):
+        await run_or_offload(lambda: charge(1000 * BUDGET))
