@@ -41,8 +41,8 @@ class ApiClient:
         secure = self._env.get("CONSUL_HTTP_SSL", "") in TRUE
         if "://" not in address:
             address = f"{'https' if secure else 'http'}://{address}"
-        address = address.replace("://:", "://127.0.0.1:", 1)  # As in Go, an address without a host is the local one.
-        self.address = address
+        # As in Go, an address without a host is the local one.
+        self.address = address = add_brackets(address).replace("://:", "://127.0.0.1:", 1)
         try:
             self._parts = urlsplit(address)
             port, host = self._parts.port, self._parts.hostname
@@ -212,10 +212,21 @@ class ApiClient:
         return self.call("PUT", path, params, body)
 
 
+def add_brackets(url: str) -> str:
+    """Put the IPv6 address of a URL in brackets if it has none: as in Go, the last colon begins the port."""
+    scheme, _, rest = url.partition("://")
+    authority, slash, path = rest.partition("/")
+    credentials, at, place = authority.rpartition("@")
+    host, _, port = place.rpartition(":")
+    if scheme == "unix" or host.count(":") < 2 or "[" in host:
+        return url
+    return f"{scheme}://{credentials}{at}[{host}]:{port}{slash}{path}"
+
+
 def error_from_response(status: int, body: bytes) -> ApiError:
     """Create the error for a response with an error status."""
     text = body.decode("utf-8", "replace").strip()
     return ApiError(f"Unexpected response code: {status} ({text})", status)
 
 
-__all__ = ["TIMEOUT", "ApiClient", "ApiError", "CommandError", "error_from_response"]
+__all__ = ["TIMEOUT", "ApiClient", "ApiError", "CommandError", "add_brackets", "error_from_response"]

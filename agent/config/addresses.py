@@ -96,22 +96,31 @@ def _check_join_address(text: str) -> str:
 def find_advertise_address(bind: str) -> str:
     """Return the address to advertise when `bind` is 0.0.0.0 or ::. Raises ConfigError.
 
-    That is the only private IPv4 address or the only public IPv6 address, as in Consul; without one, the source address
-    of outgoing connections.
+    That is the only private IPv4 address or the only public IPv6 address, as in Consul. Without one, it is the source
+    address of outgoing connections; without a default route, the only address of the other kind, or else the loopback.
     """
-    version, kind = (6, "public") if bind == "::" else (4, "private")
-    candidates = {
-        str(candidate.ip)
-        for candidate in _host_addresses()
-        if candidate.ip.version == version and (candidate.is_public if version == 6 else candidate.is_private)
-    }
+    version = 6 if bind == "::" else 4
+    addresses = [address for address in _host_addresses() if address.ip.version == version]
+    private = {str(address.ip) for address in addresses if address.is_private}
+    public = {str(address.ip) for address in addresses if address.is_public}
+    preferred, other = ("private", private), ("public", public)
+    if version == 6:
+        preferred, other = other, preferred
+    if only := _only_address(version, *preferred):
+        return only
+    source = find_source_address(version)
+    return (ipaddress.ip_address(source).is_loopback and _only_address(version, *other)) or source
+
+
+def _only_address(version: int, kind: str, candidates: set[str]) -> str:
+    """Return the only candidate, or "" if there is none. Raises ConfigError if there are several."""
     if len(candidates) > 1:
         first, *_ = ordered = sorted(candidates)
         raise ConfigError(
             f"Multiple {kind} IPv{version} addresses found ({', '.join(ordered)}). "
             f"Please configure one with 'bind' and/or 'advertise', such as -bind={first}"
         )
-    return candidates.pop() if candidates else find_source_address(version)
+    return next(iter(candidates), "")
 
 
 def find_source_address(version: int = 4) -> str:

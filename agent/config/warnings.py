@@ -4,7 +4,7 @@ import re
 import ssl
 from typing import Any
 
-from agent.config.addresses import parse_optional_address
+from agent.config.addresses import ANY, parse_optional_address
 from agent.config.deprecated import value_at
 from agent.config.keys import SUPPORTED
 from agent.config.schema import CIRCONUS
@@ -119,11 +119,23 @@ def _find_empty_addresses(merged: dict[str, Any], config: Config) -> list[str]:
     return messages
 
 
+def _find_loopback_fallback(merged: dict[str, Any], config: Config) -> list[str]:
+    """Return a warning if the agent advertises the loopback address only because it has found no other."""
+    is_configured = any(merged.get(key) for key in ("advertise_addr", "advertise_addr_ipv4", "advertise_addr_ipv6"))
+    if is_configured or config.bind_addr not in ANY or config.advertise_addr not in ("127.0.0.1", "::1"):
+        return []
+    return [
+        f"No IPv{6 if ':' in config.bind_addr else 4} address found: advertising {config.advertise_addr}, which other "
+        "hosts cannot reach. Please configure one with 'bind' and/or 'advertise'"
+    ]
+
+
 def collect_warnings(merged: dict[str, Any], config: Config) -> list[str]:
     """Return all warnings about a configuration."""
     return [
         *find_ignored_keys(merged),
         *find_ignored_groups(config),
         *_find_empty_addresses(merged, config),
+        *_find_loopback_fallback(merged, config),
         *find_unwise_settings(config),
     ]

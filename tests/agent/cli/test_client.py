@@ -182,3 +182,16 @@ def test_something_else_than_an_agent(answer: bytes, reason: str, capsys: pytest
         assert run(["catalog", "nodes", f"-http-addr={host}:{port}"]) == 1
     shown = capsys.readouterr()
     assert shown.err.startswith("Error listing nodes: ") and reason in shown.err and shown.err.count("\n") == 1
+
+
+@pytest.mark.parametrize(
+    ("address", "base"),
+    [
+        ("fd00::2:8500", "http://[fd00::2]:8500"),
+        ("https://::1:8501/prefix", "https://[::1]:8501/prefix"),
+        ("[fd00::2]:8500", "http://[fd00::2]:8500"),
+        ("[fd00::2:1]", "http://[fd00::2:1]"),
+    ],
+)
+def test_an_ipv6_address_needs_no_brackets(address: str, base: str) -> None:
+    assert ApiClient(Flags({}, [], []), {"CONSUL_HTTP_ADDR": address}).base == base

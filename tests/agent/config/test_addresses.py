@@ -85,3 +85,22 @@ def test_the_only_private_address_is_advertised(monkeypatch: pytest.MonkeyPatch)
     assert load_config(["-dev", "-bind=0.0.0.0"])[0].advertise_addr == "10.0.0.9"
     _host(monkeypatch, "10.0.0.9/8", "2a00::9/64")
     assert load_config(["-dev", "-bind=[::]"])[0].advertise_addr == "2a00::9"
+
+
+@pytest.mark.parametrize(
+    ("bind", "loopback", "prefix", "length"), [("::", "::1", "fd00::", 64), ("0.0.0.0", "127.0.0.1", "51.15.1.", 24)]
+)
+def test_without_a_default_route_the_loopback_is_the_last_resort(
+    monkeypatch: pytest.MonkeyPatch, bind: str, loopback: str, prefix: str, length: int
+) -> None:
+    monkeypatch.setattr(addresses, "find_source_address", lambda version: loopback)
+    _host(monkeypatch, f"{prefix}2/{length}")
+    config, warnings = load_config(["-dev", f"-bind={bind}"])
+    assert (config.advertise_addr, warnings) == (f"{prefix}2", [])
+    _host(monkeypatch, f"{prefix}2/{length}", f"{prefix}3/{length}")
+    with pytest.raises(ConfigError, match="Multiple"):
+        load_config(["-dev", f"-bind={bind}"])
+    _host(monkeypatch)
+    config, [warning] = load_config(["-dev", f"-bind={bind}"])
+    assert config.advertise_addr == loopback
+    assert "other hosts cannot reach" in warning

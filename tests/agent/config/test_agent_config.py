@@ -120,7 +120,7 @@ def test_pid_log_and_addresses(tmp_path: Path) -> None:
     with running(tmp_path / "agent", settings) as agent:
         assert agent.process is not None
         assert (tmp_path / "run" / "agent.pid").read_text() == str(agent.process.pid)
-        (log,) = (tmp_path / "logs").glob("consul-*.log")
+        (log,) = (tmp_path / "logs").glob("consul.log")
         agent.until(lambda: "[INFO]" in log.read_text())
         agent.until(lambda: (agent.json("GET", "/v1/catalog/nodes")[0]["TaggedAddresses"] or {}).get("wan"))
         node = agent.json("GET", "/v1/catalog/nodes")[0]
