@@ -26,6 +26,7 @@ from kubernetes_controller.identities import ServiceOwners
 from kubernetes_controller.injection import INBOUND_PORT
 from kubernetes_controller.objects import Endpoint, EndpointSlice, Pod, Service, ServicePort
 from mesh.metadata import MAX_PAIRS, metadata_problem
+from mesh.proxy_code import UNPRIVILEGED, is_raw_setting
 from mesh.service_ports import MAX_PORTS
 
 SYNTHETIC = "synthetic-node"
@@ -144,6 +145,8 @@ def _mesh_registrations(
         "Config": dict(settings.proxy_settings),
         "Upstreams": list(settings.upstreams),
     }
+    if any(map(is_raw_setting, settings.proxy_settings)):
+        proxy["Config"][UNPRIVILEGED] = True  # It is registered with the controller's token, not with the Pod's.
     if not settings.port:  # Containers need not say where they listen.
         first = next((port for port_name in service.spec.ports if (port := _target_port(port_name, pod))), 0)
         settings = msgspec.structs.replace(settings, port=first)

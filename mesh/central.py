@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 
 from mesh.chains import Lookup, find_protocol_source
+from mesh.proxy_code import is_marked, mark_service
 from model.gojson import to_json
 from model.structs.catalog import (
     AccessLogsConfig,
@@ -199,7 +200,8 @@ def with_defaults(service: NodeService, defaults: ServiceConfigResponse) -> Node
         transparent_proxy=transparent,
         upstreams=upstreams or proxy.upstreams,
     )
-    return msgspec.structs.replace(service, proxy=merged)
+    service = msgspec.structs.replace(service, proxy=merged)
+    return mark_service(service) if is_marked(defaults.meta) else service
 
 
 def _create_central_upstream(name: str, config: dict[str, Any], proxy: ConnectProxyConfig, common: str) -> Upstream:
@@ -207,7 +209,10 @@ def _create_central_upstream(name: str, config: dict[str, Any], proxy: ConnectPr
     upstream = Upstream(
         destination_name=name, destination_namespace=DEFAULT, destination_partition=DEFAULT, centrally_configured=True
     )
-    return msgspec.structs.replace(_apply_upstream_defaults(upstream, config, proxy, common), config=config or None)
+    upstream = _apply_upstream_defaults(upstream, config, proxy, common)
+    if MESH_GATEWAY in config:
+        config = {**config, MESH_GATEWAY: {"Mode": upstream.mesh_gateway.mode}}
+    return msgspec.structs.replace(upstream, config=config or None)
 
 
 def _apply_upstream_defaults(

@@ -10,6 +10,7 @@ import msgspec
 
 from mesh.entry_graph import check_change, referenced_services
 from mesh.entry_rules import normalize_entry
+from mesh.proxy_code import unmark_entry
 from model.errors import RpcError
 from model.gojson import to_json
 from model.structs.api_gateway import Status
@@ -60,6 +61,7 @@ def strip_server_fields(entry: Any) -> Any:
         entry = normalize_entry(entry)
     except RpcError:  # An older server accepted it.
         pass
+    entry = unmark_entry(entry)
     added = {"hash": 0, "create_index": 0, "modify_index": 0, "status": Status()}
     return msgspec.structs.replace(
         entry, **{name: value for name, value in added.items() if name in entry.__struct_fields__}

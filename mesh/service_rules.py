@@ -140,8 +140,6 @@ def _gateway_problems(service: NodeService) -> list[str]:
     problems = []
     if service.port == 0 and service.kind not in ("ingress-gateway", "api-gateway"):
         problems.append(f"Port must be non-zero for a {service.kind}")
-    if service.connect.native:
-        problems.append(f"Connect.Native cannot be true for a {service.kind}")
     proxy = service.proxy
     for field, value in (
         ("DestinationServiceName", proxy.destination_service_name),

@@ -12,10 +12,13 @@ class Feature(NamedTuple):
     is_default: bool = True
     """Whether it is enabled until an operator decides."""
     stage: str = "stable"
+    is_default_when_new: bool = False
+    """Whether it is also enabled by default in datacenters that a release with this feature has bootstrapped."""
 
 
 LOCALIZED_DNS: Final = "localized-dns"
 PEERED_PORTS: Final = "peering-multiport-upstreams"
+RESTRICT_PROXY_CODE: Final = "restrict-proxy-code"
 FEATURES: Final = {
     "api-gateway-upstream-routing": Feature(
         "API gateways heed the routers, splitters and resolvers of services", "mesh", can_be_disabled=False
@@ -27,4 +30,10 @@ FEATURES: Final = {
         stage="experimental",
     ),
     PEERED_PORTS: Feature("Peers reach the named ports of exported services", "peering"),
+    RESTRICT_PROXY_CODE: Feature(
+        "Lua, Wasm and raw Envoy configuration need mesh:write for every proxy",
+        "mesh",
+        is_default=False,
+        is_default_when_new=True,
+    ),
 }

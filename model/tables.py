@@ -296,6 +296,11 @@ class Table(Generic[Row]):
             charge(len(keys))
         return [self._rows[key] for key in sorted(keys)] if keys else []
 
+    def first_by(self, index: str, value: Hashable) -> Row | None:
+        """Return one row with a value in an index, in constant time; not the same one on every server."""
+        keys = self._indexes[index].get(value)
+        return self._rows[next(iter(keys))] if keys else None
+
     def exists_by(self, index: str, value: Hashable) -> bool:
         """Return whether an index has rows with a value."""
         return value in self._indexes[index]

@@ -6,9 +6,11 @@ from agent.config.definitions.services import STATUSES, DefinitionError, create_
 from agent.http.agent_services import commit_and_sync
 from agent.http.agent_shown import filter_rows, unknown
 from agent.http.described import FILTER, NOTE, Operation
+from agent.http.registration_rights import require_check_id
 from agent.http.routing import JSON, ApiRequest, ApiResponse, HttpError, route
 from agent.services.changes import Change
 from model.acl.authorizer import Authorizer
+from model.acl.check_rights import require_check_owner
 from model.gojson import encode_json, to_json
 from model.structs.catalog import CheckType, HealthCheck, ServiceID
 
@@ -49,14 +51,6 @@ def _can_read(authz: Authorizer, check: HealthCheck, node: str) -> bool:
     return authz.service_read(check.service_name) if check.service_name else authz.node_read(node)
 
 
-def _require_write(authz: Authorizer, service_name: str, node: str) -> None:
-    """Raise RpcError unless a check of a service ("" for the node's own) may be written."""
-    if service_name:
-        authz.require("service", "write", service_name)
-    else:
-        authz.require("node", "write", node)
-
-
 @route(
     "PUT",
     "/v1/agent/check/register",
@@ -82,11 +76,9 @@ async def register_check(request: ApiRequest) -> ApiResponse:
         owner = agent.local.services.get(definition.service_id)
         if definition.service_id and owner is None:
             raise HttpError(404, f'ServiceID "{definition.service_id}" does not exist')
-        _require_write(authz, owner.service if owner is not None else "", agent.config.node_name)
-        existing = agent.local.checks.get(check_id)
-        if existing is not None:
-            _require_write(authz, existing.service_name, agent.config.node_name)
         row = create_check_row(base, agent.config.node_name, owner, check_id, definition.name)
+        require_check_owner(authz, row, agent.config.node_name)
+        require_check_id(agent, authz, row)
         return Change(checks={row.check_id: (row, base, definition.token or request.own_token)})
 
     return await commit_and_sync(request, plan)
@@ -109,7 +101,7 @@ def _require_check_write(request: ApiRequest, authz: Authorizer) -> None:
     check = request.agent.local.checks.get(request.rest)
     if check is None:
         raise HttpError(404, unknown("check", request.rest))
-    _require_write(authz, check.service_name, request.agent.config.node_name)
+    require_check_owner(authz, check, request.agent.config.node_name)
 
 
 async def _update_ttl_check(request: ApiRequest, status: str, output: str) -> ApiResponse:

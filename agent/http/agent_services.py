@@ -1,7 +1,6 @@
 """/v1/agent/services, /v1/agent/service, /v1/agent/maintenance: what is registered with this agent."""
 
 import asyncio
-from collections.abc import Mapping
 from functools import partial
 from typing import Any
 
@@ -14,13 +13,14 @@ from agent.config.definitions.services import (
 )
 from agent.http.agent_shown import FALSE, filter_rows, shown_service, unknown
 from agent.http.described import FILTER, HASH, WAIT, Operation, Param
+from agent.http.registration_rights import authorize_service, is_code_restricted
 from agent.http.routing import JSON, ApiRequest, ApiResponse, HttpError, route
 from agent.services.changes import Change, Plan
 from agent.services.content_hash import compute_content_hash
 from eventloop.offload import run_or_offload
 from model.acl.authorizer import Authorizer
 from model.gojson import encode_json
-from model.structs.catalog import NodeService, ServiceDefinition, service_names
+from model.structs.catalog import NodeService, ServiceDefinition
 
 ENABLE = Param("enable", "true: start, false: end.", "truth", required=True)
 REASON = Param("reason", "Why; shown with the check that this makes.")
@@ -89,14 +89,13 @@ async def register_service(request: ApiRequest) -> ApiResponse:
     agent = request.agent
     checked_parts = _expand(request, definition)
     authz = await request.authorizer()
+    restricts_code = await is_code_restricted(request, authz, checked_parts)
     replace = request.has("replace-existing-checks") and request.param("replace-existing-checks") in ("", "true")
 
     def plan() -> Change:
         # Another sidecar may have taken the port meanwhile.
         parts = checked_parts if len(checked_parts) == 1 else _expand(request, definition)
-        for part in parts:
-            for name in written_by(agent.local.services, part.service):
-                authz.require("service", "write", name)
+        parts = [authorize_service(agent, authz, part, restricts_code) for part in parts]
         return agent.registrations.plan_registration(parts, replace, definition.token or request.own_token)
 
     return await commit_and_sync(request, plan)
@@ -134,13 +133,6 @@ async def deregister_service(request: ApiRequest) -> ApiResponse:
         return request.agent.registrations.plan_deregistration(request.rest)
 
     return await commit_and_sync(request, plan)
-
-
-def written_by(services: Mapping[str, NodeService], service: NodeService) -> list[str]:
-    """Return the names of the services that a registration writes: those it represents, and the one it replaces."""
-    existing = services.get(service.id)
-    names = [*service_names(service), *([existing.service] if existing is not None else ())]
-    return list(dict.fromkeys(names))
 
 
 def _require_service_write(request: ApiRequest, authz: Authorizer) -> None:

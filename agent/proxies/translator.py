@@ -18,6 +18,7 @@ from eventloop.offload import BudgetExceeded, run_within_budget
 from mesh.envoy.resource import Resources
 from mesh.envoy.versions import NETWORK_NAMESPACES, describe_requirement, parse_release
 from mesh.pod_proxies import Network
+from mesh.proxy_code import KEY_HOLDING_KINDS, NOT_SERVED
 from mesh.snapshot.parts import Snapshot
 from mesh.taps import TapFilter
 
@@ -133,15 +134,22 @@ class Translator:
                 previous.resources, source.snapshot, problems.append, self._envoy_version
             )
         else:
-            snapshot = source.snapshot
-            if self._hosted is not None:  # Each of its proxies would have the same ports.
-                snapshot = msgspec.structs.replace(snapshot, name_servers=())
-            if source.network is not None and parse_release(self._envoy_version) < NETWORK_NAMESPACES:
-                # It would listen in the node's own network.
-                snapshot = msgspec.structs.replace(snapshot, listeners=(), udp_listeners=())
-                problems.append(describe_requirement("a node's proxy for Pods", NETWORK_NAMESPACES))
+            snapshot = self._select_parts(source, problems.append)
             resources = translate.translate_snapshot(snapshot, problems.append, self._envoy_version, source.taps)
         hosted_part = (
             self._hosted.rename_resources(proxy_id, resources, source.network) if self._hosted is not None else None
         )
         return Translation(source, resources, hosted_part, tuple(dict.fromkeys(problems)))
+
+    def _select_parts(self, source: _TranslationInput, problem: Callable[[str], None]) -> Snapshot:
+        """Return a snapshot without the parts that this Envoy must not get."""
+        snapshot, is_shared = source.snapshot, self._hosted is not None
+        if is_shared:  # Each of its proxies would have the same ports.
+            snapshot = msgspec.structs.replace(snapshot, name_servers=())
+        if snapshot.has_unprivileged_code and (is_shared or snapshot.kind in KEY_HOLDING_KINDS):
+            problem(NOT_SERVED)  # Nor without the code, which may be what guards the service.
+        elif source.network is not None and parse_release(self._envoy_version) < NETWORK_NAMESPACES:
+            problem(describe_requirement("a node's proxy for Pods", NETWORK_NAMESPACES))  # It would use the node's.
+        else:
+            return snapshot
+        return msgspec.structs.replace(snapshot, listeners=(), udp_listeners=(), routes=(), clusters=(), extensions=())

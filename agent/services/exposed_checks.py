@@ -65,7 +65,7 @@ class ExposedChecks:
         """Assign ports to the checks of a proxy's service, and release those no longer needed."""
         service_id = self._proxies.get(proxy_id)
         exposable: list[str] = []
-        if service_id:
+        if service_id and self._represents(proxy_id, service_id):
             definitions = self._local.definitions
             checks = [check.check_id for check in self._local.checks_of(service_id)]
             exposable = [
@@ -92,6 +92,11 @@ class ExposedChecks:
             self._published[proxy_id] = paths
             for callback in self.on_change:
                 callback(proxy_id)
+
+    def _represents(self, proxy_id: str, service_id: str) -> bool:
+        """Return whether a service has the name that a proxy's registration needed the right to."""
+        proxy, service = self._local.services.get(proxy_id), self._local.services.get(service_id)
+        return proxy is not None and service is not None and service.service == proxy.proxy.destination_service_name
 
     def paths(self, proxy_id: str) -> tuple[ExposePath, ...]:
         """Return the paths that a proxy exposes."""

@@ -8,7 +8,9 @@ from mesh.documents.document import Document, Reference
 from mesh.documents.draft import Draft
 from mesh.documents.names import Names
 from mesh.entry_plan import SINGLETON_NAMES
+from mesh.proxy_code import code_of_entry, mark_entry
 from model.config_entry_input import parse_entry
+from model.structs.config_entries import ServiceConfigEntry
 from model.structs.config_rpc import CONFIG_ENTRY_KINDS
 from model.weak_decode import WeakError
 
@@ -68,6 +70,8 @@ def _add_entry(document: Document, draft: Draft, value: dict[str, Any], field: s
     except WeakError as error:
         reasons = re.findall(r"\* (.*)", str(error)) or [str(error)]
         raise document.refuse(field, f"is not valid: {'; '.join(reasons)}") from None
+    if document.names.in_kubernetes and isinstance(entry, ServiceConfigEntry) and code_of_entry(entry):
+        entry = mark_entry(entry)  # It is written with the controller's token, whatever its author may do.
     draft.add(document, entry)
 
 

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 
 from mesh.explain.facts import Call, ProxyReport, ProxyState, Unknown
 from mesh.explain.findings import Findings
+from mesh.proxy_code import NOT_SERVED
 from model.errors import ACL_NOT_FOUND, PERMISSION_DENIED
 from model.structs.catalog import NodeService
 
@@ -52,7 +53,7 @@ def check_proxy(registration: NodeService, state: ProxyState, service: str, now:
         text = f"The proxy {proxy_id} goes without something: {problem}"
         if service in problem and (PERMISSION_DENIED in problem or ACL_NOT_FOUND in problem):
             findings.fault("proxy-lacks-rights", text)
-        elif "refuses all requests" in problem:
+        elif "refuses all requests" in problem or NOT_SERVED.startswith(problem):
             findings.fault("proxy-problem", text)
         else:
             findings.warn("proxy-problem", text)

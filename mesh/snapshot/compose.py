@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from mesh.proxy_code import code_of_proxy, is_marked
 from mesh.snapshot.api_gateway import compose_api_gateway
 from mesh.snapshot.dependencies import Dependency, Identity, Roots
 from mesh.snapshot.draft import Draft, Registration, Results
@@ -87,6 +88,7 @@ def compose(registration: Registration, results: Results) -> Composition:
         name_servers=tuple(draft.name_servers),
         udp_listeners=tuple(draft.udp_listeners),
         problems=tuple(draft.problems),
+        has_unprivileged_code=is_marked(service.proxy.config) and bool(code_of_proxy(service.proxy)),
     )
     return Composition(snapshot, needs)
 

@@ -386,3 +386,5 @@ class Snapshot(msgspec.Struct, frozen=True, omit_defaults=True):
     udp_listeners: tuple[UdpListener, ...] = ()
     problems: tuple[str, ...] = ()
     """Settings that could not be applied, and why; the rest works."""
+    has_unprivileged_code: bool = False
+    """Whether it must not be served by an Envoy that holds the keys of others; see `mesh.proxy_code`."""

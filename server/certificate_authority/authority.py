@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable, Mapping
 from types import MappingProxyType
 from typing import Any
+from urllib.parse import unquote
 
 import msgspec
 from cryptography import x509
@@ -18,7 +19,7 @@ from mesh.allowed_names import allowed_names, requested_names
 from mesh.api_gateway_rules import BOUND, GATEWAY, hosts_of
 from mesh.certificates import CertificateError, IssuedCertificate
 from mesh.intentions import DEFAULT_NAMESPACE
-from mesh.spiffe import AgentIdentity, CaIdentity, Identity, ServerIdentity, ServiceIdentity
+from mesh.spiffe import AgentIdentity, CaIdentity, GatewayIdentity, Identity, ServerIdentity, ServiceIdentity
 from model.commands import CommandType
 from model.durations import SECOND
 from model.errors import RpcError
@@ -41,7 +42,7 @@ PROPAGATION_DELAY = 5.0
 """Seconds in which agents and proxies receive a new root."""
 
 
-LeafIdentity = ServiceIdentity | AgentIdentity | ServerIdentity
+LeafIdentity = ServiceIdentity | AgentIdentity | GatewayIdentity | ServerIdentity
 """The identities to which leaves are issued."""
 
 
@@ -359,6 +360,8 @@ class CertificateAuthority:
             )
         if isinstance(identity, ServiceIdentity) and identity.namespace != DEFAULT_NAMESPACE:
             raise RpcError(f'SPIFFE ID in CSR from an unknown namespace: "{identity.namespace}"')
+        if isinstance(identity, ServiceIdentity) and "/" in identity.service:
+            raise RpcError(f"SPIFFE ID is not in the expected format: {unquote(identity.uri)}")
         check(identity)
         self._limits.acquire_rate(settings.csr_per_second)  # Only now: unauthorized callers must not use up the limit.
         names = self._certificate_names(request, identity)
@@ -376,6 +379,8 @@ class CertificateAuthority:
         )
         if isinstance(identity, ServiceIdentity):
             return msgspec.structs.replace(certificate, service=identity.service, service_uri=identity.uri)
+        if isinstance(identity, GatewayIdentity):
+            return msgspec.structs.replace(certificate, kind="mesh-gateway", kind_uri=identity.uri)
         if isinstance(identity, ServerIdentity):
             return msgspec.structs.replace(certificate, server_uri=identity.uri)
         return msgspec.structs.replace(certificate, agent=identity.node, agent_uri=identity.uri)

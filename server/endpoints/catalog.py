@@ -15,7 +15,6 @@ from model.structs.catalog import (
     NodeServices,
     ServiceName,
     ServiceNode,
-    service_names,
 )
 from model.structs.catalog_rpc import (
     DatacentersRequest,
@@ -34,10 +33,16 @@ from model.structs.catalog_rpc import (
 )
 from model.tables import Watch
 from server.endpoints.authorizer import Authorizer, authorizer
+from server.endpoints.catalog_rights import (
+    require_check_write,
+    require_node_write,
+    require_service_write,
+    stored_node_name,
+)
 from server.endpoints.context import Context, local, propose, read, write
 from server.endpoints.gateways import connect_instances, services_behind
 from server.endpoints.query import Unanswered
-from server.endpoints.registration import check_metadata, modifies_node, prepare_registration, require_check_write
+from server.endpoints.registration import check_metadata, modifies_node, prepare_registration
 from server.endpoints.selection import (
     Selection,
     instance_read_check,
@@ -63,29 +68,17 @@ async def register(context: Context, args: RegisterRequest) -> Empty:
             check_metadata(request.node, request.service)
         except RpcError as error:
             raise RpcError(f"failed inserting service: {error.text}") from None
-    catalog = context.fsm.store.catalog
-    for name in service_names(request.service) if request.service is not None else ():
-        authz.require("service", "write", name)
-    if modifies_node(catalog.nodes.get(args.node.lower()), request):
-        authz.require("node", "write", args.node)
-    if request.service is not None:
-        existing = catalog.instance(args.node, request.service.id)
-        if existing is not None:  # Under this ID there may be a service of another name.
-            authz.require("service", "write", existing.service.service)
-    for check in request.checks or ():
-        require_known_check(context, check)
-        require_check_write(context.fsm.store, check.node, check.check_id, authz)
-        if check.service_id:
-            service = request.service
-            if service is None or service.id != check.service_id:
-                instance = catalog.instance(args.node, check.service_id)
-                service = instance.service if instance is not None else None
-            authz.require("service", "write", service.service if service is not None else check.service_name)
-        else:
-            authz.require("node", "write", args.node)
     await (
         context.wait_until_reconciled()
     )  # Else an early agent would create a node without serfHealth, which sessions need.
+    store = context.fsm.store
+    if request.service is not None:
+        require_service_write(store, authz, args.node, request.service)
+    if modifies_node(store.catalog.nodes.get(args.node.lower()), request):
+        require_node_write(store, authz, args.node, args.id)
+    for check in request.checks or ():
+        require_known_check(context, check)
+        require_check_write(store, authz, check, request.service)
     await propose(context, CommandType.REGISTER, request)
     return Empty()
 
@@ -96,6 +89,8 @@ async def deregister(context: Context, args: DeregisterRequest) -> Empty:
     authz = authorizer(context, args.token)
     if not args.node:
         raise RpcError("Must provide node")
+    if args.peer_name:
+        raise RpcError("cannot deregister requests with PeerName in them")
     if not authz.allows_all:
         _check_deregister_rights(context.fsm.store, args, authz)
     await propose(context, CommandType.DEREGISTER, msgspec.structs.replace(args, token=""))
@@ -103,7 +98,8 @@ async def deregister(context: Context, args: DeregisterRequest) -> Empty:
 
 
 def _check_deregister_rights(store: Store, args: DeregisterRequest, authz: Authorizer) -> None:
-    if authz.allowed("node", "write", args.node):
+    node = stored_node_name(store, args.node)
+    if authz.allowed("node", "write", node):
         return
     service_id = args.service_id
     if not service_id and args.check_id:
@@ -112,7 +108,7 @@ def _check_deregister_rights(store: Store, args: DeregisterRequest, authz: Autho
             raise RpcError(f"Unknown check ID '{args.check_id}'")
         service_id = check.service_id
     if not service_id:
-        authz.require("node", "write", args.node)
+        require_node_write(store, authz, args.node, "", is_removal=True)
         return
     instance = store.catalog.instance(args.node, service_id)
     if instance is None:

@@ -7,7 +7,7 @@ They are written before the entries, so that the next writer sees what a server 
 import asyncio
 import contextlib
 import pickle
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 import msgspec
@@ -30,7 +30,7 @@ from mesh.documents.submissions import (
 )
 from mesh.entry_plan import Change, Key, format_entry, key_of
 from model.commands import CommandType
-from model.errors import RpcError
+from model.errors import PERMISSION_DENIED, RpcError
 from model.structs.config_rpc import (
     ConfigDocument,
     ConfigDocumentsRequest,
@@ -45,7 +45,8 @@ from model.tables import Watch
 from server.endpoints.authorizer import Authorizer, authorizer
 from server.endpoints.config_entries import check_overrides
 from server.endpoints.context import WRITES, Context, propose, read, write
-from server.endpoints.entry_rights import can_read, require_read, require_write
+from server.endpoints.entry_rights import authorize_entry, can_read, require_read, require_write
+from server.state.store import Store
 
 MAX_ATTEMPTS = 10
 """Attempts to compile everything when entries change concurrently."""
@@ -81,9 +82,10 @@ async def apply_documents(context: Context, args: ConfigDocumentsRequest) -> Con
                 outcome, rows = await _compile(context, authz, submitted, len(args.body))
             except Rejected as rejected:
                 for key in rejected.concerned:
-                    require_read(authz, *key)
+                    with _hiding_name(authz, key):
+                        require_read(authz, *key)
                 return await _reply(submitted, None, rejected.problems)
-            _check_rights(authz, submitted, outcome)
+            _check_rights(context.fsm.store, authz, submitted, outcome)
             problems = [*outcome.problems, *await _find_invalid_overrides(outcome)]
             if _is_refused(submitted, problems):
                 return await _reply(submitted, None, problems)
@@ -148,7 +150,7 @@ async def _compile(context: Context, authz: Authorizer, submitted: ParsedSubmiss
         entries, _ = store.config_entries.list_kind()
         present = {key_of(entry): entry for entry in entries if kind_of(entry) != BOUND}
         state = State(documents, records, present, context.acl.settings.allows_connections, context.datacenter)
-        outcome = compile_entries(state, submitted.submission, lambda entry: _may_write(authz, entry))
+        outcome = compile_entries(state, submitted.submission, lambda entry: _may_write(store, authz, entry))
         rows = {
             document_key(item): None if document is None else encode_document(document)
             for item, document in outcome.documents.items()
@@ -165,9 +167,9 @@ async def _compile(context: Context, authz: Authorizer, submitted: ParsedSubmiss
     return result
 
 
-def _may_write(authz: Authorizer, entry: Any) -> bool:
+def _may_write(store: Store, authz: Authorizer, entry: Any) -> bool:
     try:
-        require_write(authz, entry)
+        authorize_entry(store, authz, entry)
     except RpcError:
         return False
     return True
@@ -179,18 +181,41 @@ def _require_any_right(authz: Authorizer, access: str) -> None:
         authz.require("mesh", access)
 
 
-def _check_rights(authz: Authorizer, submitted: ParsedSubmission, outcome: Outcome) -> None:
+@contextlib.contextmanager
+def _hiding_name(authz: Authorizer, key: Key, is_submitted: bool = False) -> Iterator[None]:
+    """Remove the name from a refusal about an entry that the token may not read, unless its own documents make it."""
+    try:
+        yield
+    except RpcError:
+        if is_submitted or can_read(authz, *key):
+            raise
+        raise RpcError(f"{PERMISSION_DENIED}: this concerns a {key[0]} entry that the token may not read") from None
+
+
+def _check_rights(store: Store, authz: Authorizer, submitted: ParsedSubmission, outcome: Outcome) -> None:
     """Raise RpcError unless the token may write all changes, or read them in a dry run."""
+    submission = submitted.submission
+    own_documents = {(submission.source, reference) for reference in submission.documents}
+
+    def hiding_name(key: Key) -> contextlib.AbstractContextManager[None]:
+        record = outcome.records.get(key)
+        is_made = record is not None and not own_documents.isdisjoint(record.documents)
+        return _hiding_name(authz, key, is_made or key in submission.entries or key in submission.removed_entries)
+
     if submitted.body.dry_run:
         for key in {*outcome.concerned, *(change.key for change in outcome.changes)}:
-            require_read(authz, *key)
+            with hiding_name(key):
+                require_read(authz, *key)
         return
     for change in outcome.changes:
-        for entry in (change.before, change.after):
-            if entry is not None:
-                require_write(authz, entry)
-    for entry in outcome.concerned.values():
-        require_write(authz, entry)
+        with hiding_name(change.key):
+            if change.before is not None:
+                require_write(authz, change.before)
+            if change.after is not None:
+                authorize_entry(store, authz, change.after)
+    for key, entry in outcome.concerned.items():
+        with hiding_name(key):
+            require_write(authz, entry)
     if outcome.documents and not outcome.concerned:  # Others may come to depend on them.
         authz.require("operator", "write")
 

@@ -31,7 +31,7 @@ from model.weak_decode import format_errors
 from server.endpoints.authorizer import Authorizer, authorizer
 from server.endpoints.context import Context, confirm_leadership, read, write
 from server.endpoints.entry_changes import write_entry
-from server.endpoints.entry_rights import can_read, require_read, require_write
+from server.endpoints.entry_rights import authorize_entry, can_read, require_read, require_write
 from server.endpoints.newer_fields import require_known_fields
 from server.endpoints.rate_limits import check_limit
 from server.endpoints.selection import Selection
@@ -43,8 +43,7 @@ async def apply(context: Context, args: ConfigEntryRequest) -> bool:
     """Write an entry; False when a check-and-set did not match."""
     if args.entry is None:
         raise RpcError("missing config entry")
-    entry = normalize_entry(args.entry)
-    require_write(authorizer(context, args.token), entry)
+    entry = authorize_entry(context.fsm.store, authorizer(context, args.token), normalize_entry(args.entry))
     require_known_fields(context, entry)
     if isinstance(entry, GlobalRateLimitConfigEntry):
         check_limit(context, args.token, entry)

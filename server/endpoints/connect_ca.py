@@ -2,7 +2,7 @@
 
 import msgspec
 
-from mesh.spiffe import AgentIdentity, ServiceIdentity
+from mesh.spiffe import AgentIdentity, GatewayIdentity, ServiceIdentity
 from model.errors import CONNECT_NOT_ENABLED, RpcError
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.connect import CAConfiguration, CARequest, CASignRequest, IndexedCARoots, IssuedCert
@@ -59,6 +59,8 @@ async def sign(context: Context, args: CASignRequest) -> IssuedCert:
             authz.require("service", "write", identity.service)
         elif isinstance(identity, AgentIdentity):
             authz.require("node", "write", identity.node)
+        elif isinstance(identity, GatewayIdentity):
+            authz.require("mesh", "write")
         else:
             authz.require("acl", "write")  # The servers have a token of their own, which may do everything.
 

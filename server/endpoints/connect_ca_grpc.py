@@ -28,7 +28,7 @@ def connect_ca_calls(context: Context) -> dict[str, Method]:
             issued = await context.call("ConnectCA.Sign", args)
         except RpcError as error:
             raise call_error(error, Code.INVALID_ARGUMENT) from None
-        return string_field(1, issued.cert_pem)
+        return string_field(2, issued.cert_pem)
 
     return {
         f"{SERVICE}WatchRoots": stream(context, "ConnectCAService.WatchRoots", watch_roots),

@@ -11,6 +11,7 @@ from model.structs.coordinate import (
 )
 from model.tables import Watch
 from server.endpoints.authorizer import Authorizer, authorizer
+from server.endpoints.catalog_rights import stored_node_name
 from server.endpoints.context import Context, local, read, write
 from server.state.small_tables import is_valid
 
@@ -23,7 +24,7 @@ MAX_QUEUED = 5 * 128
 async def update(context: Context, args: CoordinateUpdateRequest) -> Empty:
     """Queue a node's coordinate for the next batch."""
     authz = authorizer(context, args.token)
-    authz.require("node", "write", args.node)
+    authz.require("node", "write", stored_node_name(context.fsm.store, args.node))
     row = Coordinate(node=args.node, segment=args.segment, coord=args.coord)
     if args.coord is None or len(args.coord.vec or ()) != DIMENSIONS:
         raise RpcError("incompatible coordinate")

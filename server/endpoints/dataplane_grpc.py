@@ -15,7 +15,7 @@ from model.uuids import UUID
 from rpc.grpc.server import Method
 from rpc.grpc.status import CallError, Code
 from rpc.grpc.unary import Request, unary
-from server.endpoints.authorizer import Authorizer
+from server.endpoints.authorizer import Authorizer, authorizer
 from server.endpoints.context import Context
 from server.endpoints.public_grpc import read_settled, require_current, require_token, stream
 from server.endpoints.selection import with_central_defaults
@@ -60,7 +60,12 @@ def dataplane_calls(context: Context) -> dict[str, Method]:
             service = find_proxy(context.fsm.store, authz, node, proxy_id)
             return encode_bootstrap(node, service, context.datacenter)
 
-        return await read_settled(context, request.token, read)
+        try:
+            return await read_settled(context, request.token, read)
+        except CallError as error:
+            if error.code is Code.NOT_FOUND:  # The refusal depends on the request, not on what exists.
+                authorizer(context, request.token).require("service", "read", proxy_id)
+            raise
 
     def servers(request: Request, watch: Watch) -> bytes:
         return encode_servers(context.fsm.store, watch, bool(request.number(1)))
@@ -86,11 +91,10 @@ def find_node(store: Store, node_id: str, name: str) -> Node:
 
 
 def find_proxy(store: Store, authz: Authorizer, node: Node, proxy_id: str) -> NodeService:
-    """Return a proxy of a node, with the central defaults filled in. Raises CallError, RpcError."""
+    """Return a proxy of a node, with the central defaults filled in. Raises CallError, also for a hidden one."""
     instance = store.catalog.instance(node.node, proxy_id)
-    if instance is None:
+    if instance is None or not authz.service_read(instance.service.service):
         raise CallError(Code.NOT_FOUND, "Service not found")
-    authz.require("service", "read", instance.service.service)
     return with_central_defaults(store, instance.service, None)
 
 

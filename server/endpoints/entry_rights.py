@@ -24,6 +24,10 @@ from model.structs.config_rpc import CONFIG_ENTRY_KINDS
 from model.structs.jwt import JWTProviderConfigEntry
 from model.structs.routing import ServiceResolverConfigEntry, ServiceRouterConfigEntry, ServiceSplitterConfigEntry
 from server.endpoints.authorizer import Authorizer
+from server.endpoints.catalog_rights import stored_service_name
+from server.endpoints.code_rights import authorize_entry_code
+from server.state.config_entries import entry_name
+from server.state.store import Store
 
 _MESH_ENTRIES = (
     ProxyConfigEntry,
@@ -56,11 +60,29 @@ def require_write(authz: Authorizer, entry: Any) -> None:
     elif isinstance(entry, GlobalRateLimitConfigEntry):
         authz.require("operator", "write")
     elif isinstance(entry, ServiceIntentionsConfigEntry):
-        authz.require("intention", "write", entry.name)
+        authz.require("intention", "write", entry_name(entry))
     else:
-        authz.require("service", "write", entry.name)
+        authz.require("service", "write", entry_name(entry))
         for name in sorted(_referenced_services(entry)):
             authz.require("service", "read", name)
+
+
+def authorize_entry(store: Store, authz: Authorizer, entry: Any) -> Any:
+    """Return an entry as it is stored. Raises RpcError unless a token may write it with this content."""
+    require_write(authz, entry)
+    if isinstance(entry, ServiceIntentionsConfigEntry):
+        require_destination(store, authz, entry.name)
+        for identifier in {source.legacy_id for source in entry.sources or ()} - {""}:
+            holders = store.config_entries.intentions_with_id(identifier)
+            if holders and all(holder.name != entry.name for holder in holders):  # Writes by this ID would be diverted.
+                authz.require("intention", "write", holders[0].name)
+    return authorize_entry_code(store, authz, entry)
+
+
+def require_destination(store: Store, authz: Authorizer, name: str) -> None:
+    """Raise RpcError if new intentions would apply to a service of another spelling without the right to that."""
+    if not authz.allows_all and store.config_entries.get("service-intentions", name)[0] is None:
+        authz.require("intention", "write", stored_service_name(store, name))
 
 
 def can_read(authz: Authorizer, kind: str, name: str) -> bool:

@@ -27,17 +27,31 @@ from server.state.store import Store
 
 POLICY: Final = "lictor-feature-gates"
 """The key of the row: a JSON object from names to reasons, such as `operator-disabled`."""
+NEW_DEFAULTS: Final = "lictor-feature-defaults"
+"""The key of the row with the names of the features that are enabled by default because the datacenter began so."""
 MIN_VERSION: Final = "1.16.4"
 """The version that servers report; `require_current_servers` tells releases apart."""
 
 
 def is_enabled(store: Store, name: str, watch: Watch | None = None) -> bool:
     """Return whether a feature is enabled."""
-    return _find_reason(_load_policy(store, watch), name).endswith("enabled")
+    return _find_reason(store, name, watch).endswith("enabled")
 
 
-def _find_reason(policy: dict[str, str], name: str) -> str:
-    return policy.get(name) or f"default-{'enabled' if FEATURES[name].is_default else 'disabled'}"
+def _find_reason(store: Store, name: str, watch: Watch | None = None) -> str:
+    default = "default-enabled" if _is_default(store, name, watch) else "default-disabled"
+    return _load_policy(store, watch).get(name) or default
+
+
+def _is_default(store: Store, name: str, watch: Watch | None = None) -> bool:
+    return FEATURES[name].is_default or name in (store.metadata.value(NEW_DEFAULTS, watch) or "").split()
+
+
+async def set_new_defaults(context: Context) -> None:
+    """Enable by default the features that are for new datacenters. Only the first leader calls it."""
+    names = " ".join(name for name, feature in FEATURES.items() if feature.is_default_when_new)
+    entry = SystemMetadataEntry(key=NEW_DEFAULTS, value=names)
+    await propose(context, CommandType.SYSTEM_METADATA, SystemMetadataRequest(op="upsert", entry=entry))
 
 
 def _load_policy(store: Store, watch: Watch | None = None) -> dict[str, str]:
@@ -52,13 +66,13 @@ def _find_gate(store: Store, name: str) -> FeatureGate:
         raise RpcError(f'unknown feature gate "{name}"')
     row = store.metadata.rows.get(POLICY)
     index = row.modify_index if row is not None else 0
-    reason = _find_reason(_load_policy(store), name)
+    reason = _find_reason(store, name)
     enabled = reason.endswith("enabled")
     return FeatureGate(
         name=name,
         stage=feature.stage,
         min_version=MIN_VERSION,
-        default_enabled=feature.is_default,
+        default_enabled=_is_default(store, name),
         before_minimum_version="enabled" if feature.is_default else "disabled",
         description=feature.description,
         owner=feature.owner,

@@ -24,6 +24,7 @@ from model.tables import Watch
 from server.endpoints.authorizer import Authorizer, authorizer
 from server.endpoints.context import Context, read, write
 from server.endpoints.entry_changes import change_intention
+from server.endpoints.entry_rights import require_destination
 from server.endpoints.newer_fields import require_known_fields
 from server.endpoints.selection import Selection
 from server.state.store import Store
@@ -141,9 +142,12 @@ async def apply(context: Context, args: IntentionRequest) -> str:
     intention = args.intention
     if intention is None:
         raise RpcError("missing intention")
-    if intention.destination_name:
+    is_by_id = args.op in ("update", "delete") and bool(intention.id)
+    if intention.destination_name or not is_by_id:
         _require_write(context, args.token, intention.destination_name)
-    if args.op in ("update", "delete") and intention.id:  # The ID identifies it, whatever name the request has.
+    if args.op in ("create", "upsert"):
+        require_destination(context.fsm.store, authorizer(context, args.token), intention.destination_name)
+    if is_by_id:  # The ID identifies it, whatever name the request has.
         entries = context.fsm.store.config_entries.intentions_with_id(intention.id)
         entry, _ = find(entries, intention.id, "modify" if args.op == "update" else "delete")
         _require_write(context, args.token, entry.name)

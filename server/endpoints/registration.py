@@ -9,8 +9,6 @@ from model.errors import RpcError
 from model.structs.catalog import HealthCheck, HealthCheckDefinition, Node, NodeService, Weights, service_names
 from model.structs.catalog_rpc import RegisterRequest
 from model.uuids import uuid_problem
-from server.endpoints.authorizer import Authorizer
-from server.state.store import Store
 
 _ANY_ADDRESS = ("0.0.0.0", "::", "[::]")
 
@@ -33,6 +31,7 @@ def prepare_registration(args: RegisterRequest, datacenter: str) -> RegisterRequ
     check_node(args.node, args.id)
     service = prepare_service(args.service) if args.service is not None else None
     checks = [*(args.checks or ()), *([args.check] if args.check is not None else ())]
+    refuse_peer(service, *checks)
     prepared_checks = [_with_type(prepare_check(check, args.node)) for check in checks]
     return msgspec.structs.replace(
         args,
@@ -56,6 +55,8 @@ def modifies_node(node: Node | None, request: RegisterRequest) -> bool:
         return True
     if request.skip_node_update:
         return False
+    if request.locality and request.locality != node.locality:
+        return True
     return (node.id, node.node, node.address, node.tagged_addresses or {}, node.meta or {}) != (
         request.id,
         request.node,
@@ -65,15 +66,10 @@ def modifies_node(node: Node | None, request: RegisterRequest) -> bool:
     )
 
 
-def require_check_write(store: Store, node: str, check_id: str, authz: Authorizer) -> None:
-    """Raise RpcError unless a token may write the check that has this ID now."""
-    existing = store.catalog.check(node, check_id)
-    if existing is None:
-        return
-    if existing.service_name:
-        authz.require("service", "write", existing.service_name)
-    else:
-        authz.require("node", "write", existing.node)
+def refuse_peer(*parts: NodeService | HealthCheck | Node | None) -> None:
+    """Raise RpcError for a row that claims to be imported: only the stream of a peering writes those."""
+    if any(part is not None and part.peer_name for part in parts):
+        raise RpcError("cannot register requests with PeerName in them")
 
 
 def prepare_service(service: NodeService) -> NodeService:

@@ -10,6 +10,7 @@ from model.structs.catalog_rpc import NodeSpecificRequest
 from model.structs.session import IndexedSessions, Session, SessionRequest, SessionSpecificRequest
 from model.tables import Watch
 from server.endpoints.authorizer import Authorizer, authorizer
+from server.endpoints.catalog_rights import stored_node_name
 from server.endpoints.context import Context, confirm_leadership, propose, read, write
 from server.endpoints.session_checks import prepare_checks, restore_checks
 
@@ -32,6 +33,7 @@ async def apply(context: Context, args: SessionRequest) -> str:
         if not session.node:
             raise RpcError("Must provide Node")
         authz.require("session", "write", session.node)
+        authz.require("session", "write", stored_node_name(context.fsm.store, session.node))
         _check_settings(session, int(context.limits.min_session_ttl * SECOND))
         identifier = context.uuid()
         while identifier in context.fsm.store.sessions.rows:

@@ -7,7 +7,6 @@ import msgspec
 
 from model.commands import CommandType
 from model.errors import RpcError, StaleCommand
-from model.structs.catalog import service_names
 from model.structs.txn import (
     TxnError,
     TxnOp,
@@ -20,6 +19,7 @@ from model.structs.txn import (
 )
 from model.tables import Watch
 from server.endpoints.authorizer import Authorizer, authorizer
+from server.endpoints.catalog_rights import require_check_write, require_node_write, require_service_write
 from server.endpoints.context import Context, propose, read, write
 from server.endpoints.kvs import LOCK_ATTEMPTS, find_author, judged_at
 from server.endpoints.query import Unanswered
@@ -28,7 +28,7 @@ from server.endpoints.registration import (
     check_node,
     prepare_check,
     prepare_service,
-    require_check_write,
+    refuse_peer,
 )
 from server.endpoints.session_checks import require_known_check
 from server.state import txn
@@ -91,7 +91,8 @@ def _prepare_operation(context: Context, op: TxnOp, authz: Authorizer) -> TxnOp:
             return op
         node = op.node.node
         check_node(node.node, node.id)
-        authz.require("node", "write", node.node)
+        refuse_peer(node)
+        require_node_write(store, authz, node.node, node.id, is_removal=op.node.verb not in ("set", "cas"))
         if not node.datacenter:
             node = msgspec.structs.replace(node, datacenter=context.datacenter)
             return msgspec.structs.replace(op, node=msgspec.structs.replace(op.node, node=node))
@@ -99,27 +100,22 @@ def _prepare_operation(context: Context, op: TxnOp, authz: Authorizer) -> TxnOp:
         if op.service.verb == "get":
             return op
         service = prepare_service(op.service.service)
+        refuse_peer(service)
         if op.service.verb in ("set", "cas"):
             check_metadata(op.service.node, service)
-            for name in service_names(service):
-                authz.require("service", "write", name)
-        existing = store.catalog.instance(op.service.node, service.id)
-        if existing is not None:  # Under this ID there may be a service of another name.
-            authz.require("service", "write", existing.service.service)
+            require_service_write(store, authz, op.service.node, service)
+        else:  # Under this ID there may be a service of another name.
+            existing = store.catalog.instance(op.service.node, service.id)
+            authz.require("service", "write", (existing.service if existing is not None else service).service)
         return msgspec.structs.replace(op, service=msgspec.structs.replace(op.service, service=service))
     elif op.check is not None and op.check.verb != "get":
         check = op.check.check
         require_known_check(context, check)
-        require_check_write(store, check.node, check.check_id or check.name, authz)
-        if check.service_id:
-            instance = store.catalog.instance(check.node, check.service_id)
-            name = instance.service.service if instance is not None else check.service_name
-            authz.require("service", "write", name)
-        else:
-            authz.require("node", "write", check.node)
+        refuse_peer(check)
         if op.check.verb in ("set", "cas"):
-            prepared = prepare_check(check, check.node)
-            return msgspec.structs.replace(op, check=msgspec.structs.replace(op.check, check=prepared))
+            check = prepare_check(check, check.node)
+        require_check_write(store, authz, check)
+        return msgspec.structs.replace(op, check=msgspec.structs.replace(op.check, check=check))
     elif op.session is not None:
         session = store.sessions.rows.get(op.session.session.id)
         if session is not None:

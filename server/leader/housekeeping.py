@@ -16,6 +16,7 @@ from model.metrics import METRICS
 from model.structs.kv import ExpireKeysRequest, TombstoneRequest
 from model.structs.operator import AutopilotSetConfigRequest, SystemMetadataEntry, SystemMetadataRequest
 from server.endpoints.context import Context, propose, require_current_servers
+from server.endpoints.feature_gates import set_new_defaults
 from server.endpoints.rate_limits import remove_expired_limits
 from server.endpoints.session import expire
 from server.leader.access import remove_expired_tokens
@@ -79,6 +80,8 @@ class Housekeeping:
         context = self._context
         store = context.fsm.store
         if store.autopilot.config is None:
+            if not len(store.catalog.nodes):  # Neither upgraded nor taken over nor restored.
+                await set_new_defaults(context)
             initial = AutopilotSetConfigRequest(config=context.autopilot.initial)
             await propose(context, CommandType.AUTOPILOT, initial)
         for key, value in MARKERS.items():

@@ -31,6 +31,7 @@ from kubernetes_controller.registrations import (
     node_registrations,
     pod_address,
 )
+from mesh.proxy_code import UNPRIVILEGED
 from tests.kubernetes_controller.test_identities import free
 from tests.kubernetes_controller.test_identities import made as identities
 
@@ -289,3 +290,9 @@ def test_a_pod_stays_at_one_address_whichever_family_changed_last() -> None:
     pod = Pod(Metadata("web-1", "shop"), PodSpec(), PodStatus("Running", "10.0.0.1", "10.0.0.5"))
     assert {pod_address(pod, Endpoint([address])) for address in ("fd00::5", "10.0.0.5")} == {"10.0.0.5"}
     assert pod_address(Pod(pod.metadata), Endpoint(["fd00::5"])) == "fd00::5"
+
+
+@pytest.mark.parametrize(("key", "is_marked"), [("Envoy_Local_Cluster_JSON", True), ("bind_port", False)])
+def test_raw_configuration_in_an_annotation_is_marked_as_unprivileged(key: str, is_marked: bool) -> None:
+    registrations, _ = made(proxy_config_map=f'{{"{key}": "1"}}')
+    assert key in str(registrations) and (UNPRIVILEGED in str(registrations)) is is_marked

@@ -116,3 +116,9 @@ def test_gateways_call_nobody_by_themselves_where_all_proxies_are_transparent() 
         assert found.upstreams is None
         assert service_problems(msgspec.structs.replace(gateway, proxy=found)) == []
     assert merged(proxy(), common).upstreams, "what a transparent proxy does not list has settings, too"
+
+
+def test_central_upstreams_show_the_gateway_mode_that_applies() -> None:
+    common = msgspec.structs.replace(COMMON, mesh_gateway=MeshGatewayConfig(mode="remote"))
+    (others,) = merged(proxy(mesh_gateway=MeshGatewayConfig(mode="local")), common).upstreams or ()
+    assert (others.mesh_gateway.mode, others.config) == ("local", {"mesh_gateway": {"Mode": "local"}})

@@ -8,6 +8,8 @@ import pytest
 
 from agent.proxies.translator import Translator
 from eventloop.offload import BudgetExceeded
+from mesh.envoy.resource import LISTENER
+from mesh.proxy_code import NOT_SERVED, UNPRIVILEGED
 from mesh.snapshot.parts import Snapshot
 from mesh.taps import TapFilter
 from tests.mesh.snapshot.world import World
@@ -71,3 +73,23 @@ async def test_what_was_prepared_is_not_made_again(monkeypatch: pytest.MonkeyPat
     await asyncio.to_thread(translator.prepare, "web", wanted)
     assert translator.translate("web", wanted, ()) is not None
     assert (long.broken_off, long.made) == (0, 1)
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+@pytest.mark.parametrize("kind", ["connect-proxy", "terminating-gateway"])
+@pytest.mark.parametrize("meta", [{}, {UNPRIVILEGED: "true"}])
+async def test_unprivileged_code_reaches_no_envoy_with_the_keys_of_others(
+    kind: str, is_shared: bool, meta: dict[str, str]
+) -> None:
+    world = World()
+    lua = {"Name": "builtin/lua", "Arguments": {"Listener": "inbound", "Script": "-- code"}}
+    await world.write(Kind="service-defaults", Name="web", Protocol="http", EnvoyExtensions=[lua], Meta=meta)
+    if kind == "connect-proxy":
+        service = await world.sidecar("web")
+    else:
+        service = await world.register("edge", "10.0.0.1", Service="web", Kind=kind, Port=1)
+    translation = Translator(lambda: None, is_shared=is_shared).translate(service.id, await world.compose(service), ())
+    assert translation is not None
+    is_refused = bool(meta) and (is_shared or kind != "connect-proxy")
+    assert translation.problems == ((NOT_SERVED,) if is_refused else ())
+    assert bool(translation.resources[LISTENER]) is not is_refused

@@ -6,7 +6,7 @@ from google.protobuf import descriptor_pb2, descriptor_pool, json_format, messag
 from google.protobuf.message import Message
 
 _PACKAGE = "lictor.tests"
-_FIELDS = {
+FIELDS = {
     "LoginRequest": "auth_method=1 bearer_token=2 namespace=4 partition=5 datacenter=6",
     "LoginToken": "accessor_id=1 secret_id=2",
     "LoginResponse": "token=1:LoginToken",
@@ -26,7 +26,7 @@ _FIELDS = {
     " rotated_out_at=8:.google.protobuf.Timestamp",
     "Roots": "active_root_id=1 trust_domain=2 roots=3*Root",
     "SignRequest": "csr=1",
-    "Signed": "cert_pem=1",
+    "Signed": "cert_pem=2",
 }
 METHODS = {
     "hashicorp.consul.acl.ACLService/Login": ("LoginRequest", "LoginResponse"),
@@ -54,7 +54,7 @@ def _make_pool() -> descriptor_pool.DescriptorPool:
     for used in (struct_pb2, timestamp_pb2):
         pool.AddSerializedFile(used.DESCRIPTOR.serialized_pb)
         file.dependency.append(used.DESCRIPTOR.name)
-    for name, fields in _FIELDS.items():
+    for name, fields in FIELDS.items():
         message = file.message_type.add(name=name)
         for field in fields.split():
             label, rest = field.split("=")

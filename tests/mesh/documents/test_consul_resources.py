@@ -1,5 +1,9 @@
 """consul-k8s's custom resources as configuration entries."""
 
+import pytest
+
+from mesh.documents.names import Names
+from mesh.proxy_code import is_marked
 from tests.mesh.documents.translated import entries, translated
 
 
@@ -50,3 +54,18 @@ spec: {routes: [{match: {http: {pathPrefix: /a}}, destination: {numRetries: many
         "Pod default/web: is of a kind without counterpart (core)",
         "document #3: is not an object",
     ]
+
+
+@pytest.mark.parametrize("in_kubernetes", [False, True])
+def test_code_from_kubernetes_is_marked_as_unprivileged(in_kubernetes: bool) -> None:
+    """The controller's token says nothing about the author of a resource."""
+    names = Names()
+    names.in_kubernetes = in_kubernetes
+    document = """
+apiVersion: consul.hashicorp.com/v1alpha1
+kind: ServiceDefaults
+metadata: {name: web}
+spec: {envoyExtensions: [{name: builtin/lua, arguments: {listener: inbound, script: "-- code"}}]}
+"""
+    (defaults,) = translated(document, names).entries
+    assert is_marked(defaults.entry.meta) is in_kubernetes

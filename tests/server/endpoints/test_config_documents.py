@@ -245,3 +245,14 @@ async def test_documents_belong_to_the_primary_datacenter() -> None:
     for server in (primary, secondary):
         found = await server.call("ConfigEntry.ListDocuments", datacenter=server.datacenter)
         assert [(one.name, one.entries) for one in found.documents] == [("a", ["service-intentions/web"])]
+
+
+@pytest.mark.parametrize("dry_run", [False, True])
+async def test_a_refusal_does_not_name_the_hidden_service_of_a_replaced_document(dry_run: bool) -> None:
+    server = await acl_server()
+    await server.policy("web", 'service "web" { policy = "write" intentions = "write" }')
+    token = (await server.token("web")).secret_id
+    await submit(server, policy("rules", "payroll"), token=ROOT)
+    text = await refusal(submit(server, policy("rules", "web"), token=token, DryRun=dry_run))
+    assert "Permission denied" in text and "payroll" not in text
+    assert '"db"' in await refusal(submit(server, policy("other", "db"), token=token, DryRun=dry_run))

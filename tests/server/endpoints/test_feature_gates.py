@@ -3,7 +3,7 @@
 import pytest
 
 from model.errors import RpcError
-from model.feature_gates import FEATURES, LOCALIZED_DNS, PEERED_PORTS
+from model.feature_gates import FEATURES, LOCALIZED_DNS, PEERED_PORTS, RESTRICT_PROXY_CODE
 from model.structs.operator import FeatureGate
 from server.endpoints.context import ServerMember
 from server.endpoints.feature_gates import is_enabled
@@ -21,7 +21,7 @@ async def test_features_have_defaults_until_somebody_decides() -> None:
     server = FakeServer()
     gates = (await server.call("Operator.FeatureGates")).features
     assert [row.name for row in gates] == sorted(FEATURES)
-    assert [row.name for row in gates if not row.effective_enabled] == [LOCALIZED_DNS]
+    assert [row.name for row in gates if not row.effective_enabled] == [LOCALIZED_DNS, RESTRICT_PROXY_CODE]
     assert (gates[0].source, gates[0].reason, gates[0].policy_index) == ("registry-default", "default-enabled", 0)
     changed = await server.call("Operator.FeatureGateSet", name=PEERED_PORTS, enabled=False)
     assert changed.applied and changed.feature == await gate(server)
@@ -60,10 +60,10 @@ async def test_an_experimental_feature_waits_for_an_operator() -> None:
     found = await gate(server, LOCALIZED_DNS)
     assert (found.stage, found.reason, found.default_enabled) == ("experimental", "default-disabled", False)
     before = await server.call("Operator.EnabledFeatures", datacenter="dc1")
-    assert set(before.names) == FEATURES.keys() - {LOCALIZED_DNS}
+    assert set(before.names) == FEATURES.keys() - {LOCALIZED_DNS, RESTRICT_PROXY_CODE}
     await server.call("Operator.FeatureGateSet", name=LOCALIZED_DNS, enabled=True)
     after = await server.call("Operator.EnabledFeatures", datacenter="dc1")
-    assert set(after.names) == FEATURES.keys() and after.index > before.index
+    assert set(after.names) == FEATURES.keys() - {RESTRICT_PROXY_CODE} and after.index > before.index
 
 
 async def test_a_blocking_query_returns_when_a_gate_changes() -> None:

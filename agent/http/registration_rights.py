@@ -1,0 +1,63 @@
+"""The rights to register services and checks with this agent."""
+
+from collections.abc import Sequence
+
+from agent.config.definitions.services import ExpandedService
+from agent.http.context import AgentContext
+from agent.http.routing import ApiRequest
+from mesh.proxy_code import KEY_HOLDING_KINDS, code_of_proxy, is_marked, mark_service, require_mesh_write
+from model.acl.authorizer import Authorizer
+from model.acl.check_rights import require_check_owner, require_reserved_id
+from model.errors import UNKNOWN_METHOD, RpcError
+from model.feature_gates import RESTRICT_PROXY_CODE
+from model.structs.catalog import HealthCheck, service_names
+from model.structs.catalog_rpc import DCSpecificRequest
+
+
+async def is_code_restricted(request: ApiRequest, authz: Authorizer, parts: Sequence[ExpandedService]) -> bool:
+    """Return whether the cluster forbids the code in some services to a token; asks it only if that matters."""
+    if authz.allowed("mesh", "write") or not any(code_of_proxy(part.service.proxy) for part in parts):
+        return False
+    args = DCSpecificRequest(datacenter=request.agent.config.datacenter)
+    try:
+        reply = await request.call("Operator.EnabledFeatures", args)
+    except RpcError as error:
+        if error.contains(UNKNOWN_METHOD):  # Servers from before feature gates.
+            return False
+        raise
+    return RESTRICT_PROXY_CODE in (reply.names or ())
+
+
+def authorize_service(
+    agent: AgentContext, authz: Authorizer, part: ExpandedService, restricts_code: bool
+) -> ExpandedService:
+    """Return a service as it is registered: marked if it has unprivileged code.
+
+    Raises RpcError unless a token may write it, and the service and checks that have its IDs now.
+    """
+    service, existing = part.service, agent.local.registered.get(part.service.id)
+    for name in (*service_names(service), *([existing.service] if existing is not None else ())):
+        authz.require("service", "write", name)
+    for check, _ in part.checks:
+        require_check_id(agent, authz, check)
+    code = code_of_proxy(service.proxy)
+    if not code or authz.allowed("mesh", "write"):
+        return part
+    if restricts_code or service.kind in KEY_HOLDING_KINDS:
+        require_mesh_write(authz, code)
+    if existing is not None and code <= code_of_proxy(existing.proxy) and not is_marked(existing.proxy.config):
+        return part
+    return part._replace(service=mark_service(service))
+
+
+def require_check_id(agent: AgentContext, authz: Authorizer, check: HealthCheck) -> None:
+    """Raise RpcError if the ID of a new check belongs to a service, or to the node, that a token may not write."""
+
+    def service_name(service_id: str) -> str:
+        service = agent.local.services.get(service_id)
+        return service.service if service is not None else ""
+
+    existing = agent.local.checks.get(check.check_id)
+    if existing is not None:
+        require_check_owner(authz, existing, agent.config.node_name)
+    require_reserved_id(authz, check, agent.config.node_name, service_name)

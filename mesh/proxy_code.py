@@ -1,0 +1,112 @@
+"""Code for proxies: Lua, Wasm and raw Envoy configuration, which can read and use every key that its Envoy holds.
+
+Writing it needs `mesh:write` while the feature gate `restrict-proxy-code` is enabled, and always for gateways with the
+keys of others. Which sidecars share an Envoy is not known when code is written. So code that is accepted without that
+right gets a mark, and no Envoy with the keys of others serves a marked proxy.
+"""
+
+import json
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any, NamedTuple
+
+import msgspec
+
+from model.acl.authorizer import Authorizer
+from model.errors import RpcError
+from model.structs.catalog import ConnectProxyConfig, EnvoyExtension, NodeService
+from model.structs.config_entries import ProxyConfigEntry, ServiceConfigEntry
+
+UNPRIVILEGED = "lictor_unprivileged_code"
+"""The mark: a key of a registration's `Proxy.Config`, or of the `Meta` of service-defaults. Its value has no effect."""
+KEY_HOLDING_KINDS = ("terminating-gateway", "api-gateway")
+"""The gateways that hold the keys of other services, or those of certificate entries."""
+NOT_SERVED = (
+    "the proxy's configuration has code that was written without mesh:write; "
+    "an Envoy with the keys of others does not serve it"
+)
+_CODE_EXTENSIONS = ("builtin/lua", "builtin/wasm", "builtin/property-override")
+
+
+class Code(NamedTuple):
+    """One piece of code: the name of its setting or extension in lower case, and its content as JSON."""
+
+    name: str
+    content: str
+
+
+def code_of_proxy(proxy: ConnectProxyConfig) -> frozenset[Code]:
+    """Return the code in a registration, including that for its upstreams."""
+    configs = (proxy.config, *(upstream.config for upstream in proxy.upstreams or ()))
+    return frozenset((*_in_extensions(proxy.envoy_extensions), *_in_configs(configs)))
+
+
+def code_of_entry(entry: object) -> frozenset[Code]:
+    """Return the code in a configuration entry of any kind."""
+    if isinstance(entry, ProxyConfigEntry):
+        return frozenset((*_in_extensions(entry.envoy_extensions), *_in_configs([entry.config])))
+    if not isinstance(entry, ServiceConfigEntry):
+        return frozenset()
+    section = entry.upstream_config
+    upstreams = (section.defaults, *(section.overrides or ())) if section is not None else ()
+    configs = (
+        {"envoy_listener_json": upstream.envoy_listener_json, "envoy_cluster_json": upstream.envoy_cluster_json}
+        for upstream in upstreams
+        if upstream is not None
+    )
+    return frozenset((*_in_extensions(entry.envoy_extensions), *_in_configs(configs)))
+
+
+def is_raw_setting(key: str) -> bool:
+    """Return whether a key is one of raw Envoy configuration, in any spelling that a proxy or its launcher accepts."""
+    folded = key.casefold().replace("_", "")
+    return folded.startswith("envoy") and folded.endswith(("json", "jsontpl"))
+
+
+def _in_configs(configs: Iterable[Mapping[str, Any] | None]) -> Iterator[Code]:
+    for config in filter(None, configs):
+        for key, value in config.items():
+            if value not in ("", None) and is_raw_setting(str(key)):
+                yield Code(key.casefold(), _encode(value))
+
+
+def _in_extensions(extensions: Iterable[EnvoyExtension] | None) -> Iterator[Code]:
+    for extension in extensions or ():
+        if extension.name.casefold() in _CODE_EXTENSIONS:
+            yield Code(extension.name.casefold(), _encode(extension.arguments))
+
+
+def _encode(value: object) -> str:
+    return json.dumps(value, sort_keys=True, default=repr)
+
+
+def require_mesh_write(authz: Authorizer, code: Iterable[Code]) -> None:
+    """Raise RpcError, which names the settings with code, unless a token has `mesh:write`."""
+    try:
+        authz.require("mesh", "write")
+    except RpcError as error:
+        names = ", ".join(sorted({piece.name[:100] for piece in code})[:10])
+        raise RpcError(f"{error.text}, which code for a proxy needs: {names}") from None
+
+
+def is_marked(settings: Mapping[str, Any] | None) -> bool:
+    """Return whether a `Config` or a `Meta` has the mark."""
+    return settings is not None and UNPRIVILEGED in settings
+
+
+def mark_service(service: NodeService) -> NodeService:
+    """Return a registration with the mark."""
+    config = {**(service.proxy.config or {}), UNPRIVILEGED: True}
+    return msgspec.structs.replace(service, proxy=msgspec.structs.replace(service.proxy, config=config))
+
+
+def mark_entry(entry: ServiceConfigEntry) -> ServiceConfigEntry:
+    """Return an entry with the mark."""
+    return msgspec.structs.replace(entry, meta={**(entry.meta or {}), UNPRIVILEGED: "true"})
+
+
+def unmark_entry(entry: Any) -> Any:
+    """Return an entry of any kind without the mark."""
+    if not isinstance(entry, ServiceConfigEntry) or not is_marked(entry.meta):
+        return entry
+    meta = {key: value for key, value in (entry.meta or {}).items() if key != UNPRIVILEGED}
+    return msgspec.structs.replace(entry, meta=meta or None)
