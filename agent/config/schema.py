@@ -145,7 +145,7 @@ _NESTED_STANZAS: dict[str, KeyContent] = {
             "static": {**dict.fromkeys(_JWT, LEAF), "claim_mappings": FREE, "list_claim_mappings": FREE},
         },
     },
-    "audit": {"enabled": LEAF, "sink": MapOf(dict.fromkeys(_AUDIT_SINK, LEAF))},
+    "audit": {"enabled": LEAF, "rpc_enabled": LEAF, "sink": MapOf(dict.fromkeys(_AUDIT_SINK, LEAF))},
     "auto_encrypt": dict.fromkeys(("allow_tls", "dns_san", "ip_san", "tls"), LEAF),
     "cache": dict.fromkeys(("entry_fetch_max_burst", "entry_fetch_rate"), LEAF),
     "check": _CHECK,

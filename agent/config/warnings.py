@@ -23,6 +23,7 @@ IGNORED_KEYS: dict[str, str] = {
     "acl.policy_ttl": _SINGLE_TOKEN_TTL,
     "acl.role_ttl": _SINGLE_TOKEN_TTL,
     "acl.tokens.managed_service_provider": _ENTERPRISE,
+    "audit.rpc_enabled": "the audit log records requests of the HTTP API only",
     "telemetry.certificate": "metrics tell when certificates expire, and alerts on them have thresholds",
     "telemetry.enable_host_metrics": "the host has its own exporters",
     **{f"telemetry.{name}": "lictor sends no metrics to Circonus" for name in CIRCONUS},

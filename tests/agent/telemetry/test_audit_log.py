@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from agent.config.load import load_config
 from agent.config.settings import AuditSink, LogFile
 from agent.telemetry import audit_log
 from agent.telemetry.audit_log import AuditError, AuditLog
@@ -93,3 +94,9 @@ async def test_a_disk_that_hangs_holds_up_neither_the_event_loop_nor_other_sinks
 
 def _count_lines(folder: Path) -> int:
     return sum(file.read_text().count("\n") for file in folder.glob("audit-*.json"))
+
+
+@pytest.mark.parametrize("value", ["true", "false"])
+def test_rpc_enabled_is_accepted_with_a_warning(value: str) -> None:
+    _, warnings = load_config(["-dev", "-hcl", f"audit {{ rpc_enabled = {value} }}"])
+    assert [warning for warning in warnings if "audit.rpc_enabled has no effect" in warning]
