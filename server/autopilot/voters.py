@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from model.durations import SECOND
 from model.structs.operator import AutopilotConfig
-from server.autopilot.rules import Observation
+from server.autopilot.rules import Observation, quorum
 
 MIN_VOTERS = 3
 """Fewer voters survive no loss, so standbys make up for missing zones."""
@@ -125,3 +125,25 @@ def _choose(candidates: Sequence[_Candidate], floor: int, reserve: Sequence[_Can
     lost = [candidate for candidate in candidates if not candidate.usable]
     chosen += [*reserve[: len(lost)], *lost[len(reserve) :]][: size - len(chosen)]
     return frozenset(candidate.id for candidate in chosen)
+
+
+def order_changes(observations: Sequence[Observation], planned: frozenset[str], leader_id: str) -> list[Observation]:
+    """Return the servers whose vote has to change, in a safe order; the leader comes last.
+
+    Promotions come first, so that there are never too few voters. But one more than an odd number raises the quorum,
+    which the new voter alone would then uphold: so a failed voter that is being replaced loses its vote before.
+    """
+    voters = [row for row in observations if row.server.voter]
+    promotions = [row for row in observations if not row.server.voter and row.server.id in planned]
+    demotions = [row for row in voters if row.server.id not in planned]
+    failed = [row for row in demotions if not row.healthy and row.server.id != leader_id]
+    count, healthy = len(voters), sum(row.healthy for row in voters)
+    changes = []
+    for promotion in promotions:
+        if count % 2 and failed and healthy >= quorum(count - 1):
+            changes.append(failed.pop())
+            count -= 1
+        changes.append(promotion)
+        count, healthy = count + 1, healthy + 1
+    remaining = [row for row in demotions if row not in changes]
+    return changes + sorted(remaining, key=lambda row: (row.server.id == leader_id, row.healthy))

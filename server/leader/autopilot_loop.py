@@ -10,6 +10,7 @@ from model.errors import RpcError
 from model.structs.operator import AutopilotConfig
 from server.autopilot import health
 from server.autopilot.rules import Member, find_removable, find_replaced_disks, parse_stats
+from server.autopilot.voters import order_changes
 from server.endpoints import status
 from server.endpoints.context import Context, ServerMember
 from server.raft.errors import RaftError
@@ -98,7 +99,7 @@ class AutopilotLoop:
                 context.force_leave(dead.member.name)
 
     async def _change_voters(self, leader_id: str) -> bool:
-        """Follow the plan, promotions first, so that there are never too few voters; return whether it had changes."""
+        """Follow the plan; return whether it had changes."""
         raft, autopilot = self._context.raft, self._context.autopilot
         planned = autopilot.plan.voters
         observations = autopilot.observations
@@ -106,8 +107,8 @@ class AutopilotLoop:
             (observation.server.id, observation.server.voter) for observation in observations
         }:
             return True  # The plan is for other members.
-        changes = [row.server for row in observations if row.server.voter != (row.server.id in planned)]
-        for server in sorted(changes, key=lambda server: (server.voter, server.id == leader_id)):
+        changes = [row.server for row in order_changes(observations, planned, leader_id)]
+        for server in changes:
             if server.id == leader_id:
                 # The next leader demotes this one.
                 successors = [row for row in observations if row.server.id in planned]

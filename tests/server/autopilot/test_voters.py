@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from model.structs.operator import DEFAULT_AUTOPILOT, AutopilotConfig, AutopilotStats
 from server.autopilot.rules import Member, Observation, quorum
-from server.autopilot.voters import plan_voters, version_order
+from server.autopilot.voters import order_changes, plan_voters, version_order
 from server.raft.node_config import Server
 
 NOW = 10_000.0
@@ -137,3 +137,20 @@ def test_plans_keep_a_quorum_and_come_to_rest(words: list[tuple[str, str, set[st
         assert has_quorum() or not had_quorum
         leader = leader if leader in planned else min(planned)
     assert rows == before
+
+
+@pytest.mark.parametrize(
+    ("text", "planned", "expected"),
+    [
+        ("a1* b1*! b2 c1*", "a1 b2 c1", "b1 b2"),
+        ("a1* b1*! b2 c1*! c2 d1* e1*", "a1 b2 c2 d1 e1", "c1 b2 b1 c2"),
+        ("a1* b1*! b2 c1* d1*", "a1 b2 c1 d1", "b2 b1"),  # With an even number, a promotion costs nothing.
+        ("a1* b1*? b2 c1*!", "a1 b2 c1", "b2 b1"),  # The two that would be left are no quorum.
+        ("a1* b1* b2 c1*", "a1 b2 c1", "b2 b1"),
+        ("a* b* c* x y z", "x y z", "x y z b c a"),
+    ],
+)
+def test_a_failed_voter_is_demoted_before_a_promotion_raises_the_quorum(text: str, planned: str, expected: str) -> None:
+    rows = servers(text)
+    changes = order_changes(rows, frozenset(planned.split()), rows[0].server.id)
+    assert [row.server.id for row in changes] == expected.split()
