@@ -29,6 +29,7 @@ from agent.services.local_state import LocalState
 from agent.services.registration_store import RegistrationStore
 from mesh.central import PROXY_KINDS
 from mesh.idle_sidecars import add_advice
+from model.dead_services import NodeState, removal_timeout
 from model.durable import StorageError
 from model.durations import SECOND
 from model.errors import RpcError
@@ -42,7 +43,6 @@ MAX_INITIAL_HOLD = 3.0
 """Seconds for which the first sync after a start waits for the results of restored checks."""
 HOLD_REASON = "the first results of its checks"
 REAP_INTERVAL = 30.0
-MIN_REAP_AFTER = 60.0
 """Minimum seconds for which a service is critical before it is removed, whatever its checks allow."""
 
 
@@ -378,24 +378,23 @@ class Registrations:
         """Return the services that have been critical for too long.
 
         `default` are the nanoseconds for checks without a time of their own. It spares services from files, which
-        nobody would register again, and sidecars.
+        nobody would register again. While it spares a service, the times of such checks begin anew.
         """
-        service_ids = set()
+        local, service_ids = self.local, set()
+        names = self._config.node_name.lower(), self._config.node_id.lower()
+        node = NodeState(names, local.checks.__contains__, local.services.get)
         for check_id, since in self._critical_since.items():
-            check, definition = self.local.checks.get(check_id), self.local.definitions.get(check_id)
-            if check is None or definition is None or (service := self.local.services.get(check.service_id)) is None:
+            check, definition = local.checks.get(check_id), local.definitions.get(check_id)
+            if check is None or definition is None or (service := local.services.get(check.service_id)) is None:
                 continue
-            timeout = definition.deregister_critical_service_after
-            if timeout <= 0 and not self._is_spared(service):
-                timeout = default
-            if timeout > 0 and now - since > max(MIN_REAP_AFTER, timeout / SECOND):
+            timeout = removal_timeout(
+                service, definition, 0 if service.id in local.services_from_files else default, node
+            )
+            if timeout and now - since > timeout / SECOND:
                 service_ids.add(service.id)
+            elif default and not timeout:
+                self._critical_since[check_id] = now
         return service_ids
-
-    def _is_spared(self, service: NodeService) -> bool:
-        in_maintenance = self.local.checks.keys() & {"_node_maintenance", f"_service_maintenance:{service.id}"}
-        is_from_file = service.id in self.local.services_from_files
-        return bool(in_maintenance) or is_from_file or service.locally_registered_as_sidecar
 
     def _last_output(self, check_id: str) -> str:
         check = self.local.checks.get(check_id)

@@ -8,10 +8,12 @@ import asyncio
 import logging
 
 from model.commands import CommandType
+from model.dead_services import NodeState, is_in_maintenance, removal_timeout
 from model.durations import SECOND
 from model.errors import RpcError
-from model.structs.catalog import HealthCheck
+from model.structs.catalog import HealthCheck, NodeService
 from model.structs.catalog_rpc import DeregisterRequest
+from model.structs.operator import Retention
 from server.endpoints.context import Context, propose
 from server.leader.reconcile import SERF_CHECK_ID
 from server.raft.errors import RaftError
@@ -24,19 +26,30 @@ PERIOD = 10.0
 _CHECKS_PER_TURN = 1000
 
 
-def is_dead(catalog: Catalog, node: str, service_id: str) -> bool:
-    """Return whether a node ("" as `service_id`) or a service may be removed, if it stays as it is."""
-    key = node.lower()
+def find_timeout(catalog: Catalog, check: HealthCheck, settings: Retention) -> int:
+    """Return for how many nanoseconds a check may be critical before its service or node is removed; 0: for ever."""
+    node = check.node
     if catalog.check(node, "_node_maintenance") is not None or catalog.instance(node, SERVERS) is not None:
-        return False
+        return 0
     agent = catalog.check(node, SERF_CHECK_ID)
-    if agent is not None:
-        return not service_id and _is_critical(agent)
-    checks = catalog.checks.find_by("instance", (key, service_id))
-    if service_id:
-        in_maintenance = catalog.check(node, f"_service_maintenance:{service_id}") is not None
-        return not in_maintenance and any(map(_is_critical, checks))
-    return bool(checks) and all(map(_is_critical, checks))
+    if not check.service_id:
+        checks = [agent] if agent is not None else catalog.checks.find_by("instance", (node.lower(), ""))
+        return settings.dead_node_timeout if checks and all(map(_is_critical, checks)) else 0
+
+    def find_service(service_id: str) -> NodeService | None:
+        instance = catalog.instance(node, service_id)
+        return instance.service if instance is not None else None
+
+    state = NodeState((node.lower(),), lambda check_id: catalog.check(node, check_id) is not None, find_service)
+    service = find_service(check.service_id)
+    if (
+        agent is not None
+        or service is None
+        or not settings.dead_service_timeout
+        or is_in_maintenance(service.id, state)
+    ):
+        return 0
+    return removal_timeout(service, check.definition, settings.dead_service_timeout, state)
 
 
 def _is_critical(check: HealthCheck) -> bool:
@@ -48,7 +61,8 @@ class Reaper:
 
     def __init__(self, context: Context) -> None:
         self._context = context
-        self._dead_since: dict[tuple[str, str], float] = {}
+        self._dead_since: dict[tuple[str, str, str], float] = {}
+        """By node, service and check; the last two are "" for a dead node."""
 
     async def run(self) -> None:
         """Work until cancelled."""
@@ -66,12 +80,13 @@ class Reaper:
         is_enabled = settings.dead_node_timeout or settings.dead_service_timeout
         critical = store.catalog.checks.find_by("status", "critical") if is_enabled else []
         dead_since = {}
-        for number, subject in enumerate(dict.fromkeys((check.node, check.service_id) for check in critical), 1):
-            timeout = settings.dead_service_timeout if subject[1] else settings.dead_node_timeout
-            if timeout and is_dead(store.catalog, *subject):
+        for number, listed in enumerate(critical, 1):
+            check = store.catalog.check(listed.node, listed.check_id)  # It may have changed during this sweep.
+            if check is not None and _is_critical(check) and (timeout := find_timeout(store.catalog, check, settings)):
+                subject = check.node, check.service_id, check.check_id if check.service_id else ""
                 dead_since[subject] = self._dead_since.get(subject, now)
                 if now - dead_since[subject] >= timeout / SECOND:
-                    await self._remove(*subject)
+                    await self._remove(check.node, check.service_id)
                     del dead_since[subject]
             if not number % _CHECKS_PER_TURN:
                 await asyncio.sleep(0)

@@ -328,6 +328,24 @@ async def test_the_time_of_the_datacenter_applies_to_services_that_nothing_else_
     await agent.checks.close()
 
 
+async def test_what_is_critical_through_maintenance_is_spared_and_then_gets_its_whole_time() -> None:
+    agent, minute = an_agent(None), 60 * 10**9
+    await register(agent, Name="web")
+    await set_maintenance(agent, "web", True, "")
+    proxy = {"DestinationServiceName": "web", "DestinationServiceID": "web"}
+    await register(agent, Name="proxy", Kind="connect-proxy", Port=1, Proxy=proxy, Check={**TTL, "CheckID": "proxy"})
+    await register(agent, Name="alias", Check={"AliasService": "web", "CheckID": "alias"})
+    for check_id in ("proxy", "alias"):
+        agent._on_check_result(check_id, "critical", "")
+    now = time.monotonic()
+    assert agent.find_reapable(now + 1000, minute) == set()
+    await set_maintenance(agent, "web", False, "")
+    agent._on_check_result("alias", "critical", "")
+    assert agent.find_reapable(now + 1001, minute) == set()
+    assert agent.find_reapable(now + 1061, minute) >= {"proxy", "alias"}
+    await agent.checks.close()
+
+
 class FaultyDisk:
     """Fails the system call that changes files with the given number, counted from 0."""
 

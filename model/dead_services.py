@@ -1,0 +1,45 @@
+"""When a critical check makes its service dead. Agents apply this to their services, the leader to all others."""
+
+from collections.abc import Callable, Container
+from typing import NamedTuple
+
+from model.durations import SECOND
+from model.structs.catalog import CheckType, HealthCheckDefinition, NodeService
+
+MIN_TIMEOUT = 60 * SECOND
+
+
+class NodeState(NamedTuple):
+    """The node of a service: its names in lower case, and look-ups of its checks and services by their IDs."""
+
+    names: Container[str]
+    has_check: Callable[[str], bool]
+    find_service: Callable[[str], NodeService | None]
+
+
+def removal_timeout(
+    service: NodeService, check: CheckType | HealthCheckDefinition, default: int, node: NodeState
+) -> int:
+    """Return for how many nanoseconds a check may be critical before its service is removed; 0: for ever.
+
+    `default` is for checks without a timeout of their own. It spares sidecars, which go with their services, and
+    whatever may only be critical because of maintenance.
+    """
+    if check.deregister_critical_service_after > 0:
+        return max(MIN_TIMEOUT, check.deregister_critical_service_after)
+    is_spared = (
+        service.locally_registered_as_sidecar
+        or is_in_maintenance(service.id, node)
+        or (check.alias_service and is_in_maintenance(check.alias_service, node))
+        or (check.alias_node and check.alias_node.lower() not in node.names)  # Agents do not know of its maintenance.
+    )
+    return 0 if is_spared or not default else max(MIN_TIMEOUT, default)
+
+
+def is_in_maintenance(service_id: str, node: NodeState) -> bool:
+    """Return whether a service, its node, or the service whose proxy it is, is in maintenance mode."""
+    service = node.find_service(service_id)
+    destination = service.proxy.destination_service_id if service is not None else ""
+    return node.has_check("_node_maintenance") or any(
+        node.has_check(f"_service_maintenance:{name}") for name in (service_id, destination) if name
+    )
