@@ -1,9 +1,12 @@
 """Restart background work after failures."""
 
 import asyncio
+import contextvars
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any
 
+from model.load import USAGE
 from model.metrics import METRICS
 
 log = logging.getLogger("lictor.eventloop")
@@ -21,7 +24,14 @@ def supervise(name: str, work: Callable[[], Awaitable[None]]) -> asyncio.Task[No
 
     When it raises, that is logged under `name`, and it is called again after a pause that grows.
     """
-    return asyncio.get_running_loop().create_task(_restart_on_failure(name, work), name=name)
+    return start_background_task(name, _restart_on_failure(name, work))
+
+
+def start_background_task(name: str, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+    """Run a coroutine as the agent's own work: the request that causes it neither pays for it nor limits it."""
+    context = contextvars.copy_context()
+    context.run(USAGE.set, None)
+    return asyncio.get_running_loop().create_task(work, name=name, context=context)
 
 
 async def _restart_on_failure(name: str, work: Callable[[], Awaitable[None]]) -> None:

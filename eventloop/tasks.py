@@ -9,7 +9,7 @@ import logging
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any
 
-from eventloop.supervisor import supervise
+from eventloop.supervisor import start_background_task, supervise
 
 MAX_VISITED = 5000
 """Tasks up to which `count_tasks` looks at each, for a microsecond."""
@@ -34,7 +34,7 @@ class Tasks:
 
     def run(self, what: str, work: Coroutine[Any, Any, None]) -> None:
         """Run a coroutine once; `what` names it in the log if it fails."""
-        self._track(what, asyncio.get_running_loop().create_task(work, name=what))
+        self._track(what, start_background_task(what, work))
 
     def keep(self, what: str, work: Callable[[], Awaitable[None]]) -> None:
         """Run work that has no end of its own. After a failure it is restarted, with growing pauses."""

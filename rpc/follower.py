@@ -11,13 +11,14 @@ import inspect
 import logging
 import random
 from collections.abc import Awaitable, Callable
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, Generic, NamedTuple, NoReturn, TypeVar
 
 import msgspec
 
 from eventloop.fairness import checkpoint
 from model.durations import SECOND
 from model.errors import NO_SERVERS, RpcError
+from model.load import USAGE
 from model.structs.base import Query, index_of
 from rpc.caller import Caller
 
@@ -44,6 +45,10 @@ class Pace(NamedTuple):
 
 class Done(Exception):
     """Raised by the callbacks for replies and failures to stop following."""
+
+
+def _stop(*args: object) -> NoReturn:
+    raise Done
 
 
 class Follower(Generic[T]):
@@ -109,10 +114,16 @@ class Follower(Generic[T]):
         return self._task is not None and not self._task.done()
 
     def close(self) -> None:
-        """Stop following; the last reply stays."""
+        """Stop following for good; the last reply stays."""
         if self._task is not None:
             self._task.cancel()
             self._task = None
+        # Callbacks usually refer to the owner of this follower, and tracebacks to the follower. Such cycles would keep
+        # both until a full collection.
+        self._request = self._take = self._failed = _stop
+        self.on_change = []
+        if self.error is not None:
+            self.error.__traceback__ = None
 
     def ask_again(self) -> None:
         """Query at once, as after a change of the token. A query under way is cancelled."""
@@ -131,6 +142,7 @@ class Follower(Generic[T]):
 
     async def run(self, index: int = 0) -> None:
         """Follow until cancelled, or until a callback raises Done."""
+        USAGE.set(None)  # A request may have started this task, but its queries are the agent's own, and not limited.
         failures, self._index = 0, max(self._index, index)
         while True:
             try:

@@ -157,7 +157,7 @@ def is_vital(method: str, args: Any) -> bool:
         return True
     if isinstance(args, ConfigEntryRequest):
         return isinstance(args.entry, GlobalRateLimitConfigEntry)
-    return isinstance(args, ConfigEntryQuery) and args.kind == KIND
+    return isinstance(args, ConfigEntryQuery) and args.kind in (KIND, "proxy-defaults")  # Envoy's bootstrap.
 
 
 def _make_bucket(rate: float, now: float) -> TokenBucket | None:

@@ -17,6 +17,7 @@ from mesh.snapshot.parts import Snapshot
 from mesh.spiffe import ServiceIdentity, SpiffeError, parse
 from model.codec import Name, Wire
 from model.gojson import encode_json, to_json
+from model.load import USAGE
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.connect import CAConfiguration, CARequest, CARoot, IndexedCARoots, IssuedCert
 from model.structs.intentions import Intention, IntentionMatchEntry, IntentionQueryMatch, IntentionQueryRequest
@@ -128,6 +129,8 @@ async def authorize(request: ApiRequest) -> ApiResponse:
     args = IntentionQueryRequest(
         match=IntentionQueryMatch(type="destination", entries=[entry]), datacenter=request.agent.config.datacenter
     )
+    if (usage := USAGE.get()) is not None:  # Proxies ask this: it counts as the caller's load, and is never limited.
+        usage.name("Intention.Match", "", request.token)
     reply = await request.cached_call("Intention.Match", args, always=True)
     intentions = reply.matches[0] if reply.matches else ()
     allowed, intention = decide(intentions, identity.service, body.target, request.agent.access.allows_connections)

@@ -1,12 +1,16 @@
 """One answer kept fresh: indexes that fall back, servers that do not block, failures, and questions asked anew."""
 
 import asyncio
+import gc
+import weakref
 from typing import Any
 
 import pytest
 
+from eventloop.supervisor import supervise
 from model.codec import Wire
 from model.errors import NO_SERVERS, RpcError
+from model.load import USAGE, Usage
 from model.structs.catalog_rpc import DCSpecificRequest, IndexedServices
 from rpc.follower import Done, Follower, Pace
 
@@ -173,3 +177,44 @@ async def test_asked_again_between_two_questions_it_does_not_wait_for_a_change()
         await servers.held.wait()
     followed.close()
     assert [one.min_query_index for one in servers.asked] == [0, 0]
+
+
+async def test_queries_do_not_belong_to_the_request_that_starts_the_follower() -> None:
+    servers, seen = Servers(1), list[Usage | None]()
+    USAGE.set(Usage("10.0.0.1"))
+    following = follower(servers, take=lambda reply: seen.append(USAGE.get()))
+    following.start()
+    await servers.held.wait()
+    following.close()
+
+    async def work() -> None:
+        seen.append(USAGE.get())
+
+    await supervise("work", work)
+    assert seen == [None, None] and USAGE.get() is not None
+
+
+@pytest.mark.parametrize("answers", [(1,), (1, RpcError("no leader"))])
+async def test_a_closed_follower_and_its_owner_are_freed_without_a_collection(answers: Any) -> None:
+    class Owner:
+        def __init__(self) -> None:
+            self.follower = follower(servers, take=self.ignore, failed=self.ignore)
+            self.follower.on_change.append(self.ignore)
+
+        def ignore(self, *args: object) -> None:
+            pass
+
+    servers = Servers(*answers)
+    owner = Owner()
+    owner.follower.start()
+    await servers.held.wait()
+    references = weakref.ref(owner), weakref.ref(owner.follower)
+    gc.disable()
+    try:
+        owner.follower.close()
+        del owner
+        for _ in range(3):
+            await asyncio.sleep(0)
+        assert [reference() for reference in references] == [None, None]
+    finally:
+        gc.enable()
