@@ -27,6 +27,8 @@ _PLAIN: dict[Any, Schema] = {
     GoTime: {"type": "string", "format": "date-time"},
     Any: {},
 }
+_PLAIN_NAMES = {"HashPolicy": "SnapshotHashPolicy", "Upstream": "SnapshotUpstream"}
+"""Other names for the structs of a proxy's snapshot that are called like one of Consul's API."""
 
 
 class Schemas:
@@ -71,16 +73,27 @@ class Schemas:
         if not (isinstance(kind, type) and issubclass(kind, msgspec.Struct)):
             raise TypeError(f"{kind} has no schema")
         if not issubclass(kind, Wire):
-            (schema,), components = msgspec.json.schema_components([kind], ref_template=COMPONENTS + "{name}")
-            self.components.update(components)
-            return schema
+            return self._plain_struct(kind)
         name = kind.__name__
-        if self._owners.setdefault(name, kind) is not kind:
-            raise TypeError(f"two structs are called {name}")
+        self._claim(name, kind)
         if name not in self.components:
             self.components[name] = {}  # Structs can refer to each other in cycles.
             self.components[name] = self._struct(kind)
         return {"$ref": COMPONENTS + name}
+
+    def _claim(self, name: str, owner: Any) -> None:
+        """Raise TypeError if a component's name is in use for something else."""
+        if self._owners.setdefault(name, owner) != owner:
+            raise TypeError(f"two structs are called {name}")
+
+    def _plain_struct(self, kind: type[msgspec.Struct]) -> Schema:
+        (schema,), components = msgspec.json.schema_components([kind], ref_template=COMPONENTS + "{name}")
+        for name, component in components.items():
+            name, component = _PLAIN_NAMES.get(name, name), _rename_references(component)
+            self._claim(name, component)
+            self.components[name] = component | {"title": name}
+        renamed: Schema = _rename_references(schema)
+        return renamed
 
     def _struct(self, cls: type[Wire]) -> Schema:
         properties = {field.name: self._field(field) for field in fields_of(cls) if not field.hidden}
@@ -100,10 +113,23 @@ class Schemas:
             schema["properties"] = schema["properties"] | {"Kind": {"const": kind}}
             schema["required"] = ["Kind"]
             name = "".join(word.capitalize() for word in kind.split("-")) + "Entry"
+            self._claim(name, kind)
             self.components[name] = schema
             options.append({"$ref": COMPONENTS + name})
+        self._claim("ConfigEntry", ConfigEntry)
         self.components["ConfigEntry"] = {"description": "An entry of some kind.", "oneOf": options}
         return {"$ref": COMPONENTS + "ConfigEntry"}
+
+
+def _rename_references(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {key: _rename_references(item) for key, item in value.items()}
+    if isinstance(value, list):
+        return list(map(_rename_references, value))
+    if isinstance(value, str) and value.startswith(COMPONENTS):
+        name = value.removeprefix(COMPONENTS)
+        return COMPONENTS + _PLAIN_NAMES.get(name, name)
+    return value
 
 
 def _or_null(schema: Schema) -> Schema:
