@@ -29,7 +29,7 @@ class KvHistory:
         self._journal = journal
         self._records: deque[HistoryRecord] = deque()
         self._author: tuple[int, Author | None] = (0, None)
-        self._prefixes: tuple[str, ...] = ()
+        self.prefixes: tuple[str, ...] = ()
         self.max_bytes = 0
         """0: there is no history."""
         self.size = 0
@@ -40,14 +40,14 @@ class KvHistory:
     def configure(self, index: int, settings: Retention) -> None:
         """Apply the settings. Only a higher bound keeps what there is: else the history begins at `index`."""
         prefixes = tuple(settings.key_history_prefixes or ("",))
-        if prefixes != self._prefixes or not 0 < self.max_bytes <= settings.key_history_bytes:
+        if prefixes != self.prefixes or not 0 < self.max_bytes <= settings.key_history_bytes:
             self._clear(index)
-        self._prefixes, self.max_bytes = prefixes, settings.key_history_bytes
+        self.prefixes, self.max_bytes = prefixes, settings.key_history_bytes
         self._journal.touch(HISTORY)
 
     def resume(self, index: int, settings: Retention) -> None:
         """Go on after a snapshot was loaded. An archive has no history, which then begins at `index`."""
-        self._prefixes, self.max_bytes = tuple(settings.key_history_prefixes or ("",)), settings.key_history_bytes
+        self.prefixes, self.max_bytes = tuple(settings.key_history_prefixes or ("",)), settings.key_history_bytes
         self.oldest_index = self.oldest_index or index
 
     def records(self) -> list[Record]:
@@ -72,8 +72,8 @@ class KvHistory:
 
     def add(self, index: int, before: list[DirEntry]) -> None:
         """Record a change of these entries, which are sorted by their keys."""
-        if self._prefixes != ("",):
-            before = [entry for entry in before if entry.key.startswith(self._prefixes)]
+        if self.prefixes != ("",):
+            before = [entry for entry in before if entry.key.startswith(self.prefixes)]
         if not before:
             return
         record = HistoryRecord(index=index, before=before, author=self._author[1] if self._author[0] == index else None)
@@ -111,7 +111,7 @@ class KvHistory:
 
     def covers(self, prefix: str) -> bool:
         """Return whether all keys that begin with `prefix` have a history."""
-        return prefix.startswith(self._prefixes)
+        return prefix.startswith(self.prefixes)
 
     def changes(
         self, key: str, recurse: bool, since: int, current: Callable[[str], DirEntry | None]

@@ -10,6 +10,10 @@ from model.structs.kv import KeyHistoryRequest, KeyListRequest, KeyRequest, KVSR
 from model.structs.queries import PreparedQueryExecuteRequest
 from model.structs.txn import TxnReadRequest, TxnRequest
 
+MAX_TARGET = 100
+"""Characters of a target: callers without any right choose it, and operators read it."""
+ELLIPSIS = "…"
+
 
 def find_keys(args: Any) -> Sequence[str]:
     """Return the keys, or the prefix, that a call is about."""
@@ -36,10 +40,15 @@ def find_service(args: Any) -> str:
 
 
 def describe_target(args: Any) -> str:
-    """Return what a call is about: `key=app/` for whatever is below that folder, `service=web`, or ""."""
+    """Return what a call is about: `key=app/` for whatever is below that folder, `service=web`, or "".
+
+    Long names are cut off, and end with `ELLIPSIS`.
+    """
     keys = find_keys(args)
     if keys:
         folder, slash, _ = keys[0].partition("/")
-        return f"key={folder}{slash}"
-    service = find_service(args)
-    return f"service={service}" if service else ""
+        target = f"key={folder}{slash}"
+    else:
+        service = find_service(args)
+        target = f"service={service}" if service else ""
+    return target if len(target) <= MAX_TARGET else target[: MAX_TARGET - 1] + ELLIPSIS

@@ -1,6 +1,7 @@
 """The text output of `acl token read -expanded`: all rules of a token, and the agent's defaults."""
 
 from agent.cli.acl_output import Row, format_datacenters, format_templated_policy, format_token_fields
+from agent.cli.terminal import printable
 
 _LAYER = "Authorizer Layer"
 _DEFAULTS = f"{_LAYER} 2: Agent Configuration Defaults (Inherited)"
@@ -78,4 +79,4 @@ def _format_synthetic_policy(policies: dict[str, Row], description: str, indent:
 
 def _format_rules(description: str, rules: str, indent: str) -> list[str]:
     inner = [f"{indent}\t\t\t{line}" for line in rules.strip("\n").split("\n")]
-    return [f"{indent}\t\tDescription: {description}", f"{indent}\t\tRules:", *inner, ""]
+    return [f"{indent}\t\tDescription: {printable(description)}", f"{indent}\t\tRules:", *inner, ""]

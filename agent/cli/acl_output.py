@@ -97,7 +97,8 @@ def _format_hash(text: str | None) -> str:
 
 
 def _align_pairs(pairs: list[tuple[str, Any]], width: int) -> list[str]:
-    return [f"{name + ':':<{width}}{value}" for name, value in pairs]
+    """Format one line for each pair; the output stream escapes all control characters but line breaks."""
+    return [f"{name + ':':<{width}}{value}".replace("\n", "\\n") for name, value in pairs]
 
 
 def _index_pairs(row: Row, with_hash: bool = True) -> list[tuple[str, Any]]:

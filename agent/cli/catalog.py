@@ -2,6 +2,7 @@
 
 from agent.cli.client import ApiClient
 from agent.cli.flags import Flags, check_argument_count, fail, format_columns
+from agent.cli.terminal import printable
 
 
 def _format_pairs(values: dict[str, str] | None) -> str:
@@ -72,10 +73,7 @@ def services(flags: Flags) -> int:
     if not tags_by_name:
         fail("No services match the given query - try expanding your search.")
         return 0
-    for name in sorted(tags_by_name):
-        if flags["tags"]:
-            width = max(12, max(len(other) for other in tags_by_name) + 2)
-            print(f"{name:<{width}}{','.join(sorted(tags_by_name[name]))}")
-        else:
-            print(name)
+    width = max(12, max(len(printable(name)) for name in tags_by_name) + 2)
+    for name, tags in sorted(tags_by_name.items()):
+        print(printable(name).ljust(width) + printable(",".join(sorted(tags))) if flags["tags"] else printable(name))
     return 0

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from agent.cli.client import ApiClient, ApiError, CommandError
 from agent.cli.flags import Flags, fail
+from agent.cli.terminal import printable
 from model.errors import AUDIT_UNAVAILABLE
 
 if TYPE_CHECKING:
@@ -45,9 +46,9 @@ def check(flags: Flags) -> int:
 def _print_findings(findings: list[dict[str, str]]) -> None:
     width = max(len(finding["Subject"]) for finding in findings)
     for finding in findings:
-        print(f"{SYMBOLS[finding['Result']]} {finding['Subject']:<{width}}  {finding['Text']}")
+        print(f"{SYMBOLS[finding['Result']]} {finding['Subject']:<{width}}  {printable(finding['Text'])}")
         if finding["Advice"]:
-            print(f"  {'':<{width}}  → {finding['Advice']}")
+            print(f"  {'':<{width}}  → {printable(finding['Advice'])}")
     counts = [(sum(finding["Result"] == result for finding in findings), result) for result in ("fault", "warning")]
     summary = ", ".join(f"{count} {result}{'s' * (count != 1)}" for count, result in counts if count)
     print(f"\n{summary or 'All is well.'}")
@@ -56,8 +57,9 @@ def _print_findings(findings: list[dict[str, str]]) -> None:
 def _check_agent(flags: Flags) -> list[dict[str, str]]:
     """Ask the agent. That it does not answer is a finding, too; raises ApiError when it refuses."""
     api = ApiClient(flags, timeout=TIMEOUT)
+    params = {"snapshot-service": flags["snapshot-service"]}
     try:
-        findings: list[dict[str, str]] = api.get("/v1/internal/ui/check")["Findings"]
+        findings: list[dict[str, str]] = api.call("GET", "/v1/internal/ui/check", params)["Findings"]
     except ApiError as error:
         _, is_audit_failure, reason = str(error).partition(AUDIT_UNAVAILABLE)
         if is_audit_failure:  # This request is no exception.

@@ -7,6 +7,7 @@ from typing import Any
 from agent.cli.client import ApiClient, ApiError, CommandError
 from agent.cli.documents import read_documents
 from agent.cli.flags import Flags, fail
+from agent.cli.terminal import printable
 
 _PERMISSIVE = "allowenablingpermissivemutualtls"
 _SINGLETON_NAMES = {"mesh": "mesh", "proxy-defaults": "global"}
@@ -71,13 +72,13 @@ def list_entries(flags: Flags) -> int:
         for document in ApiClient(flags).get("/v1/config-documents"):
             source = f" of {document['Source']}" if document["Source"] else ""
             entry_names = ", ".join(document["Entries"] or ()) or "no entries"
-            print(f"{document['Kind']} {document['Namespace']}/{document['Name']}{source}: {entry_names}")
+            print(printable(f"{document['Kind']} {document['Namespace']}/{document['Name']}{source}: {entry_names}"))
         return 0
     if not flags["kind"]:
         return fail("Must specify the -kind parameter")
     filters = {"filter": flags["filter"]} if flags["filter"] else {}
     for entry in ApiClient(flags).get(f"/v1/config/{flags['kind']}", **filters):
-        print(entry.get("Name", "mesh"))
+        print(printable(entry.get("Name", "mesh")))
     return 0
 
 

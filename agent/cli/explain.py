@@ -9,6 +9,7 @@ from typing import Any, BinaryIO
 from agent.cli.client import ApiClient, ApiError, CommandError, error_from_response
 from agent.cli.documents import read_directory
 from agent.cli.flags import Flags, check_format
+from agent.cli.terminal import printable
 from http_client.response import Head
 from mesh.explain.api_cluster import ApiRefusal, InvalidResponse, explain_with
 from mesh.explain.entries import EntriesOnly
@@ -91,9 +92,9 @@ def _format_explanation(explanation: Explanation, entries_only: bool) -> str:
         verdict = "nothing in these entries hinders it"
     lines = [f"{explanation.source} → {explanation.destination}: {verdict}"]
     for finding in explanation.findings:
-        lines.append(f"  {SYMBOLS[finding.level]} {finding.text}")
+        lines.append(f"  {SYMBOLS[finding.level]} {printable(finding.text)}")
         if finding.advice and finding.level != Level.NOTE:
-            lines.append(f"      {finding.advice}")
+            lines.append(f"      {printable(finding.advice)}")
     return "\n".join(lines)
 
 

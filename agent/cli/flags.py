@@ -6,6 +6,7 @@ from typing import Any
 
 from agent.cli.command import HTTP_FLAGS, Command, Flag
 from agent.cli.errors import CommandError
+from agent.cli.terminal import printable
 
 TRUE = ("1", "t", "T", "TRUE", "true", "True")
 FALSE = ("0", "f", "F", "FALSE", "false", "False")
@@ -149,7 +150,8 @@ _PARSERS: dict[str, Callable[[str], Any]] = {
 
 
 def format_columns(rows: list[list[str]]) -> list[str]:
-    """Align rows in columns, separated by two spaces."""
+    """Align rows in columns, separated by two spaces. Control characters in the cells are escaped."""
+    rows = [list(map(printable, row)) for row in rows]
     widths = [max(len(row[i]) for row in rows if i < len(row)) for i in range(max(map(len, rows), default=0))]
     return ["  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=False)).rstrip() for row in rows]
 

@@ -6,6 +6,7 @@ from typing import Any
 
 from agent.cli.client import ApiClient, ApiError, CommandError
 from agent.cli.flags import Flags, fail, format_columns
+from agent.cli.terminal import printable
 from model.goerrors import go_text
 from model.gotext import go_quote
 
@@ -185,7 +186,7 @@ def match(flags: Flags) -> int:
     for intention in intentions.get(name) or []:
         number = len(intention.get("Permissions") or ())
         action = intention.get("Action") or f"{number} permission{'' if number == 1 else 's'}"
-        print(f"{intention['SourceName']} => {intention['DestinationName']} ({action})")
+        print(printable(f"{intention['SourceName']} => {intention['DestinationName']} ({action})"))
     return 0
 
 

@@ -6,6 +6,7 @@ from typing import Any
 
 from agent.cli.client import ApiClient, ApiError
 from agent.cli.flags import Flags, fail
+from agent.cli.terminal import printable
 
 _CHANGES = {
     "install": ("POST", "Installing new gossip encryption key..."),
@@ -50,5 +51,8 @@ def keyring(flags: Flags) -> int:
 
 def _format_row(row: dict[str, Any], field: str) -> list[str]:
     pool = "WAN" if row["WAN"] else f"{row['Datacenter']} (LAN)"
-    lines = [f"{pool}:", *(f"  {node}: {text}" for node, text in sorted((row.get("Messages") or {}).items()))]
+    lines = [
+        f"{pool}:",
+        *(printable(f"  {node}: {text}") for node, text in sorted((row.get("Messages") or {}).items())),
+    ]
     return [*lines, *(f"  {key} [{count}/{row['NumNodes']}]" for key, count in sorted(row[field].items()))]

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 from agent.cli.errors import CommandError
-from agent.cli.flags import Flags, check_argument_count, fail
+from agent.cli.flags import Flags, check_argument_count, fail, write_bytes
 from model.durable import write_atomically
 from model.goerrors import format_address, go_text
 from rpc.contexts import trusting_context
@@ -106,7 +106,8 @@ def inject(flags: Flags) -> int:
         return fail(f"Error: {error}")
     for note in notes:
         print(note, file=sys.stderr)
-    yaml.safe_dump_all(documents, sys.stdout, sort_keys=False, explicit_start=True, allow_unicode=True, width=120)
+    text = yaml.safe_dump_all(documents, sort_keys=False, explicit_start=True, allow_unicode=True, width=120)
+    write_bytes(text.encode())  # An escape sequence would change a value of plain YAML.
     return 0
 
 

@@ -2,19 +2,22 @@
 
 import base64
 import json
+import math
 import os
 import sys
+import time
 from pathlib import Path
 from typing import Any
 
 from agent.cli.client import ApiClient, CommandError, error_from_response
 from agent.cli.flags import Flags, check_argument_count, fail, write_bytes
+from agent.cli.terminal import printable
 from model.goerrors import go_text
 
 MAX_INPUT = 1 << 29
 """The maximum bytes read from a file or standard input."""
 _EXPORTED_FIELDS = (
-    *("key", "flags", "value", "namespace", "partition"),
+    *("key", "flags", "value", "expiration_time", "namespace", "partition"),
     *("createindex", "modifyindex", "lockindex", "session", "expirationtime"),
 )
 """The fields of `kv export` and of the HTTP API's rows, in lower case."""
@@ -40,6 +43,30 @@ def query_keys(api: ApiClient, key: str, params: dict[str, Any]) -> Any:
     if status != 200:
         raise error_from_response(status, body)
     return json.loads(body)
+
+
+def fits_path(key: str) -> bool:
+    """Return whether a URL can name a key. The agent redirects unclean paths, and refuses unprintable ones."""
+    *folders, name = key.split("/")
+    return key.isprintable() and name not in (".", "..") and not {"", ".", ".."}.intersection(folders)
+
+
+def transact(api: ApiClient, **operation: Any) -> bool:
+    """Change any key by a transaction; return False if its index did not match. Raises ApiError."""
+    status, body, _ = api.request("PUT", "/v1/txn", {}, json.dumps([{"KV": operation}]).encode())
+    if status == 409 and b"index is stale" in body:
+        return False
+    if status != 200:
+        raise error_from_response(status, body)
+    return True
+
+
+def _write_listing(*parts: bytes) -> None:
+    """Write keys and values as they are for a script, and as text for a terminal."""
+    if sys.stdout.isatty():
+        print(b"".join(parts).decode("utf-8", "surrogateescape"), end="")
+    else:
+        write_bytes(*parts)
 
 
 def _decode_value(pair: dict[str, Any], as_base64: bool) -> bytes:
@@ -68,14 +95,14 @@ def get(flags: Flags) -> int:
         if flags["at"]:
             return fail("Error! Only one of -at and -keys can be given")
         names = query_keys(api, key, {"keys": True, "separator": flags["separator"]}) or []
-        write_bytes(*(_encode_text(f"{name}\n") for name in names))
+        _write_listing(*(_encode_text(f"{name}\n") for name in names))
         return 0
     if flags["recurse"]:
         pairs = query_keys(api, key, {"recurse": True, "at": flags["at"]}) or []
         if flags["detailed"]:
-            write_bytes(b"\n".join(_format_details(pair, flags["base64"]) for pair in pairs))
+            _write_listing(b"\n".join(_format_details(pair, flags["base64"]) for pair in pairs))
         else:
-            write_bytes(
+            _write_listing(
                 *(_encode_text(f"{pair['Key']}:") + _decode_value(pair, flags["base64"]) + b"\n" for pair in pairs)
             )
         return 0
@@ -85,7 +112,7 @@ def get(flags: Flags) -> int:
     if not rows:
         return fail(f"Error! No key exists at: {key}")
     if flags["detailed"]:
-        write_bytes(_format_details(rows[0], flags["base64"]))
+        _write_listing(_format_details(rows[0], flags["base64"]))
     else:
         write_bytes(_decode_value(rows[0], flags["base64"]), b"\n")
     return 0
@@ -177,6 +204,9 @@ def export(flags: Flags) -> int:
         return fail(f"Unknown format {flags['format']!r}: it must be json")
     pairs = query_keys(ApiClient(flags), key, {"recurse": True}) or []
     rows = [{"key": pair["Key"], "flags": pair["Flags"], "value": pair["Value"] or ""} for pair in pairs]
+    for row, pair in zip(rows, pairs, strict=True):
+        if "ExpirationTime" in pair:
+            row["expiration_time"] = pair["ExpirationTime"]
     print(json.dumps(rows, indent="\t", ensure_ascii=False))
     return 0
 
@@ -195,9 +225,16 @@ def import_(flags: Flags) -> int:
         return fail(f"Cannot unmarshal data: {error}")
     pairs = [_parse_import_entry(number, row, flags["prefix"]) for number, row in enumerate(_require_list(document))]
     api = ApiClient(flags)
-    for name, number, value in pairs:
-        api.call("PUT", f"/v1/kv/{name}", {"flags": number or None}, value)
-        print(f"Imported: {name}")
+    for name, number, value, expiration in pairs:
+        ttl = None if expiration is None else math.floor(expiration - time.time())
+        if ttl is not None and ttl < 1:
+            print(f"Skipped, because it has expired: {printable(name)}", file=sys.stderr)
+            continue
+        if fits_path(name) or ttl is not None:  # Transactions have no time to live.
+            api.call("PUT", f"/v1/kv/{name}", {"flags": number or None, "ttl": ttl and f"{ttl}s"}, value)
+        else:
+            transact(api, Verb="set", Key=name, Flags=number, Value=base64.b64encode(value).decode())
+        print(f"Imported: {printable(name)}")
     return 0
 
 
@@ -209,9 +246,10 @@ def _require_list(document: Any) -> list[Any]:
     return document
 
 
-def _parse_import_entry(number: int, row: Any, prefix: str) -> tuple[str, int, bytes]:
-    """Parse one key of an import, with its flags and value. Raises Problem."""
+def _parse_import_entry(number: int, row: Any, prefix: str) -> tuple[str, int, bytes, float | None]:
+    """Parse one key of an import, with its flags, value and Unix time of expiry. Raises CommandError."""
     from model.gojson import decode_base64, match_fields
+    from model.gotime import GoTime
 
     error_prefix = f"Cannot unmarshal data: entry {number}"
     if not isinstance(row, dict):
@@ -230,4 +268,8 @@ def _parse_import_entry(number: int, row: Any, prefix: str) -> tuple[str, int, b
         raise CommandError(f"{error_prefix} ({key}): value is not base64: {error}") from None
     if not content and (unknown := [name for name in fields if name.lower() not in _EXPORTED_FIELDS]):
         print(f"Warning: entry {number} ({key}) has no value; its field {unknown[0]!r} is ignored.", file=sys.stderr)
-    return (f"{prefix.rstrip('/')}/{key}" if prefix else key), flags, content
+    try:
+        expiration = GoTime.parse(str(row["expiration_time"])).unix if row.get("expiration_time") else None
+    except ValueError as error:
+        raise CommandError(f"{error_prefix} ({key}): expiration_time is not a time: {error}") from None
+    return (f"{prefix.rstrip('/')}/{key}" if prefix else key), flags, content, expiration

@@ -7,7 +7,8 @@ from typing import Any
 
 from agent.cli.client import ApiClient, CommandError
 from agent.cli.flags import Flags, check_argument_count, check_format, fail, format_columns
-from agent.cli.kv import parse_key, query_keys
+from agent.cli.kv import fits_path, parse_key, query_keys, transact
+from agent.cli.terminal import printable, shorten
 from model.durations import format_duration
 
 _MAX_VALUE_WIDTH = 40
@@ -30,6 +31,8 @@ def history(flags: Flags) -> int:
         print(f"These are the last {len(changes)} changes; -limit=0 shows all.")
     else:
         print(f"No {'other ' * bool(changes)}changes after index {max(result['OldestIndex'], flags['since'])}.")
+    if prefixes := result.get("OnlyPrefixes"):
+        print(f"Only keys with these prefixes are recorded: {printable(', '.join(prefixes))}")
     return 0
 
 
@@ -37,17 +40,11 @@ def _format_change(change: dict[str, Any]) -> list[str]:
     time = re.sub(r"\.\d+", "", change.get("Time", "-"))
     caller = [change.get("AccessorID", "-"), change.get("Address", "-")]
     value = _preview(change["Value"]) if change["Operation"] == "set" else ""
-    return [str(change["Index"]), time, change["Operation"], _escape(change["Key"]), *caller, value]
+    return [str(change["Index"]), time, change["Operation"], change["Key"], *caller, value]
 
 
 def _preview(encoded: str | None) -> str:
-    text = _escape(base64.b64decode(encoded or "").decode("utf-8", "replace"))
-    return text if len(text) <= _MAX_VALUE_WIDTH else f"{text[: _MAX_VALUE_WIDTH - 1]}…"
-
-
-def _escape(text: str) -> str:
-    """Return text without the characters that a terminal would interpret."""
-    return text if text.isprintable() else repr(text)[1:-1]
+    return shorten(printable(base64.b64decode(encoded or "").decode("utf-8", "replace")), _MAX_VALUE_WIDTH)
 
 
 def rollback(flags: Flags) -> int:
@@ -55,28 +52,37 @@ def rollback(flags: Flags) -> int:
     key = parse_key(flags, optional=flags["recurse"])
     if not flags["index"]:
         return fail("Error! Missing -index: `lictor kv history` shows the indexes")
-    api, params = ApiClient(flags), {"recurse": flags["recurse"]}
-    now, then = (
-        {pair["Key"]: pair for pair in query_keys(api, key, params | more) or []}
-        for more in ({}, {"at": flags["index"]})
-    )
+    api = ApiClient(flags)
+    now, then = (_read_keys(api, key, flags["recurse"], index) for index in (None, flags["index"]))
     changed = [name for name in sorted(now | then) if _content(now.get(name)) != _content(then.get(name))]
     for name in changed:
-        old, cas = then.get(name), {"cas": str(now[name]["ModifyIndex"] if name in now else 0)}
+        old, cas = then.get(name), now[name]["ModifyIndex"] if name in now else 0
         if flags["dry-run"]:
-            print(f"Would {'delete' if old is None else 'restore'}: {_escape(name)}")
+            print(f"Would {'delete' if old is None else 'restore'}: {printable(name)}")
             continue
-        if old is None:
-            succeeded = api.call("DELETE", f"/v1/kv/{name}", cas)
+        if not fits_path(name):
+            content = {"Value": old["Value"], "Flags": old["Flags"]} if old is not None else {}
+            succeeded = transact(api, Verb="delete-cas" if old is None else "cas", Key=name, Index=cas, **content)
+        elif old is None:
+            succeeded = api.call("DELETE", f"/v1/kv/{name}", {"cas": str(cas)})
         else:
             value = base64.b64decode(old["Value"] or "")
-            succeeded = api.call("PUT", f"/v1/kv/{name}", {**cas, "flags": old["Flags"] or None}, value)
+            succeeded = api.call("PUT", f"/v1/kv/{name}", {"cas": str(cas), "flags": old["Flags"] or None}, value)
         if not succeeded:
-            return fail(f"Error! {_escape(name)} was changed meanwhile; run the command again to continue")
-        print(f"{'Deleted' if old is None else 'Restored'}: {_escape(name)}")
+            return fail(f"Error! {printable(name)} was changed meanwhile; run the command again to continue")
+        print(f"{'Deleted' if old is None else 'Restored'}: {printable(name)}")
     if not changed:
         print(f"Nothing has changed since index {flags['index']}.")
     return 0
+
+
+def _read_keys(api: ApiClient, key: str, recurse: bool, index: int | None) -> dict[str, dict[str, Any]]:
+    """Return a key, or those with a prefix, now or at an index. If no path names it, a shorter prefix is read."""
+    prefix = key
+    while not fits_path(prefix):
+        prefix = prefix[:-1]
+    pairs = query_keys(api, prefix, {"recurse": recurse or prefix != key, "at": index}) or []
+    return {pair["Key"]: pair for pair in pairs if (pair["Key"].startswith(key) if recurse else pair["Key"] == key)}
 
 
 def _content(pair: dict[str, Any] | None) -> tuple[str | None, int] | None:

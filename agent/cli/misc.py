@@ -6,6 +6,7 @@ from pathlib import Path
 
 from agent.cli.client import ApiClient
 from agent.cli.flags import Flags, check_argument_count, fail
+from agent.cli.terminal import printable
 from model.goerrors import go_text
 
 PROTOCOLS = (2, 3)
@@ -99,10 +100,10 @@ def _print_maintenance(api: ApiClient) -> int:
     node = api.get("/v1/agent/self")["Config"]["NodeName"]
     for check in checks.values():
         if check["CheckID"] == "_node_maintenance":
-            print(f"Node:\n  Name:   {node}\n  Reason: {check['Notes']}\n")
+            print(f"Node:\n  Name:   {node}\n  Reason: {printable(check['Notes'])}\n")
     for check in checks.values():
         if check["CheckID"].startswith("_service_maintenance:"):
-            print(f"Service:\n  ID:     {check['ServiceID']}\n  Reason: {check['Notes']}\n")
+            print(f"Service:\n  ID:     {printable(check['ServiceID'])}\n  Reason: {printable(check['Notes'])}\n")
     return 0
 
 

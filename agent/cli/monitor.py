@@ -1,7 +1,5 @@
 """`monitor`: streams the agent's log."""
 
-import sys
-
 from agent.cli.child_process import StopRequested, handle_stop_signals
 from agent.cli.client import ApiClient, ApiError, error_from_response
 from agent.cli.flags import Flags, check_argument_count, fail
@@ -20,8 +18,7 @@ def monitor(flags: Flags) -> int:
                 raise error_from_response(response.status, response.read())
             has_started = True
             while line := response.readline():
-                sys.stdout.buffer.write(line)
-                sys.stdout.buffer.flush()
+                print(line.decode("utf-8", "replace"), end="", flush=True)
     except StopRequested:
         return 0
     except ApiError:

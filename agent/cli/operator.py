@@ -5,6 +5,7 @@ from typing import Any
 
 from agent.cli.client import ApiClient, CommandError
 from agent.cli.flags import Flags, check_argument_count, check_format, fail, format_columns
+from agent.cli.terminal import printable
 from model.durations import format_duration
 
 _AUTOPILOT_FIELDS = {
@@ -126,7 +127,7 @@ def _format_state(state: dict[str, Any]) -> list[str]:
     lines.append("Servers:")
     for server_id in sorted(state["Servers"]):
         lines += [f"   {server_id}", *_format_server(state["Servers"][server_id])]
-    return lines
+    return list(map(printable, lines))
 
 
 def _format_ids(indent: str, title: str, ids: list[str] | None) -> list[str]:

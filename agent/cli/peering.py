@@ -9,6 +9,7 @@ from urllib.parse import urlsplit
 
 from agent.cli.client import ApiClient, ApiError, CommandError
 from agent.cli.flags import Flags, check_format, fail, format_columns
+from agent.cli.terminal import printable
 from model.goerrors import format_address
 
 
@@ -49,7 +50,7 @@ def read(flags: Flags) -> int:
     name = _require_name(flags)
     check_format(flags)
     peer = ApiClient(flags).get(f"/v1/peering/{name}")
-    print(_format_compact_json(peer) if flags["format"] == "json" else "\n".join(_format_peer(peer)))
+    print(_format_compact_json(peer) if flags["format"] == "json" else "\n".join(map(printable, _format_peer(peer))))
     return 0
 
 
@@ -89,7 +90,7 @@ def exported_services(flags: Flags) -> int:
     if flags["format"] == "json":
         print(_format_compact_json(services))
     else:
-        print("\n".join(services) or f"There are no services exported to {name}.")
+        print("\n".join(map(printable, services)) or f"There are no services exported to {name}.")
     return 0
 
 

@@ -15,6 +15,7 @@ from typing import Any
 from agent.cli.child_process import StopRequested, handle_stop_signals
 from agent.cli.client import ApiClient, ApiError, CommandError, error_from_response
 from agent.cli.flags import Flags, fail
+from agent.cli.terminal import printable
 from model.durations import SECOND, format_duration
 from model.goregexp import RegexpError, compile_regexp
 
@@ -39,7 +40,7 @@ class JobResults:
             self._seen.add(row["Key"])
             node, slash, kind = row["Key"][len(self._prefix) :].partition("/")
             if slash:
-                self._print_result(node, kind, base64.b64decode(row["Value"] or ""))
+                self._print_result(printable(node), kind, base64.b64decode(row["Value"] or ""))
         return bool(new_rows)
 
     def _print_result(self, node: str, kind: str, value: bytes) -> None:

@@ -1,5 +1,6 @@
 """Finds the command in the arguments, parses its flags, runs it, and converts errors to texts and exit codes."""
 
+import contextlib
 import importlib
 import os
 import sys
@@ -9,11 +10,14 @@ from agent.cli import help as texts
 from agent.cli.command import Command
 from agent.cli.flags import HELP, Flags, UsageError, parse
 from agent.cli.tables import COMMANDS, GROUPS, list_subcommands
+from agent.cli.terminal import escape_output
 from model.goerrors import go_text
 
 VERSION_FLAGS = ("-v", "-version", "--version")
 HELP_FLAGS = tuple(dashes + name for name in HELP for dashes in ("-", "--"))
 UNKNOWN_COMMAND = 127
+_UNESCAPED = ("agent", "demo")
+"""The agent's log escapes its own lines, and the demo prints colours."""
 TRACEBACK_VARIABLE = "LICTOR_TRACEBACK"
 """The environment variable that enables tracebacks of internal errors."""
 
@@ -34,7 +38,8 @@ def run(words: list[str]) -> int:
         return install_completion(words)
     name, remaining = find_command(words)
     if name in COMMANDS:
-        return _run_command(name, COMMANDS[name], remaining)
+        with contextlib.nullcontext() if name in _UNESCAPED else escape_output():
+            return _run_command(name, COMMANDS[name], remaining)
     if name in GROUPS:
         is_requested = any(word in HELP_FLAGS for word in remaining)
         if remaining and not is_requested:

@@ -11,6 +11,7 @@ import msgpack
 
 from agent.cli.client import ApiClient, CommandError, error_from_response
 from agent.cli.flags import Flags, check_argument_count, fail
+from agent.cli.terminal import printable
 from model.commands import CommandType
 from model.durable import sync_directory
 from model.goerrors import go_text
@@ -205,7 +206,7 @@ def _print_table(title: str, tally: RecordCounts) -> None:
     line = f" {'----':<{width}} {'----':<10} ----"
     print(f" {title:<{width}} {'Count':<10} Size\n{line}")
     for name in names:
-        print(f" {name:<{width}} {tally.counts[name]:<10} {format_size(tally.sizes[name])}")
+        print(f" {printable(name):<{width}} {tally.counts[name]:<10} {format_size(tally.sizes[name])}")
     print(f"{line}\n {'Total':<{width}} {'':<10} {format_size(sum(tally.sizes.values()))}")
 
 

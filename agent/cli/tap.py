@@ -8,6 +8,7 @@ from typing import Any
 from agent.cli.child_process import StopRequested, handle_stop_signals
 from agent.cli.client import ApiClient, ApiError, error_from_response
 from agent.cli.flags import Flags, check_argument_count, fail
+from agent.cli.terminal import printable
 
 
 def tap(flags: Flags) -> int:
@@ -33,7 +34,7 @@ def tap(flags: Flags) -> int:
                 if "LeftOut" in entry:
                     print(f"{entry['LeftOut']} requests were skipped, because they arrived too fast", file=sys.stderr)
                     continue
-                print(line.decode().strip() if flags["json"] else _format_request(entry), flush=True)
+                print(line.decode().strip() if flags["json"] else printable(_format_request(entry)), flush=True)
                 count += 1
                 if count == flags["max"]:
                     return 0

@@ -4,8 +4,10 @@ Everything that commands print passes `escape_output`, also into a pipe, which o
 pass there, so text that belongs on one line needs `printable` as well. Raw values go to the stream's `buffer`.
 """
 
+import contextlib
 import re
 import sys
+from collections.abc import Iterator
 from typing import Any, TextIO, cast
 
 _INVISIBLE = "\x7f-\x9f\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ud800-\udfff\ufeff"
@@ -47,7 +49,9 @@ class _EscapingStream:
         return getattr(self._stream, name)
 
 
-def escape_output() -> None:
-    """Escape the control characters in all text that is written to standard output and standard error from now on."""
-    sys.stdout = cast(TextIO, _EscapingStream(sys.stdout))
-    sys.stderr = cast(TextIO, _EscapingStream(sys.stderr))
+@contextlib.contextmanager
+def escape_output() -> Iterator[None]:
+    """Escape the control characters in all text that is written to standard output and standard error."""
+    stdout, stderr = (cast(TextIO, _EscapingStream(stream)) for stream in (sys.stdout, sys.stderr))
+    with contextlib.redirect_stdout(stdout), contextlib.redirect_stderr(stderr):
+        yield

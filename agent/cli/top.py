@@ -7,13 +7,15 @@ import time
 from typing import Any
 
 from agent.cli.client import ApiClient, ApiError
-from agent.cli.flags import Flags, check_argument_count, check_format, fail, format_columns
+from agent.cli.flags import Flags, check_argument_count, check_format, fail, format_columns, write_bytes
+from agent.cli.terminal import printable, shorten
 
 INTERVAL = 2.0
 """Seconds between two looks."""
 ONCE_ROWS = 20
 """Rows that are printed without a terminal."""
-_CLEAR = "\x1b[H\x1b[J"
+MAX_CELL = 100
+_CLEAR = b"\x1b[H\x1b[J"
 _HINT = "Slow one down: lictor limit -caller=CALLER -key=PREFIX"
 
 
@@ -39,7 +41,7 @@ def top(flags: Flags) -> int:
                 if error.status:
                     raise
                 lines = str(error).splitlines()  # An agent in trouble may respond again.
-            print(_CLEAR + "\n".join(line[: size.columns] for line in lines), flush=True)
+            write_bytes(_CLEAR, *(f"{printable(line)[: size.columns]}\n".encode() for line in lines))
             time.sleep(INTERVAL)
     except KeyboardInterrupt:
         return 0
@@ -52,7 +54,7 @@ def format_load(load: dict[str, Any], max_rows: int) -> list[str]:
         f"{len(answered)} of {len(load['Servers'])} servers: {load['CPU']:.2f} CPUs, "
         f"{load['RequestsPerSecond']:.0f} requests/s, {format_size(load['BytesPerSecond'])}/s"
     )
-    missing = [f"{server['Name']}: {server['Error']}" for server in load["Servers"] if server["Error"]]
+    missing = [printable(f"{server['Name']}: {server['Error']}") for server in load["Servers"] if server["Error"]]
     rows = [["CPU", "BYTES", "REQUESTS/S", "CALLER", "ADDRESS", "METHOD", "TARGET"]]
     rows += [
         [
@@ -66,6 +68,7 @@ def format_load(load: dict[str, Any], max_rows: int) -> list[str]:
         ]
         for row in load["Callers"][: max(1, max_rows)]
     ]
+    rows = [[shorten(printable(cell), MAX_CELL) for cell in row] for row in rows]
     return [summary, *missing, "", *format_columns(rows), "", _HINT]
 
 

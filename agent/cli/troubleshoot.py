@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 
 from agent.cli.client import ApiClient, ApiError, CommandError
 from agent.cli.flags import Flags, check_argument_count, format_columns
+from agent.cli.terminal import printable
 from http_client.blocking import send
 from http_client.request import Request
 from http_client.response import ExchangeError
@@ -39,7 +40,7 @@ def upstreams(flags: Flags) -> int:
     redirected = [item for item in known_upstreams if item.addresses]
     print(f"==> Upstreams (explicit upstreams only) ({len(explicit)})\n")
     for item in explicit:
-        print(f"  {item.name}")
+        print(printable(f"  {item.name}"))
     print(f"==> Upstream IPs (transparent proxy only) ({len(redirected)})")
     rows = [["IPs", "Virtual", "Cluster Names"]]
     for item in redirected:
@@ -97,7 +98,7 @@ def _matches_name(upstream: Upstream, name: str) -> bool:
 
 
 def _print_line(line: CheckResult) -> None:
-    print(f" {'✓' if line.well else '!'} {line.text}")
+    print(f" {'✓' if line.well else '!'} {printable(line.text)}")
     if not line.well:
         for hint in line.advice:
             print(f"   -> {hint}")

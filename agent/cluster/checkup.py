@@ -5,6 +5,7 @@
 
 import enum
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import NamedTuple
 
 from agent.cluster.snapshot_agents import SnapshotAgent
@@ -91,7 +92,24 @@ class Facts(NamedTuple):
     is_dev: bool = False
     releases: Mapping[str, str] = {}
     snapshot_agents: Sequence[SnapshotAgent] = ()
+    sees_snapshot_agents: bool = True
+    """Whether the caller may read the services and nodes of the expected ones."""
     audit_sinks: Sequence[AuditSinkState] = ()
+
+
+def hide_members(facts: Facts, may_read: Callable[[str], bool]) -> Facts:
+    """Return the same facts without the names and addresses of the other members that the caller may not read."""
+    names = [member.name for member in facts.members if member.name != facts.node and not may_read(member.name)]
+    aliases = {name: f"(hidden node {number})" for number, name in enumerate(names, 1)}
+    return facts._replace(
+        members=[replace(row, name=aliases[row.name]) if row.name in aliases else row for row in facts.members],
+        clock_offsets={aliases.get(name, name): offset for name, offset in facts.clock_offsets.items()},
+        unreachable={
+            aliases.get(name, name): "the reason needs node:read" if name in aliases else reason
+            for name, reason in facts.unreachable.items()
+        },
+        releases={aliases.get(name, name): release for name, release in facts.releases.items()},
+    )
 
 
 def judge(facts: Facts) -> list[Finding]:
@@ -254,21 +272,34 @@ def _judge_sidecars(facts: Facts) -> Iterator[Finding]:
 
 
 def _judge_snapshots(facts: Facts) -> Iterator[Finding]:
-    for service in sorted({agent.service for agent in facts.snapshot_agents}):
-        alive = [agent for agent in facts.snapshot_agents if agent.service == service and agent.is_alive]
-        if saving := next((agent for agent in alive if agent.is_saving), None):
-            yield Finding(Result.OK, "snapshots", f"{service} saves them on {saving.node}")
-        elif failing := next((agent for agent in alive if agent.is_saving is False), None):
-            text = f"{service} cannot save them on {failing.node}: {failing.output}"
-            advice = "The snapshot agent keeps trying. Until it succeeds, save them with `lictor snapshot save FILE`."
-            yield Finding(Result.FAULT, "snapshots", text, advice)
-        elif alive:
-            text = f"no agent of {service} is saving them"
-            advice = "If this lasts, look at the log of `lictor snapshot agent`: it may not get its lock."
-            yield Finding(Result.WARNING, "snapshots", text, advice)
-        else:
-            advice = "Start `lictor snapshot agent` again. If it is gone for good: `lictor services deregister -id=ID`"
-            yield Finding(Result.FAULT, "snapshots", f"no agent of {service} is running", advice)
+    by_service: dict[str, list[SnapshotAgent]] = {}
+    for agent in facts.snapshot_agents:
+        by_service.setdefault(agent.service, []).append(agent)
+    for service, agents in sorted(by_service.items()):
+        finding = _check_snapshot_service(service, agents)
+        if finding.result is Result.FAULT and not any(agent.is_expected for agent in agents):
+            advice = f"If this service saves your snapshots, name it with -snapshot-service. {finding.advice}"
+            finding = finding._replace(result=Result.WARNING, advice=advice)
+        yield finding
+    if not by_service and not facts.sees_snapshot_agents:
+        advice = "If snapshot agents run, give the token service:read for their service, and node:read."
+        yield Finding(Result.WARNING, "snapshots", "not checked: the token may not see snapshot agents", advice)
+
+
+def _check_snapshot_service(service: str, agents: Sequence[SnapshotAgent]) -> Finding:
+    alive = [agent for agent in agents if agent.is_alive]
+    if saving := next((agent for agent in alive if agent.is_saving), None):
+        return Finding(Result.OK, "snapshots", f"{service} saves them on {saving.node}")
+    if failing := next((agent for agent in alive if agent.is_saving is False), None):
+        text = f"{service} cannot save them on {failing.node}: {failing.output}"
+        advice = "The snapshot agent keeps trying. Until it succeeds, save them with `lictor snapshot save FILE`."
+        return Finding(Result.FAULT, "snapshots", text, advice)
+    if alive:
+        text = f"no agent of {service} is saving them"
+        advice = "If this lasts, look at the log of `lictor snapshot agent`: it may not get its lock."
+        return Finding(Result.WARNING, "snapshots", text, advice)
+    advice = "Start `lictor snapshot agent` again. If it is gone for good: `lictor services deregister -id=ID`"
+    return Finding(Result.FAULT, "snapshots", f"no agent of {service} is running", advice)
 
 
 def _judge_audit_log(facts: Facts) -> Iterator[Finding]:

@@ -5,19 +5,26 @@ from typing import NamedTuple
 
 from model.structs.catalog import CheckServiceNode
 
+DEFAULT_SERVICE = "consul-snapshot"
+MAX_OUTPUT = 500
+"""Characters of a check's output that are shown."""
 ALIVE_CHECK = "Consul Snapshot Agent Alive"
 SAVING_CHECK = "Consul Snapshot Agent Saving Snapshots"
 """The names of the checks; only an agent that has held the lock has the second one."""
 
 
 class SnapshotAgent(NamedTuple):
-    """A snapshot agent. `is_saving` is None for one that waits for the lock; else `output` has the last result."""
+    """A snapshot agent. `is_saving` is None for one that waits for the lock; else `output` has the last result.
+
+    Any service can register checks with these names, so only an agent that `is_expected` counts as a fault.
+    """
 
     service: str
     node: str
     is_alive: bool
     is_saving: bool | None = None
     output: str = ""
+    is_expected: bool = True
 
 
 def read_snapshot_agents(instances: Iterable[CheckServiceNode]) -> list[SnapshotAgent]:
@@ -32,6 +39,6 @@ def read_snapshot_agents(instances: Iterable[CheckServiceNode]) -> list[Snapshot
         has_failed = any(check.check_id == "serfHealth" and check.status != "passing" for check in checks.values())
         agent = SnapshotAgent(alive.service_name, alive.node, alive.status == "passing" and not has_failed)
         if saving is not None:
-            agent = agent._replace(is_saving=saving.status == "passing", output=saving.output)
+            agent = agent._replace(is_saving=saving.status == "passing", output=saving.output[:MAX_OUTPUT])
         agents.append(agent)
     return agents

@@ -13,13 +13,13 @@ from pathlib import Path
 
 from cryptography import x509
 
-from agent.cluster.checkup import Certificate, Facts, is_well, judge
-from agent.cluster.snapshot_agents import ALIVE_CHECK, SnapshotAgent, read_snapshot_agents
+from agent.cluster.checkup import Certificate, Facts, hide_members, is_well, judge
+from agent.cluster.snapshot_agents import ALIVE_CHECK, DEFAULT_SERVICE, SnapshotAgent, read_snapshot_agents
 from agent.cluster.unavailability import is_unavailability
 from agent.config.settings import Config
 from agent.config.version import VERSION
 from agent.http.context import AgentContext
-from agent.http.described import Operation
+from agent.http.described import Operation, Param
 from agent.http.routing import ApiRequest, route
 from eventloop.resolver import resolve_host
 from gossip.consul import parse_server, read_release
@@ -38,35 +38,50 @@ ANSWER = {
     "Healthy": bool,
     "Findings": [{"Result": str, "Subject": str, "Text": str, "Advice": str}],
 }
+_PARAMETERS = (Param("snapshot-service", f"Service of the snapshot agents, besides `{DEFAULT_SERVICE}`.", many=True),)
 _turn: asyncio.Semaphore | None = None
 
 
-@route("GET", "/v1/internal/ui/check", Operation(answer=ANSWER))
+@route("GET", "/v1/internal/ui/check", Operation(query=_PARAMETERS, answer=ANSWER))
 async def check(request: ApiRequest) -> dict[str, object]:
     """Whether the agent, its host and its cluster are well, and how to cure what is not."""
     global _turn
     agent = request.agent
     await request.require("agent", "read", agent.config.node_name)
     authz = await request.authorizer()
-    members = [member for member in await agent.delegate.gossip.list_members() if authz.node_read(member.name)]
+    members = await agent.delegate.gossip.list_members()
     sidecars = {
         service.id: service.proxy.destination_service_id or service.proxy.destination_service_name
+        if authz.service_read(service.service)
+        else "(hidden service)"
         for service in agent.local.services.values()
-        if service.kind == "connect-proxy"
-        and service.proxy is not None
-        and authz.allowed("service", "read", service.service)
+        if service.kind == "connect-proxy" and service.proxy is not None
     }
+    sees_nodes = all(authz.node_read(member.name) for member in members)
     _turn = _turn or asyncio.Semaphore(1)
     async with _turn:
         facts, snapshot_agents = await asyncio.gather(
-            collect_facts(agent, members, sidecars), _find_snapshot_agents(request)
+            collect_facts(agent, members, sidecars, sees_nodes), _find_snapshot_agents(request)
         )
-    findings = judge(facts._replace(snapshot_agents=snapshot_agents))
+    services = request.params.get("snapshot-service") or [DEFAULT_SERVICE]
+    facts = hide_members(facts, authz.node_read)._replace(
+        snapshot_agents=[
+            row._replace(is_expected=row.service in (DEFAULT_SERVICE, *services) or row.node == facts.node)
+            for row in snapshot_agents
+        ],
+        sees_snapshot_agents=sees_nodes and all(map(authz.service_read, services)),
+    )
+    findings = judge(facts)
     return {"Healthy": is_well(findings), "Findings": [finding.document() for finding in findings]}
 
 
-async def collect_facts(agent: AgentContext, members: Sequence[Member], sidecars: Mapping[str, str]) -> Facts:
-    """Probe everything at once. `sidecars` has the service of each registered sidecar."""
+async def collect_facts(
+    agent: AgentContext, members: Sequence[Member], sidecars: Mapping[str, str], may_name: bool
+) -> Facts:
+    """Probe everything at once. `sidecars` has the service of each registered sidecar.
+
+    `may_name`: whether the reason for which there is no leader may name servers.
+    """
     config = agent.config
     others = [member for member in members if member.name != config.node_name and member.status is Status.ALIVE]
     clients = [member for member in others if parse_server(member) is None]
@@ -74,7 +89,7 @@ async def collect_facts(agent: AgentContext, members: Sequence[Member], sidecars
     probed += random.sample(clients, min(len(clients), MAX_PROBED))
     dns_name = f"{config.node_name}.node.{config.domain.strip('.')}"
     unavailability, clocks, pings, dns_error, certificates, free_disk = await asyncio.gather(
-        _find_leader(agent),
+        _find_leader(agent, may_name),
         asyncio.gather(*(_call_server(agent, member) for member in probed)),
         asyncio.gather(*(agent.delegate.gossip.probe(member) for member in probed)),
         _resolve(dns_name),
@@ -113,7 +128,7 @@ async def collect_facts(agent: AgentContext, members: Sequence[Member], sidecars
     )
 
 
-async def _find_leader(agent: AgentContext) -> str | None:
+async def _find_leader(agent: AgentContext, may_name: bool) -> str | None:
     """Return why there is no leader; "" when there is one, None when no server responds."""
     try:
         async with asyncio.timeout(PROBE_TIMEOUT):
@@ -121,8 +136,8 @@ async def _find_leader(agent: AgentContext) -> str | None:
     except TimeoutError:
         return None
     except RpcError as error:
-        return agent.explain_unavailability() if is_unavailability(error.text) else error.text
-    return "" if leader else agent.explain_unavailability()
+        return agent.explain_unavailability(may_name) if is_unavailability(error.text) else error.text
+    return "" if leader else agent.explain_unavailability(may_name)
 
 
 async def _find_snapshot_agents(request: ApiRequest) -> list[SnapshotAgent]:

@@ -49,7 +49,8 @@ async def history(request: ApiRequest) -> ApiResponse:
     )
 
     def compose_changes(reply: IndexedKeyChanges) -> ApiResponse:
-        return request.json({"OldestIndex": reply.oldest_index, "Changes": reply.changes or []}, reply)
+        parts = {"OnlyPrefixes": reply.only_prefixes} if reply.only_prefixes else {}
+        return request.json({"OldestIndex": reply.oldest_index, "Changes": reply.changes or [], **parts}, reply)
 
     try:
         if request.has("at"):

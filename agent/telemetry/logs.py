@@ -30,7 +30,8 @@ MAX_MESSAGE = 8 << 10
 """Characters of a message that are logged."""
 _CONTROL_ESCAPES = {
     number: f"\\x{number:02x}" for number in (*range(32), *range(127, 160), 0x2028, 0x2029) if number != 9
-}
+} | {number: f"\\u{number:04x}" for number in (0x061C, 0x200E, 0x200F, *range(0x202A, 0x202F), *range(0x2066, 0x206A))}
+"""Control characters, and those that change the direction of text."""
 
 
 def _format_message(record: logging.LogRecord) -> str:

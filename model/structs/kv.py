@@ -122,3 +122,5 @@ class IndexedKeyChanges(Meta, frozen=True):
 
     changes: list[KeyChange] | None = None
     oldest_index: int = 0
+    only_prefixes: list[str] | None = None
+    """The parts of the requested prefix that are recorded, if not all of it is."""

@@ -36,7 +36,12 @@ def list_changes(context: Context, args: KeyHistoryRequest, watch: Watch | None)
     """Return the changes of a key or a prefix, the newest first. Only operators learn who made them."""
     store = context.fsm.store
     history, authz = _open_history(context, args, watch)
-    if not args.recurse:
+    recorded_parts = []
+    if args.recurse and not history.covers(args.key):
+        # A prefix that the token may not read is named by the part that it has asked for.
+        below = (prefix for prefix in history.prefixes if prefix.startswith(args.key))
+        recorded_parts = sorted({prefix if authz.key_read(prefix) else f"{args.key}…" for prefix in below})
+    if not recorded_parts:
         _require_coverage(history, args.key)
     shows_callers = authz.allowed("operator", "read")
     changes = (
@@ -47,6 +52,7 @@ def list_changes(context: Context, args: KeyHistoryRequest, watch: Watch | None)
     return IndexedKeyChanges(
         changes=list(islice(changes, max(0, args.limit) or None)),
         oldest_index=history.oldest_index,
+        only_prefixes=recorded_parts or None,
         index=max(store.indexes.get(KEYS, TOMBSTONES), history.oldest_index),  # It may be emptied while no key changes.
         results_filtered_by_acls=args.recurse and not authz.key_read_below(args.key),
     )

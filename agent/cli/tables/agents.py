@@ -24,6 +24,7 @@ COMMANDS: dict[str, Command] = {
             Flag("kubeconfig", "With -kubernetes, the kubeconfig file. By default, kubectl's file.", names="file"),
             Flag("kubernetes", "With -pre, check a Kubernetes cluster instead of this host.", "bool", False),
             Flag("pre", "Check what an installation needs; no agent has to run.", "bool", False),
+            Flag("snapshot-service", "Service of the snapshot agents, if it is not consul-snapshot.", "list"),
         ),
         """
 Checks the agent, its host and its cluster: leader, servers, clocks, ports between members, DNS on this host, disk,

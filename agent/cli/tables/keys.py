@@ -45,6 +45,7 @@ and without a prefix every key that there is.
         (Flag("format", "Format of the output: json.", default="json", names="|json|"),),
         """
 Prints all keys with the prefix as JSON, for `lictor kv import`. Values are encoded in base64.
+Keys with a time to live also have `expiration_time`, which `import` keeps.
 
     $ lictor kv export app/ > app.json
 """,

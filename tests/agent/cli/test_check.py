@@ -131,3 +131,18 @@ def test_kubernetes_before_an_installation(tmp_path: Path) -> None:
         assert report.returncode == 1, report.stderr
         assert lines["version"] == "✓ this is Kubernetes 1.30" and lines["nodes"] == "✓ 3 nodes are ready"
         assert lines["rights"] == "✗ you may not create: ClusterRole"
+
+
+def test_agent_read_is_enough_and_other_services_cannot_fail_the_check(tmp_path: Path) -> None:
+    acl = {"enabled": True, "default_policy": "deny", "tokens": {"initial_management": "root", "default": "root"}}
+    with dev_agent(tmp_path, acl=acl) as agent:
+        agent.json("PUT", "/v1/acl/policy", {"Name": "check", "Rules": 'agent_prefix "" { policy = "read" }'})
+        secret = agent.json("PUT", "/v1/acl/token", {"Policies": [{"Name": "check"}]})["SecretID"]
+        limited = agent.cli("check", f"-token={secret}")
+        lines = lines_of(limited.stdout)
+        assert (limited.returncode, lines["servers"]) == (0, "✓ 1 of 1 servers alive")
+        assert lines["snapshots"].startswith("! not checked")
+        dead = {"Name": "Consul Snapshot Agent Alive", "Status": "critical", "ServiceID": "backup"}
+        service = {"Node": "other", "Address": "127.0.0.9", "Service": {"Service": "backup"}, "Check": dead}
+        agent.json("PUT", "/v1/catalog/register", service)
+        assert [agent.cli("check", *flags).returncode for flags in ((), ("-snapshot-service=backup",))] == [0, 1]

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from agent.cluster.checkup import DAY, Certificate, Facts, Result, describe_offset, is_well, judge
+from agent.cluster.checkup import DAY, Certificate, Facts, Result, describe_offset, hide_members, is_well, judge
 from agent.cluster.preinstall import HostFacts, KubernetesFacts, judge_host, judge_kubernetes
 from agent.cluster.snapshot_agents import ALIVE_CHECK, SAVING_CHECK, read_snapshot_agents
 from gossip.core import Status
@@ -148,3 +148,22 @@ def test_snapshots_need_one_agent_that_saves_them(instances: list[CheckServiceNo
     findings = judge(Facts(**WELL, snapshot_agents=read_snapshot_agents(instances)))
     (finding,) = [finding for finding in findings if finding.subject == "snapshots"]
     assert finding.result == result and text in finding.text
+
+
+def test_an_unexpected_service_with_the_checks_of_a_snapshot_agent_only_warns() -> None:
+    agents = [agent._replace(is_expected=False) for agent in read_snapshot_agents([_snapshot_agent("b", "critical")])]
+    [finding] = [finding for finding in judge(Facts(**WELL, snapshot_agents=agents)) if finding.subject == "snapshots"]
+    assert finding.result is Result.WARNING and "-snapshot-service" in finding.advice
+
+
+def test_hidden_members_are_checked_without_their_names() -> None:
+    trouble = {
+        "members": [server(1), server(2), server(3, status=Status.FAILED)],
+        "clock_offsets": {"s2": 100.0, "s1": 0.0},
+        "unreachable": {"s2": "its port for calls (10.0.0.2:8300) does not respond"},
+        "releases": {"s1": "0.2.0", "s2": "0.1.0"},
+    }
+    facts = Facts(**WELL | trouble)
+    shown, hidden = judge(facts), judge(hide_members(facts, lambda name: False))
+    assert [finding[:2] for finding in hidden] == [finding[:2] for finding in shown]
+    assert all(word in str(shown) and word not in str(hidden) for word in ("s2", "s3", "10.0.0.2"))

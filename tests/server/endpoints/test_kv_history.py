@@ -195,3 +195,11 @@ async def test_the_index_of_the_history_rises_when_it_is_emptied(cause: str) -> 
         await configure(server, 1 << 20, "a")
     reply = await server.call("KVS.History", key="a")
     assert not reply.changes and reply.index > written
+
+
+async def test_the_history_of_a_prefix_says_which_parts_are_recorded() -> None:
+    server = await with_history(1 << 20, "app/", "db/")
+    with pytest.raises(RpcError, match='"billing/" is not below one of KeyHistoryPrefixes'):
+        await server.call("KVS.History", key="billing/", recurse=True)
+    for prefix, parts in (("", ["app/", "db/"]), ("ap", ["app/"]), ("app/", None), ("app/a", None)):
+        assert (await server.call("KVS.History", key=prefix, recurse=True)).only_prefixes == parts

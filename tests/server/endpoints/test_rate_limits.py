@@ -8,13 +8,16 @@ import pytest
 
 from model.errors import RpcError
 from model.load import LOAD, USAGE, Usage
+from model.structs.catalog_rpc import ServiceSpecificRequest
 from model.structs.kv import KeyRequest
 from model.structs.operator import LoadReport
+from model.targets import describe_target
 from rpc.messages import NOT_FORWARDED, OWN_CALL, ForwardingInfo
 from server.acl.settings import AclSettings
 from server.endpoints.context import ServerMember
 from server.endpoints.dispatch import dispatch
 from server.endpoints.rate_limits import MAX_LIMITS, EntryWatch, remove_expired_limits
+from tests.server.endpoints.acl_server import ROOT, acl_server
 from tests.server.endpoints.fake import FakeServer
 from tests.server.endpoints.test_config_entries import delete, put, refused
 
@@ -139,3 +142,23 @@ async def test_only_operators_see_the_load() -> None:
     server.acl.settings = AclSettings(enabled=True, default_allow=False)
     with pytest.raises(RpcError, match="lacks permission 'operator:read'"):
         await server.call("Operator.Load")
+
+
+async def test_the_load_names_only_targets_that_the_token_may_read() -> None:
+    server = await acl_server()
+    await server.policy(
+        "top", 'operator = "read" key_prefix "app/" { policy = "read" } service "web" { policy = "read" }'
+    )
+    token = await server.token("top")
+    calls = [KeyRequest(key=key) for key in ("app/a", "vault/a", "x" * 60_000)]
+    for args in (*calls, ServiceSpecificRequest(service_name="web"), ServiceSpecificRequest(service_name="db")):
+        usage = Usage("10.0.0.2")
+        usage.name("KVS.Get", describe_target(args), "")
+        LOAD.add_usage(usage)
+
+    async def targets(secret: str) -> set[str]:
+        report = await server.call("Operator.Load", token=secret)
+        return {row.target for row in report.rows if row.address == "10.0.0.2"}
+
+    assert await targets(token.secret_id) == {"key=app/", "key=(hidden)", "service=web", "service=(hidden)"}
+    assert await targets(ROOT) == {"key=app/", "key=vault/", f"key={'x' * 95}…", "service=web", "service=db"}
