@@ -259,7 +259,7 @@ def _parse_import_entry(number: int, row: Any, prefix: str) -> tuple[str, int, b
     if not isinstance(key, str) or not key:
         raise CommandError(f"{error_prefix}: key must be a non-empty string")
     if not isinstance(flags, int) or isinstance(flags, bool) or not 0 <= flags < 1 << 64:
-        raise CommandError(f"{error_prefix} ({key}): flags must be a number that is not negative")
+        raise CommandError(f"{error_prefix} ({key}): flags must be an integer from 0 to 2^64-1, not {flags!r:.40}")
     if not isinstance(value, str):
         raise CommandError(f"{error_prefix} ({key}): value must be a base64 string")
     try:

@@ -2,6 +2,7 @@
 
 import json
 import os
+import sys
 from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
@@ -18,6 +19,7 @@ from model.goerrors import go_text
 from server.snapshot_archive import MAX_META, ArchiveError, ArchiveMeta, read_archive, verify_archive
 
 CHUNK_SIZE = 1 << 20
+_NAME_PARTS = ("version", "dc", "node", "status")
 
 RECORD_NAMES = {
     CommandType.REGISTER: "Register",
@@ -53,12 +55,30 @@ RECORD_NAMES = {
 
 def save(flags: Flags) -> int:
     """Save a snapshot; the file gets its name only after it has been verified."""
-    file = _parse_file_argument(flags)
+    file = _append_to_name(_parse_file_argument(flags), flags)
     unverified = file.with_name(file.name + ".unverified")
     try:
         return _save_verified(flags, file, unverified)
     finally:
         unverified.unlink(missing_ok=True)
+
+
+def _append_to_name(file: Path, flags: Flags) -> Path:
+    """Return the file with the parts of -append-filename before its extension, always in the same order."""
+    wanted = {word.strip() for value in flags["append-filename"] for word in value.split(",")} - {""}
+    for word in sorted(wanted.difference(_NAME_PARTS)):
+        print(f"Warning: -append-filename ignores {word!r}; it knows {', '.join(_NAME_PARTS)}.", file=sys.stderr)
+    if wanted.isdisjoint(_NAME_PARTS):
+        return file
+    agent = ApiClient(flags).get("/v1/agent/self")
+    values = {
+        "version": agent["Config"]["Version"],
+        "dc": flags["datacenter"] or agent["Config"]["Datacenter"],
+        "node": agent["Config"]["NodeName"],
+        "status": "leader" if agent["Stats"]["consul"].get("leader") == "true" else "follower",
+    }
+    parts = "".join(f"-{printable(values[name])}".replace("/", "_") for name in _NAME_PARTS if name in wanted)
+    return file.with_name(file.stem + parts + file.suffix)
 
 
 def _save_verified(flags: Flags, file: Path, unverified: Path) -> int:
@@ -119,7 +139,7 @@ def inspect(flags: Flags) -> int:
     if output_format not in ("pretty", "json"):
         return fail(f'Invalid format "{flags["format"]}": must be pretty or json')
     if not flags["kvdetails"] and flags["kvfilter"]:
-        return fail("Error: -kvfilter needs -kvdetails")
+        print("Warning: -kvfilter has no effect without -kvdetails.", file=sys.stderr)
     if flags["kvdepth"] < 1:
         return fail("Error: -kvdepth must be at least 1")
     keys = KeyCounts(flags["kvdepth"], flags["kvfilter"]) if flags["kvdetails"] else None
@@ -211,14 +231,13 @@ def _print_table(title: str, tally: RecordCounts) -> None:
 
 
 def _format_json(meta: ArchiveMeta, tally: RecordCounts, keys: KeyCounts | None) -> dict[str, object]:
-    document: dict[str, object] = {
+    return {
         "Meta": {"ID": meta.id, "Size": meta.size, "Index": meta.index, "Term": meta.term, "Version": meta.version},
         "Stats": tally.rows(),
+        "StatsKV": keys.tally.rows() if keys is not None else None,
         "TotalSize": sum(tally.sizes.values()),
+        "TotalSizeKV": sum(keys.tally.sizes.values()) if keys is not None else 0,
     }
-    if keys is not None:
-        document |= {"StatsKV": keys.tally.rows(), "TotalSizeKV": sum(keys.tally.sizes.values())}
-    return document
 
 
 def _parse_file_argument(flags: Flags) -> Path:

@@ -56,6 +56,7 @@ class Operation:
 DC = Param("dc", "Datacenter to ask; the agent's own without it.")
 STALE = Param("stale", "Any server may answer, not only the leader.", "flag")
 CONSISTENT = Param("consistent", "The leader makes sure first that it still leads.", "flag")
+LEADER = Param("leader", "The leader answers even if the agent has `discovery_max_stale`.", "flag")
 MAX_STALE = Param("max_stale", "Like `stale`, for answers at most this old.", "duration")
 INDEX = Param("index", "Wait until the answer's `X-Consul-Index` is above this.", "number")
 WAIT = Param("wait", "How long to wait with `index`, at most 10 minutes.", "duration")
@@ -69,7 +70,7 @@ CAS = Param("cas", "Only if the entry's ModifyIndex is still this; 0: only if th
 NOTE = Param("note", "Text that becomes the check's output.")
 HASH = Param("hash", "Wait until the answer's hash is another one than this.")
 
-ASK = (DC, STALE, CONSISTENT, MAX_STALE)
+ASK = (DC, STALE, CONSISTENT, LEADER, MAX_STALE)
 """Which server answers, and how sure it has to be."""
 READ = (*ASK, INDEX, WAIT)
 """A read that can wait for a change."""

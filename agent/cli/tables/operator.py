@@ -432,12 +432,20 @@ Replaces the whole state of the cluster with the snapshot. Everything written af
         "snapshot",
         "save",
         "Saves the cluster's state to a file",
-        (),
+        (
+            Flag(
+                "append-filename",
+                "What to add to the name, before its extension: the agent's version, dc, node or status, with commas.",
+                "list",
+                names="|version|dc|node|status|",
+            ),
+        ),
         """
 Saves the whole state of the cluster. The file appears once it is complete and verified. It contains tokens and private
 keys, so protect it like them. With -stale, any server can provide it, also while there is no leader.
 
     $ lictor snapshot save backup.snap
+    $ lictor snapshot save -append-filename=dc,status backup.snap
 """,
         "FILE",
         BOTH,

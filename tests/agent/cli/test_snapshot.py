@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 
 from agent.cli.snapshot import KeyCounts, count_records, format_size
+from agent.config.version import CONSUL_VERSION
 from tests.support.process import Agent, dev_agent
 from tests.support.tools import ROOT
 
@@ -46,7 +47,8 @@ def test_what_is_in_it(agent: Agent, saved: Path) -> None:
     assert rows["KVS"]["Count"] == 4 and rows["KVS"]["Sum"] > 2025
     assert shown["TotalSize"] == sum(row["Sum"] for row in shown["Stats"])
     assert [row["Sum"] for row in shown["Stats"]] == sorted((row["Sum"] for row in shown["Stats"]), reverse=True)
-    assert shown["Meta"]["Index"] > 0 and shown["Meta"]["Version"] == 1 and "StatsKV" not in shown
+    assert shown["Meta"]["Index"] > 0 and shown["Meta"]["Version"] == 1
+    assert (shown["StatsKV"], shown["TotalSizeKV"]) == (None, 0)
 
 
 @pytest.mark.parametrize(
@@ -68,6 +70,27 @@ def test_how_much_room_keys_take(agent: Agent, saved: Path, words: list[str], gr
     assert table.count(" Total ") == 2
     for name, count in groups.items():
         assert re.search(rf"^ {name} +{count} +\S+B$", table, re.MULTILINE)
+
+
+def test_a_key_filter_without_details_only_warns(agent: Agent, saved: Path) -> None:
+    done = agent.cli("snapshot", "inspect", "-kvfilter=app", str(saved))
+    assert done.returncode == 0 and "Key Name" not in done.stdout and "no effect without -kvdetails" in done.stderr
+
+
+@pytest.mark.parametrize(
+    ("parts", "name", "expected"),
+    [
+        ("dc", "back.snap", "back-dc1.snap"),
+        ("status,node,dc,version", "a.b.snap", f"a.b-{CONSUL_VERSION}-dc1-node1-leader.snap"),
+        ("node,bogus", "back", "back-node1"),
+    ],
+)
+def test_the_file_name_can_describe_the_agent(
+    agent: Agent, tmp_path: Path, parts: str, name: str, expected: str
+) -> None:
+    done = agent.cli("snapshot", "save", f"-append-filename={parts}", str(tmp_path / name))
+    assert done.returncode == 0 and os.listdir(tmp_path) == [expected]
+    assert ("ignores 'bogus'" in done.stderr) == ("bogus" in parts)
 
 
 def test_the_raw_state_of_a_data_directory(agent: Agent, saved: Path, tmp_path: Path) -> None:
@@ -94,7 +117,6 @@ def test_the_raw_state_of_a_data_directory(agent: Agent, saved: Path, tmp_path: 
         (["inspect"], "Missing FILE argument"),
         (["inspect", "a", "b"], "Too many arguments (expected 1, got 2)"),
         (["inspect", "-format=yaml", "a"], 'Invalid format "yaml"'),
-        (["inspect", "-kvfilter=a", "a"], "-kvfilter needs -kvdetails"),
         (["inspect", "-kvdetails", "-kvdepth=0", "a"], "-kvdepth must be at least 1"),
         (["inspect", "/nowhere"], "/nowhere: no such file"),
         (["save", "/nowhere/x.snap"], "/nowhere/x.snap.unverified: no such file"),
