@@ -26,7 +26,9 @@ from model.structs.catalog import CheckType
 log = logging.getLogger("lictor.agent.checks")
 
 INITIAL_SPREAD = 0.25
-"""Seconds over which the first runs of immediate checks are spread."""
+"""Seconds over which the first runs of immediate checks are spread, at least."""
+INITIAL_RATE = 10.0
+"""Checks per second that have their first run after the agent's start; more only if their intervals require it."""
 EAGER_INTERVAL = 1.0
 MAX_EAGER_RUNS = 600
 """Seconds between the runs of an eager check until it first passes, and the number of such runs."""
@@ -94,7 +96,7 @@ class CheckRunner:
         """Start a check, replacing an earlier one with the same ID. An `eager` one runs often until it first passes.
 
         `remaining_ttl` are the seconds until a TTL check expires, if that is not its whole TTL. With `immediately`,
-        the first run does not wait for a random part of the interval.
+        the first run comes as soon as the number of checks allows, instead of at a random time within the interval.
         """
         self.remove(check_id)
         self._definitions[check_id] = check
@@ -129,6 +131,10 @@ class CheckRunner:
     def count_checks(self) -> tuple[int, int]:
         """Return the numbers of running tasks and of TTL timers."""
         return len(self._tasks), len(self._timers)
+
+    def set_status(self, check_id: str, status: str) -> None:
+        """Set the status from which a check's thresholds count."""
+        self._status[check_id] = status
 
     def is_ttl(self, check_id: str) -> bool:
         """Return whether a check is a TTL check."""
@@ -180,7 +186,11 @@ class CheckRunner:
         )
         # Spread the runs of checks that are registered together.
         eager_runs = MAX_EAGER_RUNS if eager else 0
-        await asyncio.sleep(random.random() * (INITIAL_SPREAD if immediately or eager else interval))
+        if immediately:
+            spread = min(interval, max(INITIAL_SPREAD, len(self._tasks) / INITIAL_RATE))
+        else:
+            spread = INITIAL_SPREAD if eager else interval
+        await asyncio.sleep(random.random() * spread)
         while True:
             result, output = await self._run_probe(probe, check_id, self._reroute(check_id, check))
             previous = self._status.get(check_id, CRITICAL)
@@ -191,7 +201,7 @@ class CheckRunner:
             self._status[check_id] = status
             self._on_result(check_id, status, output)
             eager_runs = 0 if status == PASSING else max(0, eager_runs - 1)
-            pause = random.random() * interval if immediately else interval
+            pause = random.uniform(spread, interval) if immediately else interval
             await asyncio.sleep(min(pause, EAGER_INTERVAL) if eager_runs else pause)
             immediately = False
 

@@ -130,6 +130,8 @@ class LocalState:
         self._changed = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         self.on_change: list[Callable[[str], None]] = []
+        self.on_catalog_read: list[Callable[[list[HealthCheck]], None]] = []
+        """Called with the catalog's checks of this node, before a full sync compares them."""
         self.synced = asyncio.Event()
         """Set once everything that the agent had at its start is in the catalog."""
         self._explain_unavailability = explain_unavailability
@@ -455,6 +457,8 @@ class LocalState:
         assert isinstance(checks_reply, IndexedHealthChecks)
         remote_services = services_reply.node_services.services or []
         self.services.update(adopt_catalog_tags(self.services, remote_services, self._recently_registered))
+        for callback in self.on_catalog_read:
+            callback(checks_reply.health_checks or [])
         diff = await run_or_offload(
             lambda: compute_catalog_diff(
                 self.node,

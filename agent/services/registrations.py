@@ -88,13 +88,16 @@ class Registrations:
         self._critical_since: dict[str, float] = {}
         self._loading = False
         self._pending_checks: set[str] = set()
-        """Checks from before the agent's start that have not run yet."""
+        """Checks from before the agent's start for which the first sync waits."""
+        self._unchecked: set[str] = set()
+        """Checks from before the agent's start that have no result yet."""
+        local.on_catalog_read.append(self._adopt_catalog_results)
 
     def load(self) -> None:
         """Load the stored registrations and those of configuration files. Raises DefinitionError, JsonError.
 
-        A file's definition replaces a stored one with the same ID. Checks run immediately, and the first sync waits for
-        their results: a restart must not take healthy services out of discovery.
+        A file's definition replaces a stored one with the same ID. A restart must not take healthy services out of
+        discovery: the first sync waits a moment for the results of checks, and the others keep those in the catalog.
         """
         self._loading = True
         try:
@@ -102,13 +105,23 @@ class Registrations:
         finally:
             self._loading = False
         self.local.prefer_catalog_tags()
+        self._unchecked = set(self._pending_checks)
         if self._pending_checks:
             for service_id in ("", *self.local.services):
                 self.local.hold(service_id, HOLD_REASON)
             asyncio.get_running_loop().call_later(MAX_INITIAL_HOLD, self._mark_checked)
 
+    def _adopt_catalog_results(self, rows: list[HealthCheck]) -> None:
+        """Give the checks that have not run since the start their last results."""
+        for row in rows:
+            if row.check_id in self._unchecked and row.service_id == self.local.checks[row.check_id].service_id:
+                self.checks.set_status(row.check_id, row.status)
+                self.local.update_check(row.check_id, row.status, row.output)
+        self._unchecked.clear()
+
     def _mark_checked(self, check_id: str = "") -> None:
         """Record the first result of a check; "": stop waiting for the others."""
+        self._unchecked.discard(check_id)
         if not self._pending_checks:
             return
         self._pending_checks.discard(check_id)

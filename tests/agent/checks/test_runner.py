@@ -294,3 +294,23 @@ def test_h2ping_uses_tls_unless_told_otherwise() -> None:
     assert from_json(CheckType, {"H2PING": "x:1"}).h2ping_use_tls
     assert not from_json(CheckType, {"H2PING": "x:1", "H2PingUseTLS": False}).h2ping_use_tls
     assert from_json(CheckType, {"Interval": "1s"}).interval == SECOND
+
+
+@pytest.mark.parametrize(("count", "interval", "spread"), [(2, 60, 0.25), (300, 60, 30), (300, 10, 10)])
+async def test_first_runs_after_a_start_are_spread_by_their_number(
+    world: Any, monkeypatch: pytest.MonkeyPatch, count: int, interval: int, spread: float
+) -> None:
+    runner, delays, all_wait = world[0], [], asyncio.Event()
+
+    async def sleep(seconds: float) -> None:
+        delays.append(seconds)
+        if len(delays) == count:
+            all_wait.set()
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr(runner_module.asyncio, "sleep", sleep)
+    monkeypatch.setattr(runner_module.random, "random", lambda: 1.0)
+    for number in range(count):
+        runner.add(str(number), CheckType(tcp="127.0.0.1:1", interval=interval * SECOND), "critical", immediately=True)
+    await asyncio.wait_for(all_wait.wait(), 60)
+    assert set(delays) == {spread}

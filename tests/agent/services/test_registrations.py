@@ -28,6 +28,7 @@ from model.durable import StorageError
 from model.errors import RpcError
 from model.gojson import JsonError, from_json
 from model.structs.catalog import CheckType, HealthCheck, Node, NodeService, ServiceDefinition
+from model.structs.catalog_rpc import IndexedHealthChecks, IndexedNodeServiceList
 from model.structs.operator import IndexedRetention, Retention
 from rpc.caller import Caller
 
@@ -517,4 +518,34 @@ async def test_repeated_registrations_do_not_postpone_a_failure(monkeypatch: pyt
         while agent.local.checks["service:web"].status != "critical":
             await register(agent, Name="web", Check=check)
             await asyncio.sleep(0.005)
+    await agent.close()
+
+
+async def test_after_a_restart_a_check_keeps_the_catalogs_status_until_it_runs(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def probe(check: CheckType, _: object) -> tuple[str, str]:
+        if check.tcp != "quick:1":
+            await asyncio.Event().wait()
+        return "critical", "new"
+
+    class Catalog(Caller):
+        async def call(self, method: str, args: Wire) -> Any:
+            if method != "Health.NodeChecks":
+                return IndexedNodeServiceList()
+            rows = [HealthCheck(check_id=name, status="passing", output="old") for name in ("quick", "slow")]
+            return IndexedHealthChecks(health_checks=[*rows, HealthCheck(check_id="dead", status="critical")])
+
+    monkeypatch.setitem(runner.PROBES, "tcp", probe)
+    checks = [{"name": name, "tcp": f"{name}:1", "interval": "1h"} for name in ("quick", "slow", "dead", "added")]
+    checks[2]["status"] = "passing"
+    local = LocalState(Catalog(), Node(node="node1"), False)
+    agent = Registrations(Config(node_name="node1", checks=checks), local, tmp_path, "an-id", Nobody())
+    agent.load()
+    async with asyncio.timeout(60):
+        while not local.checks["quick"].output:
+            await asyncio.sleep(0.01)
+    await local.sync()
+    statuses = {name: check.status for name, check in local.checks.items()}
+    assert statuses == {"quick": "critical", "slow": "passing", "dead": "critical", "added": "critical"}
     await agent.close()
