@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from functools import cached_property, partial
 
-from agent.services.file_updates import FileUpdate, apply_updates
+from agent.services.file_updates import FileUpdate, apply_updates, is_applied
 from agent.services.registration_store import RegistrationStore
 from eventloop.threads import run_detached
 from model.durable import StorageError
@@ -115,11 +115,7 @@ class ChangeQueue:
     async def _run(self) -> None:
         try:
             while self._waiting:
-                updates = self._plan_batch()
-                try:
-                    errors = await run_detached(partial(apply_updates, updates))
-                except OSError:  # No thread can be started.
-                    errors = apply_updates(updates)
+                errors = await _store_updates(self._plan_batch())
                 batch, self._batch = self._batch, []
                 for (change, done), error in zip(batch, errors, strict=True):
                     with _forward_errors(done):
@@ -145,6 +141,16 @@ class ChangeQueue:
                 updates.append(change.to_files(self._store))
                 self._batch.append((change, done))
         return updates
+
+
+async def _store_updates(updates: list[FileUpdate]) -> list[OSError | None]:
+    if all(map(is_applied, updates)):  # Many clients register periodically; that needs no thread.
+        await asyncio.sleep(0)
+        return [None] * len(updates)
+    try:
+        return await run_detached(partial(apply_updates, updates))
+    except OSError:  # No thread can be started.
+        return apply_updates(updates)
 
 
 @contextlib.contextmanager

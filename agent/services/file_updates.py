@@ -1,7 +1,4 @@
-"""Writes and removes several files as one update: if one of them fails, the others are put back.
-
-Everything here blocks, so callers on the event loop use a thread.
-"""
+"""Writes and removes several files as one update: if one of them fails, the others are put back."""
 
 import contextlib
 import itertools
@@ -35,11 +32,7 @@ class _Transaction:
 
     def write(self) -> None:
         for path, data in self._update.items():
-            try:
-                previous = path.read_bytes()
-            except FileNotFoundError:
-                previous = None
-            if data != previous:
+            if data != (previous := _read(path)):
                 self._previous[path] = previous
                 if data is not None:
                     self._temporaries[path] = _write_temporary(path, data)
@@ -79,7 +72,7 @@ class _Transaction:
 def apply_updates(updates: Sequence[FileUpdate]) -> list[OSError | None]:
     """Make updates of different files durable, with shared flushes. Returns the error of each one that was not made.
 
-    Files that already have the wanted contents are not touched.
+    Files that already have the wanted contents are not touched. Flushes may take long: call it in a thread.
     """
     transactions = [_Transaction(update) for update in updates]
     for step in (_Transaction.write, _Transaction.flush, _Transaction.rename):
@@ -99,6 +92,14 @@ def apply_updates(updates: Sequence[FileUpdate]) -> list[OSError | None]:
     return [transaction.error for transaction in transactions]
 
 
+def is_applied(update: FileUpdate) -> bool:
+    """Return whether the files are known to have these contents already."""
+    try:
+        return all(_read(path) == data for path, data in update.items())
+    except OSError:
+        return False
+
+
 def replace_without_flush(path: Path, data: bytes) -> None:
     """Replace a file whose loss in a power failure does no harm. Raises OSError; then the file is unchanged."""
     temporary = _write_temporary(path, data)
@@ -107,6 +108,14 @@ def replace_without_flush(path: Path, data: bytes) -> None:
     except OSError:
         _remove_quietly(temporary)
         raise
+
+
+def _read(path: Path) -> bytes | None:
+    try:
+        with open(path, "rb", buffering=0) as file:
+            return file.readall()
+    except FileNotFoundError:
+        return None
 
 
 def _write_temporary(path: Path, data: bytes) -> str:

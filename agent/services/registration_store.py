@@ -9,6 +9,7 @@ with the files of the other.
 import contextlib
 import hashlib
 import logging
+import math
 import os
 import time
 from collections.abc import Iterable, Iterator
@@ -27,6 +28,7 @@ log = logging.getLogger("lictor.agent")
 Kind = Literal["services", "checks", "checks/state"]
 _API_SOURCE = "remote"
 """Marks registrations by the API, not by configuration files."""
+_WARNING_INTERVAL = 60.0
 
 
 class CheckState(NamedTuple):
@@ -42,8 +44,7 @@ class RegistrationStore:
 
     def __init__(self, directory: Path | None) -> None:
         self._directory = directory
-        self._unstored_states: set[str] = set()
-        """The TTL checks whose last status could not be stored."""
+        self._last_warning = -math.inf
 
     @property
     def is_enabled(self) -> bool:
@@ -81,17 +82,14 @@ class RegistrationStore:
         try:
             replace_without_flush(path, encode_json(body))
         except OSError as error:
-            if check_id not in self._unstored_states:
-                self._unstored_states.add(check_id)
+            with contextlib.suppress(OSError):
+                path.unlink()
+            if time.monotonic() - self._last_warning >= _WARNING_INTERVAL:
+                self._last_warning = time.monotonic()
                 log.warning("The status of a check will not survive a restart: check=%s error=%s", check_id, error)
-                _discard(path)
-        else:
-            self._unstored_states.discard(check_id)
 
     def discard(self, kind: Kind, identifier: str) -> None:
         """Remove an entry that is no longer needed; a failure is only logged."""
-        if kind == "checks/state":
-            self._unstored_states.discard(identifier)
         if (path := self._path(kind, identifier)) is not None:
             _discard(path)
 
