@@ -9,7 +9,7 @@ from ipaddress import ip_address
 from typing import Any
 from urllib.parse import urlsplit
 
-from agent.cli.client import ApiClient, ApiError, CommandError
+from agent.cli.client import ApiClient, ApiError, CommandError, add_brackets
 from agent.cli.flags import Flags, check_argument_count, format_columns
 from agent.cli.terminal import printable
 from http_client.blocking import send
@@ -157,7 +157,7 @@ def ports(flags: Flags) -> int:
 def _parse_host(address: str) -> str:
     """Return the host in an agent's address, with or without port and scheme."""
     try:
-        return urlsplit(address if "://" in address else f"//{address}").hostname or ""
+        return urlsplit(add_brackets(address if "://" in address else f"http://{address}")).hostname or ""
     except ValueError as error:
         raise CommandError(f"CONSUL_HTTP_ADDR: {error}") from None
 
