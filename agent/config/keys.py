@@ -152,7 +152,7 @@ FLAGS: dict[str, tuple[str, str, str]] = {
     "hcl": ("", "hcl", "Configuration as HCL; can be repeated."),
     "join": ("start_join", "list", "Old name of -retry-join."),
     "join-wan": ("start_join_wan", "list", "Old name of -retry-join-wan."),
-    "log-file": ("log_file", "text", "Beginning of log file names; the time is appended."),
+    "log-file": ("log_file", "text", "Log file, or a directory for consul.log."),
     "log-json": ("log_json", "bool", "Log as JSON."),
     "log-level": ("log_level", "text", "Lowest level to log: trace, debug, info, warn, error."),
     "log-rotate-bytes": ("log_rotate_bytes", "int", "Size at which a new log file begins, in bytes."),

@@ -43,7 +43,6 @@ MAX_INITIAL_HOLD = 3.0
 """Seconds for which the first sync after a start waits for the results of restored checks."""
 HOLD_REASON = "the first results of its checks"
 REAP_INTERVAL = 30.0
-"""Minimum seconds for which a service is critical before it is removed, whatever its checks allow."""
 
 
 def _probe_tools(config: Config) -> ProbeContext:
