@@ -232,7 +232,7 @@ class Agent:
             cluster,
             self.local.synced,
             self.registrations.exposed,
-            self.all_proxies.catalogued.has,
+            self.all_proxies.catalogued.node_address,
         )
 
     def _reads_http(self, proxy_id: str) -> bool | None:

@@ -324,7 +324,8 @@ def _open_socket(listener: Listener) -> socket.socket:
     """Open the socket of a listener. Raises OSError."""
     if not listener.address.startswith("/"):
         family = socket.AF_INET6 if ":" in listener.address else socket.AF_INET
-        return socket.create_server((listener.address, listener.port), family=family, backlog=512)
+        address = listener.address, listener.port
+        return socket.create_server(address, family=family, backlog=512, dualstack_ipv6=listener.is_dual_stack)
     with contextlib.suppress(FileNotFoundError):
         os.unlink(listener.address)
     sock = socket.socket(socket.AF_UNIX)

@@ -25,6 +25,11 @@ def _quote_part(part: str, safe: str = "/") -> str:
     return quote(part, safe=safe, errors="surrogateescape")
 
 
+def quote_name(name: str) -> str:
+    """Return a service's name as its identity has it."""
+    return _quote_part(name, "")
+
+
 class ServiceIdentity(NamedTuple):
     """A service in a datacenter of a trust domain."""
 

@@ -41,6 +41,7 @@ class CatalogProxies:
         self._datacenter = datacenter
         self._on_change = on_change
         self._nodes: dict[str, Follower[_Services]] = {}
+        self._addresses: dict[str, str] = {}
         self._proxies: dict[str, _Proxy] = {}
         self._user_counts: dict[str, int] = {}
         self._expiry_timers: dict[str, asyncio.TimerHandle] = {}
@@ -70,10 +71,6 @@ class CatalogProxies:
             elif not self._user_counts[key]:
                 self._expiry_timers[key] = asyncio.get_running_loop().call_later(NODE_TTL, self._forget, key)
 
-    def has(self, key: str) -> bool:
-        """Return whether a proxy is tracked, and in the catalog."""
-        return key in self.services
-
     def find_token(self, key: str) -> str:
         """Return the token for the proxy's own queries; "" for an unknown key."""
         proxy = self._proxies.get(key)
@@ -83,6 +80,11 @@ class CatalogProxies:
         """Return the node of a proxy; "" for an unknown key."""
         proxy = self._proxies.get(key)
         return proxy.node if proxy is not None else ""
+
+    def node_address(self, key: str) -> str | None:
+        """Return the address of a proxy's node, "" while that is unknown; None for an unknown key."""
+        proxy = self._proxies.get(key)
+        return self._addresses.get(proxy.node, "") if proxy is not None else None
 
     def service_instead(self, key: str) -> NodeService | None:
         """Return what the catalog has in place of a proxy that is kept: a service that is none."""
@@ -118,6 +120,8 @@ class CatalogProxies:
 
         def extract_proxies(reply: IndexedNodeServiceList) -> _Services:
             services, service_node = reply.node_services.services or (), reply.node_services.node
+            if service_node is not None:
+                self._addresses[node] = service_node.address
             return {service.id: _normalize_service(service, service_node) for service in services}
 
         follower = Follower(
@@ -155,6 +159,7 @@ class CatalogProxies:
             mapping.pop(key, None)
         if not any(other.node == proxy.node for other in self._proxies.values()):
             self._nodes.pop(proxy.node).close()
+            self._addresses.pop(proxy.node, None)
 
 
 def _normalize_service(service: NodeService, node: Node | None) -> NodeService:

@@ -142,13 +142,14 @@ class ProxySnapshots:
         cluster: ClusterSettings,
         synced: asyncio.Event | None = None,
         exposed: ExposedPaths | None = None,
-        is_remote: Callable[[str], bool] = lambda _: False,
+        remote_address: Callable[[str], str | None] = lambda _: None,
     ) -> None:
         """`synced` is set once the agent's services are in the catalog, as they call each other, too.
 
-        `is_remote` returns whether a proxy runs on another node, where no agent may answer DNS requests.
+        `remote_address` returns the address of a proxy's node if that is another one, where no agent may answer DNS
+        requests, else None.
         """
-        self._is_remote = is_remote
+        self._remote_address = remote_address
         self._caller = caller
         self._synced = synced
         self._frozen = False
@@ -237,7 +238,7 @@ class ProxySnapshots:
         if recursors != self._cluster.recursors:
             self._cluster = self._cluster._replace(recursors=recursors)
             for proxy_id, reads_http in self._handles:
-                if self._is_remote(proxy_id):
+                if self._remote_address(proxy_id) is not None:
                     self._compose_soon((proxy_id, reads_http))
 
     def _registration_changed(self, proxy_id: str) -> None:
@@ -292,18 +293,18 @@ class ProxySnapshots:
             self._release_followers(proxy, set())
             handle.update(None)
             return
-        cluster = self._cluster
+        cluster, remote_address = self._cluster, self._remote_address(proxy_id)
         registration = Registration(
             service,
-            cluster.node_address,
+            cluster.node_address if remote_address is None else remote_address,
             cluster.datacenter,
             cluster.default_allow,
             exposed=self._exposed.paths(proxy_id) if self._exposed is not None and reads_http else (),
             domains=cluster.domains,
             reads_http=reads_http,
-            has_ipv6=cluster.has_ipv6,
+            has_ipv6=cluster.has_ipv6 or ":" in (service.address or remote_address or ""),
             locality=service.locality or cluster.locality or UNKNOWN_LOCALITY,
-            recursors=cluster.recursors if reads_http and self._is_remote(proxy_id) else None,
+            recursors=cluster.recursors if reads_http and remote_address is not None else None,
         )
         token = self._proxies.service_token(proxy_id)
         answers = await self._follow_needs(proxy, {need for need, _ in self._follower_keys.get(proxy, ())}, token)

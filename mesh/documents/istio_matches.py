@@ -56,10 +56,10 @@ def _read_path(fields: Fields) -> dict[str, Any]:
     if uri is None:
         return {}
     match = _read_string_match(uri)
-    if not ignores_case:
+    if not ignores_case or "regex" in match:  # In Istio it has no effect on an expression.
         return {f"path_{kind}": text for kind, text in match.items() if kind != "present"}
     ((kind, text),) = match.items()
-    pattern = str(text) if kind == "regex" else re.escape(str(text)) + (".*" if kind == "prefix" else "")
+    pattern = re.escape(str(text)) + (".*" if kind == "prefix" else "")
     return {"path_regex": f"(?i){pattern}"}
 
 

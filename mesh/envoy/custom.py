@@ -13,11 +13,13 @@ from envoy.extensions.filters.network.http_connection_manager.v3 import http_con
 from envoy.extensions.filters.network.rbac.v3 import rbac_pb2 as network_rbac_pb2
 from google.protobuf import any_pb2, json_format
 
+from mesh.envoy.jwt import jwt_filter
 from mesh.envoy.messages import Message, named_config, pack
+from mesh.envoy.normalization import set_normalization
 from mesh.envoy.rbac import allowed_identities, rbac_rules
 from mesh.envoy.tls import client_socket, server_socket
 from mesh.snapshot.parts import Cluster, Listener, TcpProxy
-from mesh.snapshot.requests import Authorization
+from mesh.snapshot.requests import Authorization, Normalization
 
 _TYPES = "type.googleapis.com/"
 _HTTP = http_connection_manager_pb2.HttpConnectionManager
@@ -88,17 +90,26 @@ def custom_listener(listener: Listener) -> Message:
     default_chain = listener.chains[0]
     if default_chain.tls is None:
         return message
-    authorization = default_chain.proxy.authorization if isinstance(default_chain.proxy, TcpProxy) else None
-    for chain in message.filter_chains:
+    authorization = custom_authorization(listener)
+    fallback = [message.default_filter_chain] if message.HasField("default_filter_chain") else []
+    for chain in (*message.filter_chains, *fallback):
         reads_http = any(filter_.typed_config.Is(_HTTP.DESCRIPTOR) for filter_ in chain.filters)
         callers = allowed_identities(authorization) if authorization is not None and not reads_http else ()
         chain.transport_socket.CopyFrom(type(chain.transport_socket)(**server_socket(default_chain.tls, callers)))
         if authorization is not None:
-            _insert_authorization(chain, authorization, reads_http)
+            _insert_authorization(chain, authorization, reads_http, listener.normalization)
     return message
 
 
-def _insert_authorization(chain: Message, authorization: Authorization, reads_http: bool) -> None:
+def custom_authorization(listener: Listener) -> Authorization | None:
+    """Return the intentions that a custom listener enforces itself, as it has no route table of ours."""
+    proxy = listener.chains[0].proxy if listener.custom and listener.chains else None
+    return proxy.authorization if isinstance(proxy, TcpProxy) else None
+
+
+def _insert_authorization(
+    chain: Message, authorization: Authorization, reads_http: bool, normalization: Normalization
+) -> None:
     """Insert the intentions before all other filters."""
     rules = rbac_rules(authorization, http=reads_http)
     if not reads_http:
@@ -113,6 +124,9 @@ def _insert_authorization(chain: Message, authorization: Authorization, reads_ht
         if filter_.typed_config.Unpack(manager):
             filters = list(manager.http_filters)
             del manager.http_filters[:]
+            set_normalization(manager, normalization)
+            if authorization.providers:
+                manager.http_filters.add(**jwt_filter())
             manager.http_filters.add(**named_config("envoy.filters.http.rbac", http_rbac_pb2.RBAC(rules=rules)))
             manager.http_filters.extend(filters)
             filter_.typed_config.CopyFrom(pack(manager))

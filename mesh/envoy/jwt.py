@@ -217,7 +217,7 @@ def _match_claim(provider: str, path: Sequence[str], value: str) -> dict[str, An
 
 def match_claim_patterns(claim: Claim) -> dict[str, Any]:
     """Return the condition that a valid token has a claim that matches one of some patterns."""
-    forms = []
+    forms: list[dict[str, Any]] = []
     for pattern in map(parse_pattern, claim.values):
         text = {"string_match": _match_string(pattern)}
         forms.append({"list_match": {"one_of": text}})

@@ -3,7 +3,6 @@
 from collections.abc import Iterable, Iterator, Set
 from typing import Any
 
-from envoy.config.core.v3 import protocol_pb2
 from envoy.config.listener.v3 import listener_components_pb2, listener_pb2
 from envoy.extensions.filters.http.grpc_http1_bridge.v3 import config_pb2 as grpc_bridge_pb2
 from envoy.extensions.filters.http.grpc_stats.v3 import config_pb2 as grpc_stats_pb2
@@ -24,13 +23,13 @@ from mesh.envoy.filters import change_http_managers
 from mesh.envoy.jwt import jwt_filter
 from mesh.envoy.logs import access_logs
 from mesh.envoy.messages import ADS, Message, ads_source, duration, named_config
+from mesh.envoy.normalization import set_normalization
 from mesh.envoy.rbac import allowed_identities, rbac_rules
 from mesh.envoy.route_filters import RBAC, chain_filters, unauthorized_reply
 from mesh.envoy.tap import tap_log
 from mesh.envoy.tls import server_socket
 from mesh.envoy.undelivered import mark_undelivered
 from mesh.snapshot.parts import PLAIN_TIMEOUT, FilterChain, HttpProxy, Listener, TcpProxy, Telemetry, UdpTunnel
-from mesh.snapshot.requests import Normalization
 
 _DIRECTIONS = {"inbound": "INBOUND", "outbound": "OUTBOUND", "": "UNSPECIFIED"}
 _HttpManager = http_connection_manager_pb2.HttpConnectionManager
@@ -47,6 +46,8 @@ def listener_message(listener: Listener, telemetry: Telemetry) -> Message:
         traffic_direction=_DIRECTIONS[listener.direction],
         listener_filters=list(_listener_filters(listener)),
     )
+    if listener.is_dual_stack:
+        message.address.socket_address.ipv4_compat = True
     if listener.default is not None:
         message.default_filter_chain.CopyFrom(_filter_chain(listener.default, telemetry))
     if listener.patience is not None:
@@ -182,21 +183,8 @@ def _http_manager(proxy: HttpProxy, stat_prefix: str, telemetry: Telemetry) -> M
         message.local_reply_config.mappers.add(**mark_undelivered(proxy.service))
     if proxy.max_headers_kb:
         message.max_request_headers_kb.value = proxy.max_headers_kb
-    _set_normalization(message, proxy.normalization)
+    set_normalization(message, proxy.normalization)
     return message
-
-
-def _set_normalization(message: Message, normalization: Normalization) -> None:
-    if normalization.paths:
-        message.normalize_path.value = True
-    message.merge_slashes = normalization.merge_slashes
-    if normalization.escaped_slashes:
-        message.path_with_escaped_slashes_action = _HttpManager.PathWithEscapedSlashesAction.Value(
-            normalization.escaped_slashes
-        )
-    if normalization.underscores:
-        actions = protocol_pb2.HttpProtocolOptions.HeadersWithUnderscoresAction
-        message.common_http_protocol_options.headers_with_underscores_action = actions.Value(normalization.underscores)
 
 
 def _tracing(telemetry: Telemetry) -> Message:

@@ -57,7 +57,7 @@ def add_mirror(table: Message, arguments: own.Mirror, cluster: str) -> None:
     if not cluster:
         raise ValueError(f'"{arguments.service}" cannot be reached')
     for host in table.virtual_hosts:
-        for route in host.routes:
+        for route in (route for route in host.routes if route.HasField("route")):  # Others respond themselves.
             share = {"default_value": fraction(arguments.percent)}
             route.route.request_mirror_policies.add(cluster=cluster, runtime_fraction=share)
 

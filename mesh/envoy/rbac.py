@@ -16,6 +16,7 @@ from mesh.envoy.matching import header_matcher, method_matcher
 from mesh.envoy.messages import Message
 from mesh.intentions import WILDCARD, decide
 from mesh.snapshot.requests import Authorization, HeaderMatch, Permission, RequestMatch, Rule
+from mesh.spiffe import quote_name
 
 _ANY = {"any": True}
 
@@ -58,7 +59,7 @@ def _principal(authorization: Authorization, rule: Rule, shadowed: list[str]) ->
 
 
 def _match_service(trust_domain: str, name: str) -> dict[str, Any]:
-    uri = _identity_expression(trust_domain, "[^/]+" if name == WILDCARD else re.escape(name))
+    uri = _identity_expression(trust_domain, "[^/]+" if name == WILDCARD else re.escape(quote_name(name)))
     return {"authenticated": {"principal_name": {"safe_regex": {"regex": uri}}}}
 
 
@@ -84,9 +85,13 @@ def allowed_identities(authorization: Authorization) -> tuple[str, ...]:
         others = decide(rules, WILDCARD, service, default, peer).allowed
         limited = limited or not (others and all(allowed.values()))
         if others:
-            expressions.append(_identity_expression(domain, exclude_names(name for name in names if not allowed[name])))
+            expressions.append(
+                _identity_expression(domain, exclude_names(quote_name(name) for name in names if not allowed[name]))
+            )
         else:
-            expressions += [_identity_expression(domain, re.escape(name)) for name in names if allowed[name]]
+            expressions += [
+                _identity_expression(domain, re.escape(quote_name(name))) for name in names if allowed[name]
+            ]
     return tuple(expressions or ("nobody",)) if limited else ()
 
 

@@ -18,7 +18,7 @@ from google.protobuf.message import DecodeError
 
 from mesh.envoy.bootstrap import AGENT_CLUSTER, PROXY_SEPARATOR, name_prefix
 from mesh.envoy.messages import Message, duration, named_config
-from mesh.spiffe import ServiceIdentity, SpiffeError, parse
+from mesh.spiffe import ServiceIdentity, SpiffeError, parse, quote_name
 from mesh.taps import TapFilter, TappedRequest
 
 MARK_PREFIX = "lictor_tap_"
@@ -57,7 +57,7 @@ def tap_rules(taps: Iterable[TapFilter]) -> Message:
         permission = {"and_rules": {"rules": conditions}} if conditions else _ANY
         principal = _ANY
         if tap.source:
-            uri = f"spiffe://[^/]+/ns/[^/]+/dc/[^/]+/svc/{re.escape(tap.source)}"
+            uri = f"spiffe://[^/]+/ns/[^/]+/dc/[^/]+/svc/{re.escape(quote_name(tap.source))}"
             principal = {"authenticated": {"principal_name": {"safe_regex": {"regex": uri}}}}
         policies[f"tap-{number}"] = {"permissions": [permission], "principals": [principal]}
     return rbac_pb2.RBAC(action="ALLOW", policies=policies)

@@ -7,7 +7,7 @@ from collections.abc import Callable
 import msgspec
 
 from mesh.envoy.clusters import assignment_message, cluster_message
-from mesh.envoy.custom import custom_cluster, custom_listener
+from mesh.envoy.custom import custom_authorization, custom_cluster, custom_listener
 from mesh.envoy.datagrams import udp_listener_message
 from mesh.envoy.downgrade import downgrade
 from mesh.envoy.extensions import (
@@ -23,12 +23,23 @@ from mesh.envoy.key_exchange import cluster_with_groups, listener_with_groups
 from mesh.envoy.listeners import listener_message
 from mesh.envoy.messages import Message, encode_resource, extension_config
 from mesh.envoy.name_servers import name_server_message
+from mesh.envoy.normalization import refuse_unnormalized
 from mesh.envoy.resource import CLUSTER, ENDPOINTS, FILTER, LISTENER, ORDER, ROUTES, SECRET, Resource, Resources
 from mesh.envoy.routes import refusing_table_message, route_table_message
 from mesh.envoy.tls import SYSTEM_ROOTS, list_secrets, trusts_system_roots
 from mesh.envoy.versions import Release, parse_release
-from mesh.snapshot.parts import Cluster, Endpoint, Extension, Listener, NameServer, Snapshot, Telemetry, UdpListener
-from mesh.snapshot.requests import RouteTable
+from mesh.snapshot.parts import (
+    Cluster,
+    Endpoint,
+    Extension,
+    HttpProxy,
+    Listener,
+    NameServer,
+    Snapshot,
+    Telemetry,
+    UdpListener,
+)
+from mesh.snapshot.requests import Normalization, RouteTable
 from mesh.taps import TapFilter
 from model.budget import charge
 
@@ -76,6 +87,7 @@ def translate_snapshot(
 
     telemetry = snapshot.telemetry
     authorizations = [table.authorization for table in snapshot.routes if table.authorization is not None]
+    authorizations += [item for item in map(custom_authorization, snapshot.listeners) if item and item.providers]
     providers = {item for authorization in authorizations for item in authorization.providers}
     issuers = sorted(providers.union(*(table.providers for table in snapshot.routes)), key=lambda item: item.name)
     clusters = (*snapshot.clusters, *extension_clusters(extensions), *key_clusters(issuers))
@@ -90,8 +102,11 @@ def translate_snapshot(
         add(LISTENER, f"DNS server {server.name}", functools.partial(_translate_name_server, server))
     for udp in snapshot.udp_listeners:
         add(LISTENER, f"listener {udp.name}", functools.partial(_translate_udp_listener, udp, telemetry, release))
+    proxies = (chain.proxy for listener in snapshot.listeners for chain in listener.chains)
+    normalizations = {proxy.routes: proxy.normalization for proxy in proxies if isinstance(proxy, HttpProxy)}
     for table in snapshot.routes:
-        make_table = functools.partial(_translate_route_table, table, extensions, taps, release)
+        normalization = normalizations.get(table.name, Normalization())
+        make_table = functools.partial(_translate_route_table, table, normalization, extensions, taps, release)
         if not add(ROUTES, f"route table {table.name}", make_table):
             # Envoy ignores the removal of a table, and would go on with its earlier rules.
             result[ROUTES].append(encode_resource(table.name, refusing_table_message(table.name)))
@@ -176,10 +191,16 @@ def _translate_name_server(server: NameServer) -> Resource:
 
 @functools.lru_cache(CACHE_SIZE)
 def _translate_route_table(
-    table: RouteTable, extensions: tuple[Extension, ...], taps: tuple[TapFilter, ...], release: Release
+    table: RouteTable,
+    normalization: Normalization,
+    extensions: tuple[Extension, ...],
+    taps: tuple[TapFilter, ...],
+    release: Release,
 ) -> Resource:
     message = route_table_message(table, taps)
     apply_extensions(message, table, extensions)
+    if table.providers or (table.authorization is not None and table.authorization.matches_paths):
+        refuse_unnormalized(message, normalization)
     return _encode(table.name, message, release)
 
 

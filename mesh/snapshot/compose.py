@@ -16,7 +16,7 @@ from mesh.snapshot.draft import Draft, Registration, Results
 from mesh.snapshot.extensions import add_extensions
 from mesh.snapshot.gateways import compose_mesh_gateway, compose_terminating_gateway
 from mesh.snapshot.ingress import compose_ingress
-from mesh.snapshot.parts import AccessLog, Snapshot, Telemetry
+from mesh.snapshot.parts import AccessLog, Listener, Snapshot, Telemetry
 from mesh.snapshot.redelivery import add_safe_retries
 from mesh.snapshot.sidecar import add_telemetry_listener, compose_sidecar
 from model.structs.catalog import AccessLogsConfig
@@ -66,6 +66,7 @@ def compose(registration: Registration, results: Results) -> Composition:
     logs = _access_log(draft, service.proxy.access_logs)
     fetch_timeout = draft.settings.milliseconds("xds_fetch_timeout_ms")
     listeners = [item for item in draft.listeners if item.chains or item.default is not None]
+    listeners = _with_dual_stack(listeners)
     clusters = list(draft.clusters.values())
     if fetch_timeout is not None:
         listeners = [msgspec.structs.replace(item, patience=fetch_timeout) for item in listeners]
@@ -91,6 +92,17 @@ def compose(registration: Registration, results: Results) -> Composition:
         has_unprivileged_code=is_marked(service.proxy.config) and bool(code_of_proxy(service.proxy)),
     )
     return Composition(snapshot, needs)
+
+
+def _with_dual_stack(listeners: list[Listener]) -> list[Listener]:
+    """Let the listeners at `::` accept IPv4, too, unless another one does that at their port."""
+    ipv4_ports = {listener.port for listener in listeners if ":" not in listener.address}
+    return [
+        msgspec.structs.replace(listener, is_dual_stack=True)
+        if listener.address == "::" and listener.port not in ipv4_ports
+        else listener
+        for listener in listeners
+    ]
 
 
 def _access_log(draft: Draft, config: AccessLogsConfig) -> AccessLog | None:

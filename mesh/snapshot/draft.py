@@ -155,7 +155,8 @@ class Draft:
         """The address to listen at: that of the registration, else, or if that is a name, all addresses."""
         if self.service.address and is_address(self.service.address):
             return self.service.address
-        return "::" if ":" in self.registration.node_address else "0.0.0.0"
+        # A sidecar's default check dials the local address of its service.
+        return "::" if ":" in self.registration.node_address + self.service.proxy.local_service_address else "0.0.0.0"
 
     @property
     def mesh(self) -> MeshConfigEntry:

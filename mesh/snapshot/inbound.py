@@ -25,7 +25,15 @@ from mesh.snapshot.parts import (
     UdpTunnel,
     port_protocol,
 )
-from mesh.snapshot.requests import Authorization, RequestMatch, Route, RouteTable, VirtualHost, WeightedCluster
+from mesh.snapshot.requests import (
+    Authorization,
+    Normalization,
+    RequestMatch,
+    Route,
+    RouteTable,
+    VirtualHost,
+    WeightedCluster,
+)
 from mesh.snapshot.settings import EXACT_BALANCE
 from mesh.snapshot.traffic import alpn_protocols
 from model.structs.catalog import ExposePath
@@ -80,6 +88,9 @@ def add_public_listener(draft: Draft, trust_domain: str) -> None:
             redirected=proxy.mutual_tls_mode == PERMISSIVE,
             balance_connections=bool(settings.choice("balance_inbound_connections", (EXACT_BALANCE,))),
             custom=custom_listener,
+            normalization=draft.normalization(authorization_rules.matches_paths)
+            if custom_listener
+            else Normalization(),
         )
     )
 

@@ -291,6 +291,10 @@ class Listener(Part, frozen=True):
     """Seconds to wait for route tables at first, as for the endpoints of a cluster."""
     custom: str = ""
     """A custom Envoy listener as JSON, which replaces this one (`envoy_listener_json` …)."""
+    normalization: Normalization = Normalization()
+    """For the requests at a custom listener, as `HttpProxy` has it for others."""
+    is_dual_stack: bool = False
+    """Whether a listener at `::` also accepts IPv4."""
 
 
 class Tunneling(Part, frozen=True):

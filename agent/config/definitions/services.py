@@ -13,7 +13,9 @@ from agent.config.definitions.checks import check_kind, format_interval, validat
 from mesh.metadata import service_metadata_problem
 from mesh.service_ports import default_port, with_default_port
 from mesh.service_rules import GATEWAY_KINDS, format_problems, service_problems
+from mesh.snapshot.settings import Settings
 from model.durations import SECOND
+from model.goerrors import format_address
 from model.structs.catalog import (
     CheckType,
     ConnectProxyConfig,
@@ -268,7 +270,10 @@ def _create_sidecar(
 def default_sidecar_checks(sidecar: NodeService) -> list[CheckType]:
     """Return the default checks of a sidecar: its port, and an alias of its service."""
     destination_id = sidecar.proxy.destination_service_id if sidecar.proxy is not None else ""
-    address = f"{sidecar.address or '127.0.0.1'}:{sidecar.port}"
+    bind_address = Settings(sidecar.proxy.config, "", lambda _: None).string("bind_address")
+    own_address = "" if _is_unspecified(bind_address) else bind_address
+    host = sidecar.address or own_address or sidecar.proxy.local_service_address or "127.0.0.1"
+    address = format_address(host, sidecar.port)
     return [
         CheckType(name="Connect Sidecar Listening", tcp=address, interval=10 * SECOND),
         CheckType(name=f"Connect Sidecar Aliasing {destination_id}", alias_service=destination_id),

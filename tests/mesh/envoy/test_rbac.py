@@ -3,7 +3,7 @@
 import re
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 pytest.importorskip("envoy.config", reason="needs the extra `envoy`")
@@ -11,8 +11,9 @@ pytest.importorskip("envoy.config", reason="needs the extra `envoy`")
 from mesh.envoy.rbac import allowed_identities, exclude_names, rbac_rules
 from mesh.intentions import decide
 from mesh.snapshot.requests import Authorization, Permission, RequestMatch, Rule
+from mesh.spiffe import ServiceIdentity
 
-NAMES = st.sampled_from(["a", "ab", "abc", "b", "a.b", "*"])
+NAMES = st.sampled_from(["a", "ab", "abc", "b", "a.b", "a b", "*"])
 RULES = st.lists(
     st.builds(
         Rule,
@@ -30,7 +31,7 @@ def test_anything_but_some_names(names: list[str], name: str) -> None:
 
 
 def uri(name: str) -> str:
-    return f"spiffe://x.consul/ns/default/dc/dc9/svc/{name}"
+    return ServiceIdentity("x.consul", "default", "dc9", name).uri
 
 
 def denies(authorization: Authorization, name: str) -> bool:
@@ -49,7 +50,8 @@ def denies(authorization: Authorization, name: str) -> bool:
     return matches == (message.action == 1)
 
 
-@given(RULES, st.booleans(), st.sampled_from(["a", "ab", "abc", "c", "axb"]))
+@given(RULES, st.booleans(), st.sampled_from(["a", "ab", "abc", "c", "axb", "a b"]))
+@example([Rule("a b", action="deny")], True, "a b")
 def test_envoy_decides_as_intentions_do(rules: list[Rule], default_allow: bool, name: str) -> None:
     ordered = tuple(sorted(rules, key=lambda rule: (rule.destination_name == "*", rule.source_name == "*")))
     authorization = Authorization("web", "x.consul", ordered, default_allow)
