@@ -317,9 +317,7 @@ def _misplaced_filter(filters: HTTPFilters, has_several_services: bool) -> str:
 def _cors_problem(cors: HTTPCors | None) -> str:
     if cors is None:
         return ""
-    if not cors.allow_origins:
-        return "CORS, AllowOrigins is required"
-    for origin in cors.allow_origins:
+    for origin in cors.allow_origins or ():
         if not _ORIGIN.fullmatch(origin):
             return f'CORS, AllowOrigins, "{origin}" is not *, or an origin such as https://*.shop.example'
     for field in ("allow_methods", "allow_headers", "expose_headers"):

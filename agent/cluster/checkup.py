@@ -11,6 +11,7 @@ from typing import NamedTuple
 from agent.cluster.snapshot_agents import SnapshotAgent
 from gossip.consul import parse_server
 from gossip.core import Member, Status
+from model.feature_gates import RESTRICT_PROXY_CODE
 
 DAY = 86400.0
 MAX_CLOCK_OFFSET = 10.0
@@ -95,6 +96,8 @@ class Facts(NamedTuple):
     sees_snapshot_agents: bool = True
     """Whether the caller may read the services and nodes of the expected ones."""
     audit_sinks: Sequence[AuditSinkState] = ()
+    restricts_proxy_code: bool | None = None
+    """Whether that feature gate is enabled; None also without access control, where it has no effect."""
 
 
 def hide_members(facts: Facts, may_read: Callable[[str], bool]) -> Facts:
@@ -127,6 +130,7 @@ def judge(facts: Facts) -> list[Finding]:
         _judge_snapshots,
         _judge_audit_log,
         _judge_encryption,
+        _judge_proxy_code,
         _judge_versions,
     )
     return [finding for check in checks for finding in check(facts)]
@@ -325,6 +329,17 @@ def _judge_encryption(facts: Facts) -> Iterator[Finding]:
     elif not facts.is_dev:
         advice = "Give all agents the same key: `encrypt` in the configuration, made by `lictor keygen`."
         yield Finding(Result.WARNING, "gossip", "gossip is not encrypted: whoever reaches port 8301 can join", advice)
+
+
+def _judge_proxy_code(facts: Facts) -> Iterator[Finding]:
+    if facts.restricts_proxy_code:
+        yield Finding(Result.OK, "proxy code", f"code for proxies needs mesh:write ({RESTRICT_PROXY_CODE})")
+    elif facts.restricts_proxy_code is not None:
+        text = (
+            f"{RESTRICT_PROXY_CODE} is disabled: service:write can put Lua, Wasm and raw configuration into a sidecar"
+        )
+        advice = f"Require mesh:write for that: `lictor operator feature set {RESTRICT_PROXY_CODE} enabled`."
+        yield Finding(Result.WARNING, "proxy code", text, advice)
 
 
 def _judge_versions(facts: Facts) -> Iterator[Finding]:

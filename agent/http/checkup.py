@@ -25,6 +25,7 @@ from eventloop.resolver import resolve_host
 from gossip.consul import parse_server, read_release
 from gossip.core import Member, Status
 from model.errors import RpcError
+from model.feature_gates import RESTRICT_PROXY_CODE
 from model.goerrors import go_text, lookup_text
 from model.structs.base import Empty
 from model.structs.catalog_rpc import ChecksInStateRequest, DCSpecificRequest, ServiceSpecificRequest
@@ -60,8 +61,10 @@ async def check(request: ApiRequest) -> dict[str, object]:
     sees_nodes = all(authz.node_read(member.name) for member in members)
     _turn = _turn or asyncio.Semaphore(1)
     async with _turn:
-        facts, snapshot_agents = await asyncio.gather(
-            collect_facts(agent, members, sidecars, sees_nodes), _find_snapshot_agents(request)
+        facts, snapshot_agents, restricts_proxy_code = await asyncio.gather(
+            collect_facts(agent, members, sidecars, sees_nodes),
+            _find_snapshot_agents(request),
+            _find_proxy_code_gate(request),
         )
     services = request.params.get("snapshot-service") or [DEFAULT_SERVICE]
     facts = hide_members(facts, authz.node_read)._replace(
@@ -70,6 +73,7 @@ async def check(request: ApiRequest) -> dict[str, object]:
             for row in snapshot_agents
         ],
         sees_snapshot_agents=sees_nodes and all(map(authz.service_read, services)),
+        restricts_proxy_code=restricts_proxy_code,
     )
     findings = judge(facts)
     return {"Healthy": is_well(findings), "Findings": [finding.document() for finding in findings]}
@@ -154,6 +158,17 @@ async def _find_snapshot_agents(request: ApiRequest) -> list[SnapshotAgent]:
                 args = ServiceSpecificRequest(datacenter=datacenter, allow_stale=True, service_name=service)
                 agents += read_snapshot_agents((await request.call("Health.ServiceNodes", args)).nodes or ())
     return agents
+
+
+async def _find_proxy_code_gate(request: ApiRequest) -> bool | None:
+    """Return whether code for proxies needs `mesh:write`; None without access control, or if no server responds."""
+    config = request.agent.config
+    if config.acl.enabled:
+        with contextlib.suppress(RpcError, TimeoutError):
+            async with asyncio.timeout(PROBE_TIMEOUT):
+                args = DCSpecificRequest(datacenter=config.datacenter, allow_stale=True)
+                return RESTRICT_PROXY_CODE in ((await request.call("Operator.EnabledFeatures", args)).names or ())
+    return None
 
 
 async def _call_server(agent: AgentContext, member: Member) -> float | str | None:

@@ -156,7 +156,7 @@ def _read_filters(fields: Fields, references: RuleReferences) -> tuple[HTTPFilte
 def _read_cors(fields: Fields) -> HTTPCors:
     max_age = fields.integer("maxAge")
     return HTTPCors(
-        allow_origins=fields.strings("allowOrigins") or ["*"],
+        allow_origins=fields.strings("allowOrigins") or None,
         allow_methods=fields.strings("allowMethods") or None,
         allow_headers=fields.strings("allowHeaders") or None,
         expose_headers=fields.strings("exposeHeaders") or None,

@@ -26,7 +26,7 @@ from model.structs.routing import (
 )
 
 _DEFAULT_RETRIES = ("connect-failure", "refused-stream", "unavailable", "cancelled")
-"""Istio's default conditions for retries, beside status 503."""
+"""Istio's default conditions for retries."""
 
 
 Origin = tuple[str, str, int | None]
@@ -184,7 +184,7 @@ def _read_retries(fields: Fields) -> dict[str, Any]:
     statuses = [int(item) for item in conditions_listed if re.fullmatch(r"[1-5]\d\d", item)]
     conditions = [item for item in conditions_listed if not item.isdecimal() and item != "retriable-status-codes"]
     if not conditions_listed:
-        statuses, conditions = [503], list(_DEFAULT_RETRIES)
+        conditions = list(_DEFAULT_RETRIES)
     return {
         "num_retries": attempts,
         "per_try_timeout": retries.duration("perTryTimeout"),
@@ -222,6 +222,8 @@ def _add_cors(draft: Draft, cors: Fields, services: Iterable[str]) -> None:
     origins = cors.strings("allowOrigin")
     for item in cors.objects("allowOrigins"):
         exact, prefix, regex = item.string("exact"), item.string("prefix"), item.string("regex")
+        if not (exact or prefix or regex):
+            raise item.refuse("", "must have one of exact, prefix, regex")
         origins.append(exact or f"/{regex or re.escape(prefix) + '.*'}/")
     settings = {
         "Origins": origins,

@@ -65,9 +65,14 @@ def test_code_needs_mesh_write_in_a_new_cluster_and_is_marked_without_the_gate(a
             UNPRIVILEGED in agent.json("GET", f"/v1/agent/service/web2-sidecar-proxy?token={ROOT}")["Proxy"]["Config"]
         )
 
-    assert register(agent, with_code("{}")) == 403
+    def checkup() -> str:
+        findings = agent.json("GET", f"/v1/internal/ui/check?token={ROOT}")["Findings"]
+        return next(finding["Result"] for finding in findings if "restrict-proxy-code" in finding["Text"])
+
+    assert register(agent, with_code("{}")) == 403 and checkup() == "ok"
     assert register(agent, with_code("{}"), ROOT) == 200 and not is_marked()
     agent.json("PUT", f"/v1/operator/feature/restrict-proxy-code?token={ROOT}", {"Enabled": False})
+    assert checkup() == "warning"
     assert register(agent, with_code("{}")) == 200 and not is_marked()
     for _ in range(2):
         assert register(agent, with_code("{ }")) == 200 and is_marked()

@@ -268,3 +268,9 @@ def test_retries_and_sessions_at_gateways_and_between_services():
 def test_a_consumer_route_needs_kubernetes():
     (problem,) = translated(route('{group: "", kind: Service, name: web, namespace: shop}', "[{}]")).problems
     assert (problem.field, problem.refused) == ("spec.parentRefs[0].namespace", True)
+
+
+def test_a_cors_filter_without_origins_allows_none() -> None:
+    rules = "[{filters: [{type: CORS, cors: {allowCredentials: true}}], backendRefs: [{name: web, port: 80}]}]"
+    (entry,) = [one.entry for one in translated(route("{name: edge}", rules)).entries if one.key[0] == "http-route"]
+    assert not entry.rules[0].filters.cors.allow_origins

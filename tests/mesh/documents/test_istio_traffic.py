@@ -1,5 +1,7 @@
 """VirtualService, DestinationRule and ServiceEntry as configuration entries."""
 
+import pytest
+
 from tests.mesh.documents.translated import entries, shown, translated
 
 CANARY = """
@@ -432,3 +434,24 @@ def test_a_service_takes_its_routes_from_one_document() -> None:
     assert problem.refused and str(problem) == (
         "VirtualService default/more: routes the requests for web, which VirtualService default/web does already"
     )
+
+
+def test_default_retries_do_not_repeat_what_the_service_has_answered() -> None:
+    found = entries(virtual_service("[{retries: {attempts: 3}, route: [{destination: {host: web}}]}]"))
+    destination = found["service-router/web"]["Routes"][0]["Destination"]
+    assert destination["RetryOn"] == ["connect-failure", "refused-stream", "unavailable", "cancelled"]
+    assert "RetryOnStatusCodes" not in destination
+
+
+@pytest.mark.parametrize(("kind", "pattern"), [("regex", "/a"), ("exact", "(?i)/a"), ("prefix", "(?i)/a.*")])
+def test_ignore_uri_case_has_no_effect_on_expressions(kind: str, pattern: str) -> None:
+    match = f"[{{uri: {{{kind}: /a}}, ignoreUriCase: true}}]"
+    found = entries(virtual_service(f"[{{match: {match}, route: [{{destination: {{host: web}}}}]}}]"))
+    assert found["service-router/web"]["Routes"][0]["Match"]["HTTP"]["PathRegex"] == pattern
+
+
+@pytest.mark.parametrize("origin", ["{}", '{exact: ""}'])
+def test_an_empty_cors_origin_is_refused(origin: str) -> None:
+    route = f"[{{corsPolicy: {{allowOrigins: [{origin}]}}, route: [{{destination: {{host: web}}}}]}}]"
+    found = translated(virtual_service(route))
+    assert found.problems[0].refused and "allowOrigins[0] must have one of" in str(found.problems[0])

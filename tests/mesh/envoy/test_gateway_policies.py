@@ -283,3 +283,15 @@ async def test_datagrams_are_divided_by_weight_beside_tcp_at_the_same_port(stand
     assert counts.keys() == {"many 4000", "few 4000"} and 54 <= counts["many 4000"] <= 66
     await stand.until(lambda: ask(port).status, lambda status: status == 200)
     assert not stand.plane.refused
+
+
+async def test_cors_without_origins_allows_no_site(stand: Stand) -> None:
+    port, public = free_ports(2)
+    await stand.write(Kind="api-gateway", Name="edge", Listeners=[{"Name": "open", "Port": port, "Protocol": "http"}])
+    await add_outside(stand, "web")
+    await write_route(stand, rule("/", CORS={"AllowCredentials": True}))
+    await stand.start("edge", "api-gateway", public, {})
+    await stand.until(lambda: ask(port).status, lambda status: status == 200)
+    for method in ("GET", "OPTIONS"):
+        response = ask(port, "/", method, Origin="https://evil.example", Access_Control_Request_Method="GET")
+        assert response.status == 200 and "access-control-allow-origin" not in response.got
