@@ -1,15 +1,16 @@
-"""No request of anybody holds the event loop, whatever the state's size: every route and every RPC method is asked.
+"""No request holds the event loop for 50 ms, whatever the state's size: every route and every RPC method is called.
 
-The agent's own watchdog judges, by CPU time of the loop's thread: a busy machine does not count.
+The agent's watchdog measures the CPU time of the loop's thread. A busy machine inflates even that now and then, but
+never the same request again and again: so a stall counts if it recurs in each of three fresh agents.
 """
 
 from __future__ import annotations
 
 import asyncio
 import json
-import re
-import time
-from collections.abc import Iterator
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
@@ -23,13 +24,12 @@ from model.methods import METHODS
 from model.structs.base import Query
 from rpc.pool import Pool
 from server.endpoints.context import READS
+from tests.agent.http.stalling_agent import REPORTS, STALL
 from tests.support.large_state import archive
-from tests.support.process import Agent, dev_agent
+from tests.support.process import Agent
 
-pytestmark = pytest.mark.slow
-ALLOWED = 250
-"""Milliseconds. What is meant is 50; on a busy machine caches are cold, and the same work takes longer."""
-_HELD = re.compile(r"eventloop: (.*) held the event loop for (\d+) ms")
+pytestmark = pytest.mark.system
+ATTEMPTS = 3
 _NAMES = {
     "/v1/kv/": "app/?recurse",
     "/v1/health/state/": "any",
@@ -37,7 +37,9 @@ _NAMES = {
     "/v1/catalog/node-services/": "node-1",
     "/v1/health/node/": "node-1",
     "/v1/session/node/": "node-1",
-    "/v1/coordinate/node/": "node-1",
+    "/v1/connect/intentions/exact": "?source=caller-1&destination=service-1",
+    "/v1/connect/intentions/check": "?source=caller-1&destination=service-1",
+    "/v1/connect/intentions/match": "?by=source&name=caller-1",
     "/v1/internal/ui/node/": "node-1",
     "/v1/internal/ui/service-topology/": "web?kind=",
     "/v1/config/": "service-intentions",
@@ -52,59 +54,83 @@ _FILTERED = {
     "/v1/internal/ui/nodes": "Node",
     "/v1/internal/ui/services": "Service.ID",
 }
+_REFUSALS = {
+    "/v1/operator/keyring": b"encryption not enabled",
+    "/v1/operator/raft/recover": b"nothing needs to be recovered",
+    "/v1/operator/takeover": b"nothing to take over",
+    "/v1/operator/feature/": b"unknown feature gate",
+    "/v1/query/": b"UUID must be 36 characters",
+    "/v1/internal/ui/exported-services": b"must provide PeerName",
+}
+"""The only reads that may answer 500, and why."""
 _ENDLESS = ("/v1/agent/monitor", "/v1/agent/metrics/stream", "/v1/snapshot")
 
 
-@pytest.fixture(scope="module")
-def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:
-    folder: Path = tmp_path_factory.mktemp("held-up")
-    with dev_agent(folder) as running:
-        assert running.request("PUT", "/v1/snapshot", archive(), seconds=300)[0] == 200
-        yield running
+@contextmanager
+def observed_agent(folder: Path, state: bytes) -> Iterator[Agent]:
+    """A dev agent with the routes of `stalling_agent.py`."""
+    agent = Agent(folder, ["-dev"], {})
+    agent.program = (sys.executable, "-m", "tests.agent.http.stalling_agent")
+    agent.start()
+    try:
+        agent.ready()
+        if state:
+            assert agent.request("PUT", "/v1/snapshot", state, seconds=300)[0] == 200
+        agent.json("DELETE", REPORTS)
+        yield agent
+    finally:
+        agent.stop()
 
 
-def held(agent: Agent, since: int) -> dict[str, int]:
-    """Who held the loop too long, by the log from a place on."""
-    time.sleep(0.1)
-    text = agent.log.read_text(errors="replace")[since:]
-    return {who: int(ms) for who, ms in _HELD.findall(text) if int(ms) > ALLOWED}
+def find_stalls(folder: Path, state: bytes, *workloads: Callable[[Agent], None]) -> dict[str, str]:
+    """Return what stalls the loop in every attempt: the time and the stack, by workload and culprit."""
+    stalls: dict[str, str] | None = None
+    for attempt in range(ATTEMPTS):
+        found = {}
+        with observed_agent(folder / str(attempt), state) as agent:
+            for workload in workloads:
+                workload(agent)
+                for milliseconds, culprit, stack in agent.json("DELETE", REPORTS):
+                    found[f"{workload.__name__}: {culprit}"] = f"{milliseconds:.0f} ms in {stack}"
+        stalls = found if stalls is None else {key: text for key, text in stalls.items() if key in found}
+        if not stalls:
+            break
+    return stalls or {}
 
 
-def asked(agent: Agent, method: str, path: str, body: bytes | None = None) -> int:
-    status: int = agent.request(method, path, body, seconds=300)[0]
-    return status
+def send(agent: Agent, method: str, path: str, body: bytes | None = None) -> tuple[int, bytes]:
+    """One request, which may be refused, but must not end in an unexpected exception."""
+    status, text = agent.request(method, path, body, seconds=300)
+    assert "internal_errors" not in agent.json("GET", "/v1/agent/self")["Stats"]["agent"], (method, path, text)
+    return status, text
 
 
-def test_every_read_route(agent: Agent) -> None:
+def read_every_route(agent: Agent) -> None:
     assert MODULES
-    begin = agent.log.stat().st_size
     for route in ROUTES.routes():
         if "GET" not in route.handlers or route.path.startswith(_ENDLESS):
             continue
-        path = route.path + (_NAMES.get(route.path, "web") if route.prefix else "")
-        assert asked(agent, "GET", path) < 600, path
-    assert not held(agent, begin)
+        status, text = send(agent, "GET", route.path + _NAMES.get(route.path, "web" if route.prefix else ""))
+        if route.path in _NAMES:
+            assert status == 200, (route.path, text)
+        elif status >= 500:
+            assert route.path in _REFUSALS and _REFUSALS[route.path] in text, (route.path, text)
 
 
-def test_filters_over_all_rows(agent: Agent) -> None:
-    begin = agent.log.stat().st_size
+def filter_all_rows(agent: Agent) -> None:
     for path, selector in _FILTERED.items():
         expression = FILTER.replace("{}", selector)
-        assert asked(agent, "GET", f"{path}?filter={quote(expression)}") == 200, path
-    assert not held(agent, begin)
+        assert send(agent, "GET", f"{path}?filter={quote(expression)}")[0] == 200, path
 
 
-def test_a_thousand_documents(tmp_path: Path) -> None:
+def write_a_thousand_documents(agent: Agent) -> None:
     about = {"apiVersion": "consul.hashicorp.com/v1alpha1", "kind": "ServiceResolver", "spec": {"connectTimeout": "1s"}}
     documents = [{"Document": {**about, "metadata": {"name": f"s{number}"}}} for number in range(1000)]
-    with dev_agent(tmp_path) as small:  # A large state sends all of this to a child anyway.
-        assert small.json("PUT", "/v1/config-documents", {"Documents": documents})["Written"]
-        assert small.json("PUT", "/v1/config-documents", {"Documents": documents[:1]})["Written"]
-        assert not held(small, 0)
+    assert agent.json("PUT", "/v1/config-documents", {"Documents": documents})["Written"]
+    assert agent.json("PUT", "/v1/config-documents", {"Documents": documents[:1]})["Written"]
 
 
-def test_every_route_that_takes_a_body(agent: Agent) -> None:
-    begin = agent.log.stat().st_size
+def send_large_bodies(agent: Agent) -> None:
     size = 1 << 20
     bodies = (
         b"[" + b"{}," * ((size - 4) // 3) + b"{}]",
@@ -113,20 +139,16 @@ def test_every_route_that_takes_a_body(agent: Agent) -> None:
     )
     for route in ROUTES.routes():
         for method in ("PUT", "POST"):
-            if method in route.handlers and not route.path.startswith(("/v1/snapshot", "/v1/agent/leave")):
+            if method in route.handlers and not route.path.startswith(("/v1/snapshot", "/v1/agent/leave", STALL)):
                 for body in bodies:
-                    assert asked(agent, method, route.path + ("web" if route.prefix else ""), body) < 600
-    assert not held(agent, begin)
+                    send(agent, method, route.path + ("web" if route.prefix else ""), body)
 
 
-def test_transactions_and_trees(agent: Agent) -> None:
-    begin = agent.log.stat().st_size
+def read_trees_in_transactions(agent: Agent) -> None:
     tree = {"KV": {"Verb": "get-tree", "Key": "app/"}}
     write = {"KV": {"Verb": "set", "Key": "other", "Value": ""}}
-    assert asked(agent, "PUT", "/v1/txn", json.dumps([tree]).encode()) == 200
-    assert asked(agent, "PUT", "/v1/txn", json.dumps([tree] * 64).encode()) == 409
-    assert asked(agent, "PUT", "/v1/txn", json.dumps([tree, write]).encode()) == 409
-    assert not held(agent, begin)
+    for operations, status in (([tree], 200), ([tree] * 64, 409), ([tree, write], 409)):
+        assert send(agent, "PUT", "/v1/txn", json.dumps(operations).encode())[0] == status
 
 
 def _arguments(method: str) -> Any:
@@ -136,21 +158,40 @@ def _arguments(method: str) -> Any:
     return kind(**{name: value for name, value in wanted.items() if name in kind.__struct_fields__})
 
 
-async def test_every_read_of_an_rpc_client(agent: Agent) -> None:
-    begin = agent.log.stat().st_size
-    pool = Pool()
-    for method in READS:
-        args = _arguments(method)
-        assert isinstance(args, Query)
-        try:
-            await pool.call(f"127.0.0.1:{agent.ports['server']}", method, args)
-        except RpcError:
-            pass  # Some want more than a name; what they answer is not the question here.
-    await pool.close()
-    assert not await asyncio.to_thread(held, agent, begin)
+def read_every_rpc_method(agent: Agent) -> None:
+    async def read() -> None:
+        pool = Pool()
+        for method in READS:
+            args = _arguments(method)
+            assert isinstance(args, Query)
+            try:
+                await pool.call(f"127.0.0.1:{agent.ports['server']}", method, args)
+            except RpcError as error:  # Some need more than a name.
+                if "internal error" in error.text:
+                    raise
+        await pool.close()
+
+    asyncio.run(read())
 
 
-def test_a_tree_of_all_keys_is_removed(agent: Agent) -> None:
-    begin = agent.log.stat().st_size
-    assert asked(agent, "DELETE", "/v1/kv/app/?recurse") == 200
-    assert not held(agent, begin)
+def delete_all_keys(agent: Agent) -> None:
+    assert send(agent, "DELETE", "/v1/kv/app/?recurse")[0] == 200
+
+
+def test_a_deliberate_stall_is_found_and_logged(tmp_path: Path) -> None:
+    def stall(agent: Agent) -> None:
+        assert agent.json("PUT", f"{STALL}?ms=75")
+        agent.until(lambda: "held the event loop" in agent.log.read_text())
+
+    stalls = find_stalls(tmp_path, b"", stall)
+    assert list(stalls) == [f"stall: PUT {STALL}"]
+
+
+def test_no_request_stalls_an_agent_with_a_large_state(tmp_path: Path) -> None:
+    reads = (read_every_route, filter_all_rows, read_trees_in_transactions, read_every_rpc_method)
+    assert find_stalls(tmp_path, archive(), *reads, send_large_bodies, delete_all_keys) == {}
+
+
+def test_documents_do_not_stall_a_small_agent(tmp_path: Path) -> None:
+    """With a large state, all of this would go to a child process anyway."""
+    assert find_stalls(tmp_path, b"", write_a_thousand_documents) == {}
