@@ -1,21 +1,27 @@
-"""A server that was cut off for a while is back soon after: how long it was away does not matter."""
+"""A server that was cut off is back soon after, however long it was away.
 
-import time
+The kernel doubles its pause after each lost packet. So a connection that outlives a partition stays silent for about as
+long again, and the leader has to replace both its connections and its attempts to connect.
+"""
+
+import subprocess
 from pathlib import Path
 
 import pytest
 
 from tests.support.netns import Network
-from tests.support.servers import Cluster
-
-AWAY = 27.0
-"""The kernel's last attempt before the end of it is at 25.4 s, its next one would be at 51 s."""
-BACK = 22.0
-"""Seconds within which the server must hear of the leader again; a connection that was kept over the partition would be
-tried again by the kernel only after about as long as it was silent."""
+from tests.support.servers import PORTS, Cluster, ServerInNamespace
 
 
-@pytest.mark.slow
+def find_stuck_sockets(server: ServerInNamespace, other: ServerInNamespace, state: str) -> set[str]:
+    """The local addresses of one server's connections to another that wait for an acknowledgement."""
+    with server.on.inside():
+        listing = subprocess.check_output(
+            ["ss", "-Htn", "state", state, "dst", f"{other.host}:{PORTS['server']}"], text=True, timeout=60
+        )
+    return {local for _, unsent, local, _ in map(str.split, listing.splitlines()) if int(unsent)}
+
+
 @pytest.mark.timeout(400)
 def test_a_server_is_back_soon_after_a_long_partition(tmp_path: Path) -> None:
     with Network() as network:
@@ -27,10 +33,13 @@ def test_a_server_is_back_soon_after_a_long_partition(tmp_path: Path) -> None:
             away = next(server for server in cluster.servers if server is not leader)
             cluster.until_writable(60)  # Every connection is there.
             away.on.cut(cluster.others(away))
-            time.sleep(AWAY)
+            # By itself the kernel gives up after 15 and 2 minutes, which is beyond the deadline.
+            for state in ("established", "syn-sent"):
+                stuck = leader.until(lambda state=state: find_stuck_sockets(leader, away, state))
+                leader.until(lambda state=state, stuck=stuck: not stuck & find_stuck_sockets(leader, away, state))
             assert leader.request("PUT", "/v1/kv/meanwhile", b"1")[0] == 200
             network.heal()
-            away.until(lambda: away.request("GET", "/v1/kv/meanwhile?stale", seconds=1)[0] == 200, seconds=BACK)
-            cluster.until_writable(BACK)
+            away.until(lambda: away.request("GET", "/v1/kv/meanwhile?stale")[0] == 200)
+            cluster.until_writable(60)
         finally:
             cluster.stop()

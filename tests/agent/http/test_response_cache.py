@@ -39,10 +39,12 @@ class Line:
         self.remote = "127.0.0.1"
         self.task: Any = None
         self.answers: list[bytes] = []
+        self.delivered = asyncio.Event()
 
     def deliver(self, opening: bytes, rest: bytes) -> None:
         start, _, _ = opening.partition(b"\r\n")
         self.answers.append(start + b"\r\n" + rest)
+        self.delivered.set()
 
     def go_on(self) -> None:
         assert self.task is None

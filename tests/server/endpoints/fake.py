@@ -32,6 +32,7 @@ class FakeRaft:
 
     def __init__(self, fsm: Fsm, index: int = 10) -> None:
         self.fsm = fsm
+        self._waiting: list[asyncio.Event] = []
         self.index = index
         self.is_leader = True
         self.ready_for_reads = self.has_caught_up = True
@@ -42,6 +43,16 @@ class FakeRaft:
         self.commands: list[tuple[int, bytes]] = []
         self.servers = [Server("id-1", "127.0.0.1:8300")]
         self.transfers: list[str | None] = []
+
+    @property
+    def index(self) -> int:
+        return self._index
+
+    @index.setter
+    def index(self, index: int) -> None:
+        self._index = index
+        while self._waiting:
+            self._waiting.pop().set()
 
     async def propose(self, command: bytes, timeout: float = 30.0) -> Any:
         if not self.is_leader:
@@ -59,7 +70,8 @@ class FakeRaft:
 
     async def wait_until_applied(self, index: int) -> None:
         while self.index < index:
-            await asyncio.sleep(0.001)
+            self._waiting.append(changed := asyncio.Event())
+            await changed.wait()
 
     async def remove_server(self, server_id: str, timeout: float = 30.0) -> None:
         self.servers = [server for server in self.servers if server.id != server_id]

@@ -41,7 +41,7 @@ class Pair:
             if line is None:
                 return await self.world.fresh(target)
             while not line.answers:
-                await asyncio.sleep(0.001)
+                await line.delivered.wait()
             return line.answers[0]
 
         task = asyncio.create_task(read())
@@ -54,12 +54,16 @@ class Pair:
 
 
 async def settle() -> None:
-    for _ in range(10):
-        await asyncio.sleep(0.001)
+    """Return when the loop has nothing left to run but timers, so that whatever still waits, waits for the test."""
+    await asyncio.sleep(0)
+    while asyncio.get_running_loop()._ready:
+        await asyncio.sleep(0)
 
 
 @pytest.fixture(params=["handler", "cached"])
-async def pair(request: pytest.FixtureRequest) -> AsyncIterator[Pair]:
+async def pair(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Pair]:
+    for timeout in ("RECHECK", "MAX_LAG"):
+        monkeypatch.setattr(follower_reads, timeout, 3600.0)
     pair = Pair(request.param == "cached")
     await pair.write(b"first")
     pair.replicate()
