@@ -1,29 +1,42 @@
-"""What holds for all tests: none of them is late, however busy the machine is (`timeout` ends those that hang)."""
+"""What holds for all tests: fixed seeds, which are system tests, and no deadline but the `timeout` for a hang."""
 
 from __future__ import annotations
 
+import functools
+import gc
 import os
+import random
 import socket
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 from hypothesis import HealthCheck, settings
 
+from tests.support import tools
 from tests.support.process import Agent
-from tests.support.tools import required
+
+QUICK = "smoke or not system"
+"""The tests of plain `./dev test`."""
+SYSTEM_FOLDERS = tuple(
+    tools.ROOT / "tests" / name
+    for name in ("benchmarks", "clients", "cluster", "deploy", "docs", "mesh/running", "simulation", "ui")
+)
+"""All tests in these have the marker `system`, but for the files with unit tests of their tools and helpers."""
+UNIT_FILES = ("test_evidence.py", "test_static.py")
 
 # Agents answer long questions in forked children (`eventloop.child`). Where another test of the same process has used
 # gRPC's own library, that would start threads in those, too, and end them.
 os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"
 
-# What has to pass before a change lands is decided by the change and not by dice; other runs look for new examples.
+# A change decides whether tests pass, not chance. LICTOR_EXPLORE=1 looks for new examples.
+EXPLORE = bool(os.environ.get("LICTOR_EXPLORE"))
 settings.register_profile(
     "patient",
     deadline=None,
     suppress_health_check=[HealthCheck.too_slow],
-    derandomize=required(),
+    derandomize=not EXPLORE,
 )
 settings.load_profile("patient")
 
@@ -43,6 +56,14 @@ def names_that_nobody_has() -> Iterator[None]:
         yield
 
 
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    """Seed the test, and hold those of `./dev test` to what everybody has."""
+    if not EXPLORE:
+        random.seed(item.nodeid.partition("@")[0])
+    tools.is_quick = not item.get_closest_marker("system") or bool(item.get_closest_marker("smoke"))
+
+
 @pytest.fixture(scope="module")
 def imports_at_start() -> Iterator[None]:
     """Let agents import their modules when they start, as those of users do, for tests about just that time."""
@@ -51,15 +72,37 @@ def imports_at_start() -> Iterator[None]:
         yield
 
 
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Save `./dev test` the time to import files of which it would run nothing."""
+    if config.option.markexpr != QUICK or not collection_path.match("test_*.py"):
+        return None
+    text = collection_path.read_text()
+    is_system = _is_system_file(collection_path) or "\npytestmark = pytest.mark.system" in text
+    return (is_system and "mark.smoke" not in text) or None
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Keep the garbage collector away from modules and tests, which live to the end."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Keep tests that share something for their whole module, mostly an agent, together on one worker.
+    """Mark the system tests, and keep tests that share a fixture of their module, mostly an agent, on one worker.
 
     Else each worker starts an agent of its own for the module's tests that it happens to get, in an order that no two
     runs have in common. Workers begin with the modules that may take longest, so that nobody waits for one at the end:
     those that say so, then those that share something.
     """
     for item in items:
+        if item.get_closest_marker("slow") or _is_system_file(item.path):
+            item.add_marker(pytest.mark.system)
         if isinstance(item, pytest.Function) and not item.get_closest_marker("xdist_group") and _shares(item):
             item.add_marker(pytest.mark.xdist_group(item.nodeid.partition("::")[0]))
     if hasattr(config, "workerinput"):
@@ -69,11 +112,16 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         items.sort(key=lambda item: -limits[item.path])
 
 
+@functools.cache
+def _is_system_file(path: Path) -> bool:
+    return path.name not in UNIT_FILES and any(map(path.is_relative_to, SYSTEM_FOLDERS))
+
+
 def _limit(item: pytest.Item) -> float:
     """The seconds that a test may take, as far as it says so itself; less than one if it only belongs to a group."""
     if timeout := item.get_closest_marker("timeout"):
         return float(timeout.args[0])
-    return 1.0 if item.get_closest_marker("slow") else 0.5 if item.get_closest_marker("xdist_group") else 0.0
+    return 1.0 if item.get_closest_marker("system") else 0.5 if item.get_closest_marker("xdist_group") else 0.0
 
 
 def _shares(item: pytest.Function) -> bool:

@@ -10,6 +10,7 @@ import pytest
 
 from tests.support.process import Agent
 
+pytestmark = pytest.mark.system
 GUIDE = Path(__file__).parents[2] / "docs" / "acl.md"
 
 

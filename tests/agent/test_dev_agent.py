@@ -15,7 +15,7 @@ from dnslib import DNSRecord
 
 from tests.support.process import Agent, dev_agent, free_ports
 
-pytestmark = pytest.mark.usefixtures("imports_at_start")
+pytestmark = [pytest.mark.system, pytest.mark.usefixtures("imports_at_start")]
 
 
 @pytest.fixture(scope="module")

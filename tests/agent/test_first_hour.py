@@ -8,7 +8,11 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from tests.support.process import Agent, dev_agent, free_ports
+
+pytestmark = pytest.mark.system
 
 
 @contextmanager

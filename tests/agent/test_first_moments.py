@@ -11,7 +11,7 @@ import pytest
 from agent.http.early_ports import open_early
 from tests.support.process import Agent, dev_agent
 
-pytestmark = pytest.mark.usefixtures("imports_at_start")
+pytestmark = [pytest.mark.system, pytest.mark.usefixtures("imports_at_start")]
 
 
 @pytest.mark.parametrize("number", range(3))

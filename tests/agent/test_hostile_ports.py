@@ -86,7 +86,7 @@ def questions() -> list[bytes]:
     return found
 
 
-@pytest.mark.slow
+@pytest.mark.system
 @pytest.mark.timeout(max(300, PACKETS // 20))
 def test_dns(agent: Agent, before: Usage) -> None:
     chance = random.Random(SEED)
@@ -145,7 +145,7 @@ def in_a_session(request: bytes) -> bytes:
     return bytes(machine.out)
 
 
-@pytest.mark.slow
+@pytest.mark.system
 @pytest.mark.timeout(max(300, PACKETS // 20))
 def test_calls_between_servers(agent: Agent, before: Usage) -> None:
     chance = random.Random(SEED)
@@ -220,7 +220,7 @@ def packets(agent: Agent) -> list[bytes]:
     return found + [wire.with_crc(packet) for packet in found]
 
 
-@pytest.mark.slow
+@pytest.mark.system
 @pytest.mark.timeout(max(300, PACKETS // 20))
 def test_gossip(agent: Agent, before: Usage) -> None:
     chance = random.Random(SEED)

@@ -13,7 +13,7 @@ from dnslib import DNSRecord
 from tests.mesh.envoy.apps import HttpApp, TcpApp, ask, envoy_binary, greet
 from tests.support.process import Agent, free_ports
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 
 class Served:

@@ -29,6 +29,7 @@ DEFINITIONS = {
 }
 
 
+@pytest.mark.system
 def test_files_may_say_what_the_api_refuses(tmp_path: Path) -> None:
     assert _judged(tmp_path, **DEFINITIONS).errors == []
     with dev_agent(tmp_path / "agent", **DEFINITIONS) as agent:
@@ -69,6 +70,7 @@ def test_a_check_may_belong_to_a_service_that_came_by_the_api(tmp_path: Path) ->
     assert _judged(tmp_path, check={"name": "a", "service_id": "api", "ttl": "1s"}).errors == []
 
 
+@pytest.mark.system
 def test_commands_read_files_as_an_agent_does(tmp_path: Path) -> None:
     (tmp_path / "bare.json").write_text('{"name": "web", "port": 8000, "tags": ["v1"]}')
     (tmp_path / "good.json").write_text('{"service": {"name": "web", "port": 80.0, "weights": {"passing": 5}}}')

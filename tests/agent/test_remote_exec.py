@@ -98,12 +98,14 @@ class Cluster:
         return True
 
 
+@pytest.mark.system
 async def test_the_answers_of_a_node() -> None:
     cluster = Cluster({"Script": base64.b64encode(b"echo $0 | grep -c lictor\nexit 4\n").decode()})
     await RemoteExec(cluster.call, "n1", "dc1").handle(b'{"Prefix": "p", "Session": "s"}')
     assert cluster.kept == {"p/s/n1/ack": b"", "p/s/n1/out/00000": b"1\n", "p/s/n1/exit": b"4"}
 
 
+@pytest.mark.system
 async def test_a_command_whose_caller_is_gone_runs_to_its_end(tmp_path: Any) -> None:
     done = tmp_path / "done"
     cluster = Cluster({"Command": f"echo first; touch {done}"}, answers=1)
@@ -115,6 +117,7 @@ def tidy(agent: Agent) -> bool:
     return agent.request("GET", "/v1/kv/_rexec?keys")[0] == 404 and agent.json("GET", "/v1/session/list") == []
 
 
+@pytest.mark.system
 def test_a_command_runs_on_the_nodes_and_leaves_nothing_behind(agent: Agent) -> None:
     done = agent.cli("exec", "-wait=4s", "-verbose", "echo one; echo two >&2; exit 3")
     assert done.returncode == 2, done.stderr
@@ -125,6 +128,7 @@ def test_a_command_runs_on_the_nodes_and_leaves_nothing_behind(agent: Agent) -> 
     assert not [event for event in agent.json("GET", "/v1/event/list") if event["Name"] == "_rexec"]
 
 
+@pytest.mark.system
 def test_words_and_scripts(agent: Agent) -> None:
     done = agent.cli("exec", "-wait=4s", "-shell=false", "echo", "-n", "a  b", "$HOME")
     assert done.returncode == 0 and "    node1: a  b $HOME\n" in done.stdout
@@ -135,6 +139,7 @@ def test_words_and_scripts(agent: Agent) -> None:
     assert script.returncode == 0 and b"    node1: n1\n    node1: n2\n" in script.stdout
 
 
+@pytest.mark.system
 def test_only_the_nodes_that_are_meant(agent: Agent) -> None:
     done = agent.cli("exec", "-wait=500ms", "-node=^other$", "true")
     assert (done.returncode, done.stdout) == (0, "0 / 0 node(s) completed / acknowledged\n")
@@ -147,6 +152,7 @@ def test_only_the_nodes_that_are_meant(agent: Agent) -> None:
         assert refused.returncode == 1 and reason in refused.stderr
 
 
+@pytest.mark.system
 def test_an_agent_that_does_not_allow_it_runs_nothing(tmp_path: Any) -> None:
     with dev_agent(tmp_path) as closed:
         done = closed.cli("exec", "-wait=500ms", f"touch {tmp_path}/ran")

@@ -1,11 +1,8 @@
 """The benchmark of DNS measures what it says: a server and a client that answer."""
 
-import pytest
-
 from benchmarks.dns import ROWS, table
 
 
-@pytest.mark.slow
 async def test_every_row_is_measured_on_a_server_and_on_a_client() -> None:
     figures = await table(1, 400)  # Fewer take less time than the kernel's accounts of it show.
     assert len({figure.name for figure in figures}) == 2 * len(ROWS)

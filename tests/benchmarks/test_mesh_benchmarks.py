@@ -13,7 +13,6 @@ async def test_streams_are_counted() -> None:
     assert memory.value >= 0 and cost.value > 0 and cost.other
 
 
-@pytest.mark.slow
 async def test_sidecars_are_measured() -> None:
     if not find_envoy():
         lacking("needs lictor[envoy]")

@@ -3,11 +3,7 @@
 import asyncio
 from xml.etree import ElementTree
 
-import pytest
-
 from benchmarks import datacenter, growth, overhead, trouble
-
-pytestmark = pytest.mark.slow
 
 
 async def test_growth_is_measured_and_drawn() -> None:

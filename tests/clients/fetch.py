@@ -8,10 +8,12 @@ import subprocess
 import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
+from typing import Any
 
 import pytest
 
-from tests.support.tools import lacking, required
+from tests.support.sandbox import run_outside
+from tests.support.tools import lacking, only_in_system_tests, required
 
 FETCH_SECONDS = 240.0
 ATTEMPTS = 4
@@ -24,12 +26,13 @@ def fetch(command: Sequence[str | Path], folder: Path, *, may_be_refused: bool =
 
     `may_be_refused`: not every proxy of Go modules serves these, so a refusal skips even where tools are required.
     """
+    only_in_system_tests("a registry")
     deadline = time.monotonic() + FETCH_SECONDS
     attempts = ATTEMPTS if required() else 1
     while True:
         attempts -= 1
         try:
-            done = run(command, folder, environment, max(1.0, deadline - time.monotonic()))
+            done = run_outside(**_describe(command, folder, environment, max(1.0, deadline - time.monotonic())))
         except subprocess.TimeoutExpired:
             lacking(f"needs its registry: {command[0]} {command[1]} took more than {FETCH_SECONDS:.0f} s")
             raise
@@ -46,14 +49,20 @@ def run(
     command: Sequence[str | Path], folder: Path, environment: Mapping[str, str], seconds: float
 ) -> subprocess.CompletedProcess[str]:
     """Run a command in a folder, with its errors among its output. Raises subprocess.TimeoutExpired."""
-    return subprocess.run(
-        [str(word) for word in command],
-        cwd=folder,
-        env={**os.environ, **environment},
-        stdin=subprocess.DEVNULL,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        text=True,
-        timeout=seconds,
-        check=False,
-    )
+    options = _describe(command, folder, environment, seconds)
+    return subprocess.run(options.pop("command"), check=False, **options)
+
+
+def _describe(
+    command: Sequence[str | Path], folder: Path, environment: Mapping[str, str], seconds: float
+) -> dict[str, Any]:
+    return {
+        "command": [str(word) for word in command],
+        "cwd": folder,
+        "env": {**os.environ, **environment},
+        "stdin": subprocess.DEVNULL,
+        "stdout": subprocess.PIPE,
+        "stderr": subprocess.STDOUT,
+        "text": True,
+        "timeout": seconds,
+    }

@@ -15,7 +15,6 @@ PROGRAM = Path(__file__).with_name("connection_manager")
 ROOT = "00000000-0000-0000-0000-00000000aaaa"
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(1000)
 def test_it_logs_in_asks_for_a_proxy_and_logs_out(tmp_path: Path) -> None:
     binary = build(PROGRAM, ".", tmp_path / "client", may_be_refused=True)

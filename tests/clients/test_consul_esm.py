@@ -46,7 +46,6 @@ def register(agent: Agent, app: HttpApp) -> None:
     api(agent, "PUT", "/v1/catalog/register", body)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("agentless", [False, True])
 def test_hosts_without_an_agent_are_checked(tmp_path: Path, agentless: bool) -> None:
     program, app = need_installed("consul-esm"), HttpApp("shop")

@@ -54,7 +54,6 @@ def register(agent: Agent, identity: str, port: int, tags: list[str]) -> None:
     agent.json("PUT", "/v1/agent/service/register", {**body, "Meta": {"team": "green"}})
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(1000)
 def test_files_follow_what_changes(tmp_path: Path, program: Path) -> None:
     with dev_agent(tmp_path / "agent") as agent:
@@ -103,7 +102,6 @@ def test_files_follow_what_changes(tmp_path: Path, program: Path) -> None:
             stop(process)
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(1000)
 def test_many_of_them_share_one_reader(tmp_path: Path, program: Path) -> None:
     """With `deduplicate` the one that holds a lock in the key-value store reads, and the others take its results."""

@@ -6,8 +6,6 @@ import json
 import subprocess
 from pathlib import Path
 
-import pytest
-
 from tests.clients.fetch import run
 from tests.support.process import dev_agent
 from tests.support.tools import need_installed
@@ -15,7 +13,6 @@ from tests.support.tools import need_installed
 SCRIPT = 'env | sort > "$TARGET.new"; mv "$TARGET.new" "$TARGET"; exec sleep 300'
 
 
-@pytest.mark.slow
 def test_variables_follow_what_changes(tmp_path: Path) -> None:
     program = need_installed("envconsul")
     with dev_agent(tmp_path / "agent") as agent:

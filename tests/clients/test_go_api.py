@@ -14,7 +14,6 @@ PROGRAM = Path(__file__).with_name("go")
 MANAGEMENT = "10000000-0000-4000-8000-000000000001"
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(1000)
 def test_the_go_client(tmp_path: Path) -> None:
     binary = build(PROGRAM, ".", tmp_path / "client.test", tests=True)

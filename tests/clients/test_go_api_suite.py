@@ -77,7 +77,6 @@ def run_all(binary: Path, here: Path) -> tuple[dict[str, str], set[str], str]:
     return ended, again, said
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(1500)
 @pytest.mark.xdist_group("kubernetes")  # Both take much of the machine, so never at the same time.
 @pytest.mark.parametrize("package", PACKAGES)

@@ -52,7 +52,6 @@ def unknown_fields(entry: dict[str, object]) -> set[str]:
     return set()
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_every_field_is_known(tmp_path: Path) -> None:
     written = run([build(PROGRAM, "./entries", tmp_path / "entries")], tmp_path, {}, 60)

@@ -14,8 +14,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-import pytest
-
 from tests.support.process import Agent, dev_agent, free_ports
 from tests.support.tools import need_program
 
@@ -97,7 +95,6 @@ def up(control: Path, backend: str) -> set[int]:
     return {int(row["srv_port"]) for row in rows if row["srv_op_state"] == "2"}
 
 
-@pytest.mark.slow
 def test_servers_follow_the_srv_records(tmp_path: Path) -> None:
     haproxy = need_program("haproxy")
     with (

@@ -14,7 +14,6 @@ from tests.support.tools import need_program
 PROGRAM = Path(__file__).with_name("npm")
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(1000)
 def test_the_npm_client(tmp_path: Path) -> None:
     npm = need_program("npm")

@@ -203,7 +203,6 @@ def primary_by_dns(agent: Agent) -> set[int]:
         return {int(row.rdata.port) for row in dnslib.DNSRecord.parse(one.recv(4096)).rr if row.rtype == 33}
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(1000)
 def test_a_postgresql_cluster_lives_by_it(tmp_path: Path) -> None:
     need_program("patroni")

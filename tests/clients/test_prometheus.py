@@ -94,7 +94,6 @@ def register(agent: Agent, identity: str, name: str, port: int, tags: list[str],
     agent.json("PUT", "/v1/agent/service/register", body)
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(1000)
 def test_it_discovers(tmp_path: Path) -> None:
     need_program("go")
@@ -178,7 +177,6 @@ def test_it_discovers(tmp_path: Path) -> None:
         agent.stop()
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(1000)
 def test_without_a_datacenter_it_asks_the_agent_for_its_own(tmp_path: Path) -> None:
     need_program("go")
@@ -188,7 +186,6 @@ def test_without_a_datacenter_it_asks_the_agent_for_its_own(tmp_path: Path) -> N
             found.until("all", lambda targets: targets["127.0.0.1:1001"]["__meta_consul_dc"] == "east")
 
 
-@pytest.mark.slow
 def test_it_scrapes_the_agent(tmp_path: Path) -> None:
     program = need_program("prometheus")
     telemetry = {"prometheus_retention_time": "1h", "disable_hostname": True}

@@ -17,7 +17,7 @@ import pytest
 from tests.clients.fetch import fetch, run
 from tests.support import process
 from tests.support.archives import extract
-from tests.support.tools import need_program, need_root
+from tests.support.tools import need_namespaces, need_program
 
 VERSION = "1.8.0"
 HASHES = (
@@ -41,12 +41,10 @@ def unpack_suite(folder: Path) -> Path:
     return root
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(1000)
 def test_its_own_suite_passes(tmp_path: Path) -> None:
-    need_root()
+    need_namespaces()
     unshare = need_program("unshare")
-    need_program("ip")
     root = unpack_suite(tmp_path)
     options = ["-q", "-c", "/dev/null", "--rootdir", ".", "-p", "no:cacheprovider", "-o", "asyncio_mode=auto", "-rfEX"]
     left_out = [f"--ignore={path}" for path in ACLS_ONLY]

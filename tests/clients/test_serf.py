@@ -14,7 +14,6 @@ PROGRAM = Path(__file__).with_name("serf")
 KEY = "pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s="
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(1000)
 def test_a_real_serf_in_our_pool(tmp_path: Path) -> None:
     binary = build(PROGRAM, ".", tmp_path / "serf.test", tests=True)

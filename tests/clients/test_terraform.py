@@ -18,7 +18,6 @@ PROGRAM = Path(__file__).with_name("terraform")
 MANAGEMENT = "10000000-0000-4000-8000-000000000001"
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_what_is_described_is_built_once(tmp_path: Path) -> None:
     provider = need_installed("terraform-provider-consul")

@@ -9,8 +9,6 @@ import urllib.request
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
-import pytest
-
 from tests.support.process import dev_agent, free_ports
 from tests.support.tools import need_program
 
@@ -28,7 +26,6 @@ class Backend(BaseHTTPRequestHandler):
         """Log nothing."""
 
 
-@pytest.mark.slow
 def test_requests_follow_the_catalog(tmp_path: Path) -> None:
     program = need_program("traefik")
     (port,) = free_ports(1)

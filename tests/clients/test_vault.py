@@ -8,8 +8,6 @@ import urllib.request
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 from tests.support.process import dev_agent, free_ports
 from tests.support.tools import need_program
 
@@ -22,7 +20,6 @@ def call(port: int, method: str, path: str, body: Any = None, token: str = "") -
         return json.loads(response.read() or b"null")
 
 
-@pytest.mark.slow
 def test_secrets_outlive_a_vault(tmp_path: Path) -> None:
     program = need_program("vault")
     port, cluster = free_ports(2)

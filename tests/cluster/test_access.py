@@ -13,7 +13,6 @@ import pytest
 from tests.support.cluster import three_servers
 from tests.support.process import Agent
 
-pytestmark = pytest.mark.slow
 ROOT = "10000000-0000-4000-8000-000000000001"
 ACL = {"enabled": True, "default_policy": "deny", "tokens": {"initial_management": ROOT, "agent": ROOT}}
 

@@ -14,7 +14,6 @@ import pytest
 
 from tests.support.process import Agent, free_ports
 
-pytestmark = pytest.mark.slow
 ROOT = "10000000-0000-4000-8000-000000000001"
 RECOVERY = "20000000-0000-4000-8000-000000000002"
 UNKNOWN = "deadbeef-0000-4000-8000-000000000001"

@@ -70,9 +70,6 @@ def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Three]:
                 agent.stop(signal.SIGKILL)
 
 
-pytestmark = pytest.mark.slow
-
-
 def test_tokens_are_copied_and_hold_here_by_themselves(three: Three) -> None:
     here = three.copying
     here.until(lambda: len(here.json("GET", f"/v1/acl/tokens?token={ROOT}")) == 3)

@@ -94,7 +94,6 @@ def pair(tmp_path: Path) -> Iterator[Pair]:
                 agent.stop(signal.SIGKILL)
 
 
-@pytest.mark.slow
 def test_a_token_is_all_that_a_new_node_needs(pair: Pair) -> None:
     known = {one["AccessorID"] for one in pair.tokens()}
     pair.introduce(sign(usual(aud="consul", host="another")))

@@ -126,7 +126,6 @@ def _as_files(pair: Pair, certificate: str, key: str) -> dict[str, str]:
     return {"ca_file": pair.authority.ca, **{name: str(path) for name, path in paths.items()}}
 
 
-@pytest.mark.slow
 def test_a_client_works_with_the_certificate_that_it_was_given(pair: Pair) -> None:
     assert pair.client.request("PUT", "/v1/kv/a", b"1") == (200, b"true")
     assert pair.server.request("GET", "/v1/kv/a?raw") == (200, b"1")
@@ -138,7 +137,6 @@ def test_a_client_works_with_the_certificate_that_it_was_given(pair: Pair) -> No
     assert pair.client.cli("snapshot", "save", str(archive)).returncode == 0
 
 
-@pytest.mark.slow
 def test_it_gets_another_when_the_authority_has_another_root(pair: Pair) -> None:
     before = shown(pair)["serialNumber"]
     key = certificates.key_pem(certificates.generate_key())
@@ -152,7 +150,6 @@ def test_it_gets_another_when_the_authority_has_another_root(pair: Pair) -> None
     pair.client.until(lambda: pair.client.request("PUT", "/v1/kv/c", b"1") == (200, b"true"), 60)
 
 
-@pytest.mark.slow
 async def test_strangers_can_ask_for_a_certificate_and_for_nothing_else(pair: Pair) -> None:
     dialer, context = Dialer(), pair.first_context()
     with pytest.raises(RpcError, match="can't find method Status"):
@@ -172,7 +169,6 @@ async def test_strangers_can_ask_for_a_certificate_and_for_nothing_else(pair: Pa
         await Pool(Dialer("", Security(TlsRules(dial=context)))).call(pair.address, "Status.Ping", Empty())
 
 
-@pytest.mark.slow
 async def test_a_service_of_the_mesh_is_no_agent(pair: Pair) -> None:
     pair.server.json("PUT", "/v1/agent/service/register", {"Name": "web", "Port": 1})
     leaf = pair.server.json("GET", "/v1/agent/connect/ca/leaf/web")
@@ -197,7 +193,6 @@ async def _is_kept_from_raft(pair: Pair, dialer: Dialer) -> None:
     pair.server.until(lambda: pair.server.log.read_text().count(refusal) > before)
 
 
-@pytest.mark.slow
 async def test_a_client_agents_certificate_is_never_a_servers(pair: Pair) -> None:
     """Whoever speaks Raft decides everything, so no certificate that a client agent can get may be enough for it."""
     key = certificates.generate_key()
@@ -219,7 +214,6 @@ async def test_a_client_agents_certificate_is_never_a_servers(pair: Pair) -> Non
     await _is_kept_from_raft(pair, dialer)
 
 
-@pytest.mark.slow
 async def test_not_even_the_meshs_own_key_makes_a_server(pair: Pair) -> None:
     """`operator = "write"` may give the mesh another key, and with that any certificate can be signed."""
     mesh_key = certificates.generate_key()
@@ -247,7 +241,6 @@ async def test_not_even_the_meshs_own_key_makes_a_server(pair: Pair) -> None:
     await _is_kept_from_raft(pair, dialer)
 
 
-@pytest.mark.slow
 def test_settings_that_contradict_each_other_are_named(tmp_path: Path) -> None:
     for number, (settings, problem) in enumerate(
         (

@@ -4,12 +4,9 @@ import signal
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 from tests.support.process import Agent, free_ports
 
 
-@pytest.mark.slow
 def test_newcomers_wait_dead_servers_go_and_leadership_moves(tmp_path: Path) -> None:
     hosts = [f"127.0.41.{number}" for number in (1, 2, 3, 4)]
     lan, server_port = free_ports(2)

@@ -64,9 +64,6 @@ def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
                 agent.stop(9)
 
 
-pytestmark = pytest.mark.slow
-
-
 def test_servers_of_all_datacenters_see_each_other(pair: Pair) -> None:
     """`three` was never told of dc1, nor dc1 of it: its neighbour brought it in."""
     for agent in (pair.server, pair.far, pair.farther):

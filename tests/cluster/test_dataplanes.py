@@ -15,7 +15,6 @@ from tests.conformance.dataplane.replay import load
 from tests.support.cluster import start_all
 from tests.support.process import Agent, free_ports
 
-pytestmark = pytest.mark.slow
 ROOT = "00000000-0000-0000-0000-00000000aaaa"
 ACL = {"enabled": True, "default_policy": "deny", "tokens": {"initial_management": ROOT, "agent": ROOT}}
 DATAPLANE = "hashicorp.consul.dataplane.DataplaneService/"

@@ -3,12 +3,9 @@
 import signal
 from pathlib import Path
 
-import pytest
-
 from tests.cluster.test_zones_and_upgrades import Fleet
 
 
-@pytest.mark.slow
 def test_the_dead_leave_by_themselves(tmp_path: Path) -> None:
     fleet = Fleet(tmp_path, 143)
     try:

@@ -8,7 +8,6 @@ import pytest
 from tests.support.process import free_ports
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(300)
 @pytest.mark.xdist_group("demo")
 def test_the_tour_ends_well() -> None:

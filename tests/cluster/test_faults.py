@@ -7,7 +7,7 @@ with a restore. The order of faults, their victims and their times come from a s
     LICTOR_FAULT_MINUTES=60 .venv/bin/python -m pytest -s tests/cluster/test_faults.py
 
 is the long run, in clusters of five and of three servers that begin with the last release and are upgraded under load.
-LICTOR_FAULT_SEED repeats a run's choices (not its timing); LICTOR_FAULT_KINDS=pause,kill restricts the faults.
+LICTOR_FAULT_SEED gives other choices; LICTOR_FAULT_KINDS=pause,kill restricts the faults.
 """
 
 import base64
@@ -31,12 +31,11 @@ from tests.support.linearizable import check_keys
 from tests.support.load import Clients, Record, missing
 from tests.support.netns import Network, SmallDisk
 from tests.support.servers import PORTS, Cluster, ServerInNamespace
-from tests.support.tools import required
 from tests.upgrade.releases import RELEASES, checkout, program
 
 MINUTES = float(os.environ.get("LICTOR_FAULT_MINUTES", "0"))
 CLUSTERS = math.ceil(MINUTES / 15) or 1
-SEED = int(os.environ.get("LICTOR_FAULT_SEED", "0")) or (1 if required() else random.randrange(1, 1 << 32))
+SEED = int(os.environ.get("LICTOR_FAULT_SEED", "1"))
 """Where it is decided that a change lands, the faults are the same as for the change before."""
 DISK_BYTES = 12 << 20
 """Less than the log reserves ahead, so that a full disk shows at the next write."""
@@ -153,7 +152,6 @@ class Run:
         )
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(1800 + MINUTES / CLUSTERS * 60)
 @pytest.mark.parametrize("number", range(CLUSTERS))
 def test_clients_get_no_wrong_answer_under_faults(

@@ -23,7 +23,7 @@ from tests.support.persistent_clients import CLIENTS, PersistentClients, under_l
 from tests.support.servers import Cluster, ServerInNamespace
 from tests.support.tools import need_consul
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 MANAGEMENT = "11111111-2222-3333-4444-555555555555"
 SETTINGS: dict[str, Any] = {
     "autopilot": {"server_stabilization_time": "1s"},

@@ -10,8 +10,6 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 from tests.support.process import Agent, free_ports
 
 OLD, NEW = "pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s=", "c29tZSBrZXkgdGhhdCBpcyAzMiBieXRlcyBsb25nISE="
@@ -150,7 +148,6 @@ def keys(agent: Agent) -> dict[str, tuple[dict[str, int], dict[str, int], int]]:
     }
 
 
-@pytest.mark.slow
 def test_keys_rotate_while_clients_write_and_survive_restarts(tmp_path: Path) -> None:
     with running(Cluster(tmp_path, 51, encrypt=OLD)) as cluster, Writer(cluster) as writer:
         first, second, third, client = cluster.agents
@@ -191,7 +188,6 @@ def test_keys_rotate_while_clients_write_and_survive_restarts(tmp_path: Path) ->
             assert NEW not in agent.log.read_text() and OLD not in agent.log.read_text()
 
 
-@pytest.mark.slow
 def test_strangers_cannot_join_and_learn_why(tmp_path: Path) -> None:
     with running(Cluster(tmp_path, 52, encrypt=OLD)) as cluster:
         first = cluster.agents[0]
@@ -219,7 +215,6 @@ def test_strangers_cannot_join_and_learn_why(tmp_path: Path) -> None:
         assert {one["Name"] for one in first.json("GET", "/v1/agent/members")} == {"n1", "n2", "n3", "n4"}
 
 
-@pytest.mark.slow
 def test_encryption_is_switched_on_in_a_running_cluster(tmp_path: Path) -> None:
     """Three rounds of restarts, as Consul's documentation says; before, between and after them clients write."""
     rounds: tuple[dict[str, Any], ...] = (

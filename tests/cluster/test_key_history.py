@@ -5,8 +5,6 @@ import re
 import signal
 from pathlib import Path
 
-import pytest
-
 from tests.support.cluster import three_servers
 from tests.support.process import Agent
 
@@ -20,7 +18,6 @@ def run(agent: Agent, command: str, code: int = 0) -> str:
     return done.stderr if code else done.stdout
 
 
-@pytest.mark.slow
 def test_history_and_times_to_live_outlast_a_leader(tmp_path: Path) -> None:
     with three_servers(tmp_path, 142, acl=ACL) as servers:
         leader = next(server for server in servers if server.host in server.json("GET", "/v1/status/leader"))

@@ -19,7 +19,7 @@ def votes(agent: Agent) -> bool:
     return any(row["ID"] == own and row["Voter"] for row in rows)
 
 
-@pytest.mark.slow
+@pytest.mark.smoke
 def test_kill_9_of_each_server_in_turn_loses_no_acknowledged_write(tmp_path: Path) -> None:
     hosts = ["127.0.40.1", "127.0.40.2", "127.0.40.3"]
     lan, server_port = free_ports(2)

@@ -6,13 +6,10 @@ import signal
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 from tests.cluster.test_access import ACL, ROOT, good
 from tests.support.cluster import three_servers
 from tests.support.process import Agent
 
-pytestmark = pytest.mark.slow
 RULES = 'key_prefix "" { policy = "write" } session_prefix "" { policy = "write" } node_prefix "" { policy = "read" }'
 
 

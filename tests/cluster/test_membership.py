@@ -10,7 +10,6 @@ import pytest
 
 from tests.support.process import Agent, free_ports
 
-pytestmark = pytest.mark.slow
 QUICK = {"gossip_interval": "50ms", "probe_interval": "500ms", "probe_timeout": "400ms", "suspicion_mult": 4}
 ALIVE, LEFT, FAILED = 1, 3, 4
 

@@ -120,7 +120,6 @@ def three_consuls(folder: Path) -> Iterator[list[Machine]]:
                 one.run("systemctl stop consul", check=False)
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_the_guide(tmp_path: Path) -> None:
     look, save, peers, replace, inspect, take_over, by_snapshot, back, stop_all, start_consul, restore = BLOCKS

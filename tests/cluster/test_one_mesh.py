@@ -5,11 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 from tests.support.process import Agent, free_ports
-
-pytestmark = pytest.mark.slow
 
 DEFAULTS = {"Kind": "service-defaults", "Name": "web", "Protocol": "http"}
 

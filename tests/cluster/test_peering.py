@@ -21,9 +21,7 @@ import pytest
 from tests.support.mesh import Mesh, Service, ask, until
 from tests.support.netns import ports_of_its_own
 from tests.support.process import Agent, free_ports
-from tests.support.tools import lacking, need_program
-
-pytestmark = pytest.mark.slow
+from tests.support.tools import need_program, need_root
 
 
 class Cluster(Agent):
@@ -77,10 +75,9 @@ def connect(east: Cluster, west: Cluster) -> str:
 
 
 @pytest.fixture(scope="module")
-def clusters(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Cluster, Cluster, bool]]:
-    """Two clusters, and whether what their host redirects is nobody else's."""
+def clusters(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Cluster, Cluster]]:
     folder = tmp_path_factory.mktemp("clusters")
-    with ports_of_its_own() as alone:
+    with ports_of_its_own():
         east, west = Cluster(folder, "east", 1), Cluster(folder, "west", 2)
         try:
             for one in (east, west):
@@ -88,7 +85,7 @@ def clusters(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Cluster
             for one in (east, west):
                 one.ready()
                 one.until(lambda one=one: one.json("GET", "/v1/connect/ca/roots")["Roots"])
-            yield east, west, alone
+            yield east, west
         finally:
             for one in (east, west):
                 if one.process is not None:
@@ -96,9 +93,9 @@ def clusters(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Cluster
 
 
 @pytest.fixture
-def pair(clusters: tuple[Cluster, Cluster, bool]) -> Iterator[tuple[Cluster, Cluster]]:
+def pair(clusters: tuple[Cluster, Cluster]) -> Iterator[tuple[Cluster, Cluster]]:
     """The clusters as they were: without services, exports and peers."""
-    east, west, _ = clusters
+    east, west = clusters
     yield east, west
     for one, other in ((east, "west"), (west, "east")):
         one.request("DELETE", f"/v1/peering/{other}")
@@ -192,10 +189,9 @@ def passed_on(mesh: Mesh, service: str) -> int:
 
 
 def test_services_of_a_peer_are_reached_by_name_and_through_a_gateway_of_ours(
-    clusters: tuple[Cluster, Cluster, bool], pair: tuple[Cluster, Cluster], tmp_path: Path
+    pair: tuple[Cluster, Cluster], tmp_path: Path
 ) -> None:
-    if not clusters[2]:
-        lacking("needs root for a network of its own")
+    need_root()
     need_program("nft")
     for words in ("address replace 10.9.9.1/32 dev lo", "route replace 240.0.0.0/4 dev lo src 10.9.9.1"):
         subprocess.run(["ip", *words.split()], check=True, timeout=30)  # Hosts have a way to everywhere.

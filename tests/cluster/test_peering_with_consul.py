@@ -13,9 +13,6 @@ import pytest
 from tests.support.process import Agent, free_ports
 from tests.support.tools import need_consul
 
-pytestmark = pytest.mark.slow
-
-
 PORTS = [{"Name": "http", "Port": 80, "Default": True}, {"Name": "metrics", "Port": 9090}]
 """Consul 1.16 knows no named ports."""
 MANY = [f"s{number}" for number in range(60)]

@@ -6,13 +6,10 @@ import shutil
 import signal
 from pathlib import Path
 
-import pytest
-
 from tests.support.cluster import three_servers
 from tests.support.process import Agent
 
 
-@pytest.mark.slow
 def test_a_survivor_goes_on_alone_and_others_join_it(tmp_path: Path) -> None:
     with three_servers(tmp_path, 45, autopilot={"server_stabilization_time": "1s"}) as (survivor, lost, other):
         data = survivor.folder / "data"

@@ -25,7 +25,6 @@ def cluster_under_load(folder: Path) -> Iterator[tuple[Cluster, PersistentClient
             yield cluster, clients
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(500)
 def test_a_rolling_restart_costs_a_pause_at_most(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     with cluster_under_load(tmp_path) as (cluster, clients):
@@ -47,7 +46,6 @@ def test_a_rolling_restart_costs_a_pause_at_most(tmp_path: Path, capsys: pytest.
         print(f"\nrolling restart of 3 servers: {clients.summary()}")
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_a_rolling_replacement_costs_a_pause_at_most(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     with cluster_under_load(tmp_path) as (cluster, clients):

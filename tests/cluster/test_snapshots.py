@@ -5,8 +5,6 @@ import signal
 import threading
 from pathlib import Path
 
-import pytest
-
 from tests.support.process import Agent, free_ports
 
 LARGE = {f"large/{number}": bytes([97 + number]) * 400_000 for number in range(15)}
@@ -41,7 +39,6 @@ def followers_first(agents: list[Agent]) -> list[Agent]:
     return sorted(agents, key=lambda agent: agent.host == leader)
 
 
-@pytest.mark.slow
 def test_a_cluster_goes_back_to_an_archive_on_all_servers(tmp_path: Path) -> None:
     agents = start_servers(tmp_path, [f"127.0.41.{number}" for number in (1, 2, 3)])
     try:
@@ -107,7 +104,6 @@ def test_a_cluster_goes_back_to_an_archive_on_all_servers(tmp_path: Path) -> Non
             agent.stop(signal.SIGKILL)
 
 
-@pytest.mark.slow
 def test_a_server_that_was_away_gets_the_restored_state(tmp_path: Path) -> None:
     agents = start_servers(tmp_path, [f"127.0.42.{number}" for number in (1, 2, 3)])
     try:

@@ -8,8 +8,6 @@ import socket
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 from mesh.agent_ca import CertificateSpec
 from tests.support.certificates import Authority
 from tests.support.process import Agent, free_ports
@@ -94,7 +92,6 @@ class TlsCluster:
 OPEN_STREAM = b"\x04" + bytes((0, 1, 0, 1, 0, 0, 0, 1, 0, 0, 0, 0))
 
 
-@pytest.mark.slow
 def test_a_cluster_turns_tls_on_step_by_step_and_keeps_strangers_out(tmp_path: Path) -> None:
     cluster = TlsCluster(tmp_path)
     try:

@@ -16,8 +16,6 @@ from tests.support.mesh import ask
 from tests.support.netns import Network
 from tests.support.tools import need_consul
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture
 def federation(tmp_path: Path) -> Iterator[Federation]:

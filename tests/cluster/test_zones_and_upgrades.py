@@ -12,8 +12,6 @@ from agent.config.version import VERSION
 from tests.support.process import Agent, free_ports
 from tests.upgrade.load import Load
 
-pytestmark = pytest.mark.slow
-
 
 class Fleet:
     """Agents of one datacenter, each with an address of its own."""

@@ -26,7 +26,7 @@ _WORSE = re.compile(r"^(\S+): \d+ steps pass, \d+ did$", re.MULTILINE)
 FAMILIES = sorted({name.split("/")[0] for name in SCENARIOS})
 
 
-@pytest.mark.slow
+@pytest.mark.system
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("family", FAMILIES)
 def test_family_is_no_worse_than_its_baseline(family: str, tmp_path: Path) -> None:

@@ -8,8 +8,11 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.support.tools import ROOT
 
+pytestmark = pytest.mark.system
 DRAFT = """
 about: a key, a command and a name
 steps:

@@ -15,7 +15,7 @@ import pytest
 
 from tests.support.process import Agent, free_ports
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 ROOT = "10000000-0000-4000-8000-000000000001"
 DB = "30000000-0000-4000-8000-000000000003"
 WEB = "40000000-0000-4000-8000-000000000004"

@@ -13,7 +13,7 @@ from tests.support.netns import Network
 from tests.support.servers import PORTS, ServerInNamespace
 from tests.support.tools import lacking
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 
 @pytest.fixture(scope="module")

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from deploy.wheel import build
+from tests.support.sandbox import run_outside
 from tests.support.tools import ROOT, lacking
 
 RELEASE = Path(os.environ["LICTOR_RELEASE"]) if os.environ.get("LICTOR_RELEASE") else None
@@ -46,7 +47,7 @@ def installed(built: tuple[Path, Path], tmp_path_factory: pytest.TempPathFactory
         subprocess.run([environment / "bin/envoy", "--version"], check=True)
         return environment
     locked = ["--no-compile", "--requirement", str(ROOT / "requirements.lock")]
-    done = subprocess.run([*pip, *locked], capture_output=True, text=True, check=False)
+    done = run_outside([*pip, *locked], capture_output=True, text=True)
     if done.returncode:
         lacking(f"needs a package registry: {done.stderr[-300:]}")
     # Nothing may be missing from the list of dependencies: pip would fetch it, and the index is switched off.

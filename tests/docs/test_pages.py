@@ -12,7 +12,7 @@ from typing import NamedTuple
 import pytest
 
 from tests.support.terminal import Terminal, code_blocks, type_until_seen
-from tests.support.tools import ROOT, need_program, need_root
+from tests.support.tools import ROOT, need_namespaces, need_program
 
 _AGENT = "lictor agent -dev\n"
 
@@ -119,7 +119,7 @@ def _start_agent(terminal: Terminal) -> None:
 
 @pytest.mark.parametrize("pages", READERS, ids=lambda pages: pages[-1].name)
 def test_pages_can_be_typed(pages: Sequence[Page], tmp_path: Path) -> None:
-    need_root()
+    need_namespaces()
     for program in ("dig", "curl", "openssl"):
         need_program(program)
     if any("connect envoy" in (ROOT / page.name).read_text() for page in pages):
@@ -135,7 +135,7 @@ def test_pages_can_be_typed(pages: Sequence[Page], tmp_path: Path) -> None:
 
 
 def test_agents_and_commands_use_the_certificates_of_the_tls_page(tmp_path: Path) -> None:
-    need_root()
+    need_namespaces()
     create, _, use = code_blocks("docs/tls.md", "sh")
     settings = code_blocks("docs/tls.md", "hcl")[0]
     (tmp_path / "agent.hcl").write_text(settings.replace("/etc/lictor/", ""))
@@ -156,7 +156,7 @@ def test_agents_and_commands_use_the_certificates_of_the_tls_page(tmp_path: Path
     ],
 )
 def test_programs_resolve_names_through_a_forwarder(word: str, command: str, tmp_path: Path) -> None:
-    need_root()
+    need_namespaces()
     need_program("dig")
     need_program(command.split()[0])
     (settings,) = (block for block in code_blocks("docs/installing.md", "") if word in block)

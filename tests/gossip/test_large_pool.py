@@ -31,6 +31,7 @@ def leave(core: Core, number: int) -> None:
     core.table.on_dead({"Node": f"n{number}", "From": f"n{number}", "Incarnation": 1})
 
 
+@pytest.mark.system
 def test_a_pool_whose_members_are_replaced_and_whose_servers_die() -> None:
     figures = play(150, 60, churn=0.002)
     assert figures["replaced"] >= 18

@@ -28,7 +28,7 @@ from tests.support.process import Agent
 from tests.support.servers import PORTS, ServerInNamespace
 from tests.support.tools import lacking
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 ROOT = "6f1f9a0c-52f4-4f0c-9d2f-0a4a1d2c3b4e"
 KEY = ec.generate_private_key(ec.SECP256R1())

@@ -18,7 +18,7 @@ import pytest
 
 from tests.support.netns import ports_of_its_own
 from tests.support.preloaded import preloaded_command
-from tests.support.tools import ROOT, lacking
+from tests.support.tools import ROOT, is_root, lacking
 
 BASELINE = Path(__file__).with_name("baseline.json")
 SCENARIOS: list[str] = sorted(json.loads(BASELINE.read_text()))
@@ -39,7 +39,7 @@ def programs(tmp_path: Path) -> str:
 
 
 def may_redirect() -> bool:
-    return os.geteuid() == 0 and all(map(shutil.which, ("nft", "ip", "unshare")))
+    return is_root() and all(map(shutil.which, ("nft", "ip", "unshare")))
 
 
 def play(programs: str, names: list[str]) -> tuple[list[str], str]:
@@ -58,7 +58,7 @@ def play(programs: str, names: list[str]) -> tuple[list[str], str]:
     return _WORSE.findall(played.stdout), played.stdout[-6000:]
 
 
-@pytest.mark.slow
+@pytest.mark.system
 @pytest.mark.timeout(3500)
 @pytest.mark.parametrize("part", range(PARTS))
 def test_no_mesh_is_worse_than_its_baseline(part: int, programs: str) -> None:

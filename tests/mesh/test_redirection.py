@@ -37,6 +37,7 @@ def answers(address: str, port: int, listening: dict[int, socket.socket]) -> int
     return 0
 
 
+@pytest.mark.system
 def test_only_what_shall_be_is_redirected(island: Island) -> None:
     nft = need_program("nft")
 
@@ -63,6 +64,7 @@ def test_only_what_shall_be_is_redirected(island: Island) -> None:
             server.close()
 
 
+@pytest.mark.system
 def test_ipv6_goes_the_same_way(island: Island) -> None:
     nft = need_program("nft")
     with island.inside():
@@ -90,6 +92,7 @@ CONSULS = """
 
 
 @pytest.mark.parametrize("kind", ["nft", "legacy"])
+@pytest.mark.system
 def test_rules_of_consul_are_replaced_however_the_command_ends(island: Island, kind: str) -> None:
     iptables = need_program(f"iptables-{kind}")
     command = [sys.executable, "-m", "agent.cli.main", "connect", "redirect-traffic"]

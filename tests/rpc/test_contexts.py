@@ -194,7 +194,7 @@ def test_nobody_else_makes_contexts() -> None:
         f"{path.relative_to(ROOT)}:{node.lineno}"
         for folder in PACKAGES
         for path in (ROOT / folder).rglob("*.py")
-        if path != ROOT / "rpc" / "contexts.py"
+        if path != ROOT / "rpc" / "contexts.py" and any(maker in path.read_text() for maker in makers)
         for node in ast.walk(ast.parse(path.read_text()))
         if isinstance(node, ast.Call)
         and (getattr(node.func, "attr", "") in makers or getattr(node.func, "id", "") in makers)

@@ -51,6 +51,7 @@ async def get(caller: Server | Client, key: str, **options: bool) -> bytes | Non
     return reply.entries[0].value if reply.entries else None
 
 
+@pytest.mark.system
 async def test_a_cluster_elects_replicates_and_outlives_its_leader(tmp_path: Path) -> None:
     servers = [Server(config(number, tmp_path)) for number in range(3)]
     for server in servers:
@@ -105,6 +106,7 @@ async def test_a_cluster_elects_replicates_and_outlives_its_leader(tmp_path: Pat
     await again.stop()
 
 
+@pytest.mark.system
 async def test_a_call_that_arrives_while_the_disk_is_read_is_held(tmp_path: Path) -> None:
     """Found under faults: a server that was started again answered its first calls with an internal error."""
     server = Server(replace(config(0, tmp_path), bootstrap_expect=0, bootstrap=True))
@@ -167,6 +169,7 @@ async def test_a_server_that_crossed_another_out_in_vain_still_listens_to_it(
             await server.stop()
 
 
+@pytest.mark.system
 async def test_no_write_fails_while_leadership_is_handed_over(tmp_path: Path) -> None:
     servers = [Server(config(number, tmp_path)) for number in range(3)]
     written: list[str] = []

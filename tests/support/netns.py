@@ -12,14 +12,13 @@ still reaches a server that the other servers do not:
 An `Island` is a namespace alone, without bridge and hosts.
 
 Names carry the process's number, so that runs do not meet; what a killed run left behind is removed by the next one.
-Needs root, iproute2 and nftables; `network` skips a test where they are missing.
+Needs namespaces (root, or `sandbox.py`), iproute2 and nftables; a test is skipped where they are missing.
 """
 
 from __future__ import annotations
 
 import contextlib
 import ctypes
-import functools
 import itertools
 import os
 import shutil
@@ -32,7 +31,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Final
 
-from tests.support.tools import lacking, need_program, need_root
+from tests.support.tools import lacking, need_namespaces, need_program
 
 PREFIX: Final = "lictor"
 SUBNET: Final = "10.213.7"
@@ -74,8 +73,7 @@ class Island:
     """A namespace with nothing but a loopback, for what must not reach anything else; a context manager."""
 
     def __enter__(self) -> Island:
-        need_root()
-        need_program("ip")
+        need_namespaces()
         own = f"/proc/self/task/{threading.get_native_id()}/ns/net"
         before = os.open(own, os.O_RDONLY | os.O_CLOEXEC)
         try:
@@ -102,26 +100,11 @@ class Island:
             yield
 
 
-@functools.cache
-def _may_make() -> bool:
-    """Whether this process may make namespaces."""
-    if os.geteuid() != 0 or not all(map(shutil.which, ("ip", "unshare"))):
-        return False
-    return subprocess.run(["unshare", "--net", "true"], capture_output=True, check=False).returncode == 0
-
-
 @contextlib.contextmanager
-def ports_of_its_own() -> Iterator[bool]:
-    """Let the calling thread be where nobody else's ports are, if this machine allows that; else where it is. Yields
-    whether it does.
-
-    For programs that look for free ports themselves: what is free when they look may be another's when they use it.
-    """
-    if not _may_make():
-        yield False
-        return
+def ports_of_its_own() -> Iterator[None]:
+    """Move the calling thread to where all ports are free, for programs that have fixed ports or choose their own."""
     with Island() as island, island.inside():
-        yield True
+        yield
 
 
 class Host:
@@ -229,8 +212,7 @@ class Network:
     """A bridge with hosts around it; a context manager that removes all of it."""
 
     def __init__(self) -> None:
-        need_root()
-        need_program("ip")
+        need_namespaces()
         self.nft = need_program("nft")
         sweep()
         self.token = f"{PREFIX}-{os.getpid()}-{next(_numbers)}"
@@ -294,7 +276,7 @@ class SmallDisk:
     """A file system of its own with little space, which can be filled and freed again."""
 
     def __init__(self, folder: Path, size: int) -> None:
-        need_root()
+        need_namespaces()
         folder.mkdir(parents=True, exist_ok=True)
         self.folder = folder
         self._size = size

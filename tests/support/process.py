@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import fcntl
+import functools
 import http.client
 import json
 import os
-import random
+import secrets
 import signal
 import socket
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -19,26 +22,38 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from tests.support.preloaded import Process
 
-_PORTS = (*range(12_000, 21_000), *range(22_000, 32_000))
+_PORTS = (*range(12_000, 19_000), *range(22_000, 27_000), *range(27_100, 30_000))
+"""Below the ports of outgoing connections and Kubernetes' node ports, and apart from the defaults of proxies."""
 _given: set[int] = set()
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports of 127.0.0.1 that nobody uses now, for TCP or UDP, and that no other test was given.
+    """Return ports of 127.0.0.1 that are free for TCP and UDP, and that no other test gets, in this run or another.
 
-    They lie below those that the system gives to outgoing connections, none of them is one that an agent gives to a
-    proxy by itself (from 21000 on), and each worker of a parallel run has a part of its own: a port must still be free
-    when the process that it is for starts, also after a restart.
+    So a port is still free when the process that it is for starts, even after a restart.
     """
-    workers = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
-    worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw")) % workers
     found: list[int] = []
     while len(found) < count:
-        port = random.choice(_PORTS[worker::workers])
-        if port not in _given and _is_free(port):
+        port = secrets.choice(_PORTS)
+        if port not in _given and _reserve(port) and _is_free(port):
             _given.add(port)
             found.append(port)
     return found
+
+
+def _reserve(port: int) -> bool:
+    """Lock the port's byte of a shared file until this process ends; returns False if another process has."""
+    try:
+        fcntl.lockf(_open_reservations(), fcntl.LOCK_EX | fcntl.LOCK_NB, 1, port)
+    except (BlockingIOError, PermissionError):
+        return False
+    return True
+
+
+@functools.cache
+def _open_reservations() -> int:
+    path = Path(tempfile.gettempdir(), f"lictor-ports-{os.environ.get('LOGNAME', '')}{os.getuid()}")
+    return os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
 
 
 def _is_free(port: int) -> bool:

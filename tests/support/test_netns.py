@@ -12,7 +12,7 @@ import pytest
 
 from tests.support.netns import Host, Network, SmallDisk
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 
 @pytest.fixture

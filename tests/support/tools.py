@@ -2,15 +2,21 @@
 
 from __future__ import annotations
 
+import functools
 import os
 import shutil
+import subprocess
 from pathlib import Path
 
 import pytest
 
+from tests.support.sandbox import is_sandboxed
+
 ROOT = Path(__file__).resolve().parents[2]
 VECTORS = ROOT / "tests" / "vectors"
 """What tests of several parts read: recorded bytes and snapshots of a real Consul."""
+is_quick = False
+"""Whether the running test belongs to plain `./dev test`; `conftest.py` sets it."""
 
 
 def required() -> bool:
@@ -45,10 +51,37 @@ def need_installed(name: str) -> str:
     return found
 
 
+def only_in_system_tests(what: str) -> None:
+    """Fail a test of plain `./dev test` for everybody, not only for those who lack something."""
+    if is_quick:
+        pytest.fail(f"a test that needs {what} must have the marker `system`, and not `smoke`")
+
+
+def is_root() -> bool:
+    """Whether this process is the machine's root, and so can act as other users."""
+    return os.geteuid() == 0 and not is_sandboxed()
+
+
 def need_root() -> None:
-    """Skip unless this process is root (network namespaces need it)."""
-    if os.geteuid() != 0:
-        lacking("needs root for network namespaces")
+    """Skip unless this process can act as other users."""
+    only_in_system_tests("root")
+    if not is_root():
+        lacking("needs root, to run programs as other users")
+
+
+@functools.cache
+def _has_namespaces() -> bool:
+    """Whether this process may make namespaces, as root or in the sandbox of `./dev test --system`."""
+    if os.geteuid() != 0 or not all(map(shutil.which, ("ip", "unshare"))):
+        return False
+    return subprocess.run(["unshare", "--net", "true"], capture_output=True, check=False).returncode == 0
+
+
+def need_namespaces() -> None:
+    """Skip unless this process may make namespaces."""
+    only_in_system_tests("namespaces")
+    if not _has_namespaces():
+        lacking("needs iproute2 and network namespaces: use ./dev test --system, as root or with user namespaces")
 
 
 def need_consul() -> str:

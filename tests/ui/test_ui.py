@@ -3,12 +3,14 @@
 import re
 from pathlib import Path
 
+import pytest
 from playwright.sync_api import expect
 
 from tests.support.process import Agent, dev_agent
 from tests.ui.conftest import DRAWN, GO
 
 
+@pytest.mark.smoke
 def test_services_appear_while_the_page_is_open(opened, agent: Agent) -> None:  # type: ignore[no-untyped-def]
     page = opened(agent, "services")
     page.get_by_role("link", name="consul").wait_for()

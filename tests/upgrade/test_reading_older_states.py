@@ -13,7 +13,7 @@ from tests.support.process import Agent
 from tests.upgrade.kept import NAMES, TOKEN, agent_of, answer, ask, losses, running
 from tests.upgrade.state import STATES
 
-pytestmark = pytest.mark.xdist_group("kept states")  # They have the same addresses.
+pytestmark = [pytest.mark.system, pytest.mark.xdist_group("kept states")]  # They have the same addresses.
 
 RESTORED = re.compile(r"s1 (config|connect|acl|query|kv/app|catalog/node-services/outside|catalog/service/api)[^ ]*")
 """What is in a snapshot, and has nothing to do with who restores it."""

@@ -20,6 +20,7 @@ from tests.upgrade.load import Load, look_up
 from tests.upgrade.mesh import Mesh, mesh
 from tests.upgrade.releases import RELEASES, checkout, program
 
+*EARLIER, LATEST = RELEASES
 NEXT = "99.0.0"
 TOKEN = "b1d5a7a0-3f5e-4c8e-9a53-0d1c2b3a4f5e"
 SECURED = {
@@ -100,8 +101,8 @@ def mix_proxies(services: Mesh, old: tuple[str, ...], new: tuple[str, ...]) -> N
     services.intend("allow")
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("release", [*RELEASES, "this"])
+@pytest.mark.system
+@pytest.mark.parametrize("release", [*EARLIER, pytest.param(LATEST, marks=pytest.mark.smoke), "this"])
 def test_a_cluster_goes_on_while_it_is_upgraded(
     tmp_path: Path, release: str, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -14,6 +14,7 @@ import pytest
 from tests.agent.checks.counterparts import grpc_server
 from tests.support.process import Agent, dev_agent
 
+pytestmark = pytest.mark.system
 SOON = {"Interval": "1s", "Timeout": "5s"}
 
 

@@ -13,6 +13,7 @@ from tests.server.acl.login.tokens import pem, rsa_key
 from tests.support.preloaded import run
 from tests.support.process import Agent, denying
 
+pytestmark = pytest.mark.system
 ROOT = "10000000-0000-4000-8000-000000000001"
 UNKNOWN = "99999999-0000-4000-8000-000000000001"
 UUID = r"[0-9a-f]{8}-[0-9a-f-]{27}"

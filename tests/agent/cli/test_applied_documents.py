@@ -13,6 +13,7 @@ from jwt.algorithms import RSAAlgorithm
 from tests.support.mesh import Mesh, answers, ask, until
 from tests.support.process import Agent, dev_agent, free_ports
 
+pytestmark = pytest.mark.system
 CANARY = """
 apiVersion: networking.istio.io/v1
 kind: VirtualService

@@ -123,6 +123,7 @@ def test_credentials_of_flags_environment_and_files(tmp_path: Path) -> None:
         select_credentials(given("-aws-access-key-id=a b", "-aws-secret-access-key=\n"), {})
 
 
+@pytest.mark.system
 def test_credentials_of_a_container_and_a_machine(aws: str) -> None:
     container = {"AWS_CONTAINER_CREDENTIALS_FULL_URI": f"{aws}/container"}
     answered = select_credentials(given(), {**container, "AWS_CONTAINER_AUTHORIZATION_TOKEN": "let-me"})
@@ -137,6 +138,7 @@ def test_credentials_of_a_container_and_a_machine(aws: str) -> None:
         select_credentials(given(), {**machine, "AWS_EC2_METADATA_DISABLED": "true"})
 
 
+@pytest.mark.system
 def test_credentials_for_the_token_of_another_system(aws: str, tmp_path: Path) -> None:
     file = tmp_path / "token"
     env = {"AWS_WEB_IDENTITY_TOKEN_FILE": str(file), "AWS_ROLE_ARN": f"arn:aws:iam::{ACCOUNT}:role/web"}
@@ -185,6 +187,7 @@ def login(agent: Agent, aws: str, *words: str, key: str = "AKIAROLE") -> subproc
 SINK = ("-aws-auto-bearer-token", "-token-sink-file=sink", "-aws-server-id-header-value=here")
 
 
+@pytest.mark.system
 def test_a_role_of_aws_becomes_a_service(agent: Agent, aws: str) -> None:
     for words in (("-method=plain",), ("-method=detailed", "-aws-include-entity", "-type=aws", "-meta=a=b")):
         done = login(agent, aws, *SINK, *words)
@@ -209,6 +212,7 @@ def test_a_role_of_aws_becomes_a_service(agent: Agent, aws: str) -> None:
         (("-method=plain", *SINK[:2], "-aws-server-id-header-value=a b"), "AKIAROLE", "printable ASCII"),
     ],
 )  # fmt: skip
+@pytest.mark.system
 def test_who_is_not_trusted_gets_no_token(
     agent: Agent, aws: str, words: tuple[str, ...], key: str, reason: str
 ) -> None:

@@ -15,6 +15,8 @@ import pytest
 from tests.support.netns import Island
 from tests.support.process import denying, dev_agent
 
+pytestmark = pytest.mark.system
+
 
 @pytest.fixture(autouse=True)
 def island() -> Iterator[None]:

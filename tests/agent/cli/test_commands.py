@@ -235,6 +235,7 @@ def lictor(agent: Agent, *words: str, **more: str) -> subprocess.CompletedProces
 
 
 @pytest.mark.timeout(900)
+@pytest.mark.system
 def test_every_command(agent: Agent) -> None:
     for line, code, pattern in STEPS:
         words = line.replace("${serf_lan}", str(agent.ports["serf_lan"])).split()
@@ -256,6 +257,7 @@ def test_no_command_is_without_a_test() -> None:
     assert set(COMMANDS) - told - set(ELSEWHERE) == {"rtt"}  # Below.
 
 
+@pytest.mark.system
 def test_bytes_come_back_as_they_were(agent: Agent) -> None:
     value = bytes(range(256)) + "é\n".encode()
     command, env = agent.command("kv", "put", "bytes/é", "-")
@@ -274,6 +276,7 @@ def test_bytes_come_back_as_they_were(agent: Agent) -> None:
     assert lictor(agent, "kv", "delete", "bytes/é").returncode == 0
 
 
+@pytest.mark.system
 def test_a_reader_that_goes_away_is_no_error(agent: Agent) -> None:
     for number in range(3):
         agent.json("PUT", f"/v1/kv/pipe/{number}", b"x" * 400_000)
@@ -289,6 +292,7 @@ def test_a_reader_that_goes_away_is_no_error(agent: Agent) -> None:
 
 
 @pytest.mark.parametrize("words", [("watch", "-type=key", "-key=never", "cat"), ("lock", "held", "sleep 60")])
+@pytest.mark.system
 def test_commands_that_go_on_end_well_when_told_to(agent: Agent, words: tuple[str, ...]) -> None:
     with agent.running(*words) as process:
         agent.until(lambda: agent.json("GET", "/v1/session/list") if words[0] == "lock" else process.poll() is None)
@@ -309,6 +313,7 @@ def _heed_interrupts() -> None:
     signal.signal(signal.SIGINT, signal.SIG_DFL)
 
 
+@pytest.mark.system
 def test_an_interrupt_ends_a_command_as_a_signal_does(agent: Agent) -> None:
     command, env = agent.command("kv", "put", "never", "-")
     pipes = {"stdin": subprocess.PIPE, "stderr": subprocess.PIPE}
@@ -325,6 +330,7 @@ def _reads(pid: int) -> bool:
     return number in ("0", "63") and arguments[0] == "0x0"  # `read`, on most machines and on others.
 
 
+@pytest.mark.system
 def test_an_intention_shows_its_permissions(agent: Agent) -> None:
     agent.json("PUT", "/v1/config", {"Kind": "service-defaults", "Name": "judged", "Protocol": "http"})
     permissions = [{"Action": "deny", "HTTP": {"PathPrefix": "/admin"}}]
@@ -335,6 +341,7 @@ def test_an_intention_shows_its_permissions(agent: Agent) -> None:
     assert lictor(agent, "intention", "match", "judged").stdout == b"api => judged (1 permission)\n"
 
 
+@pytest.mark.system
 def test_distances(agent: Agent) -> None:
     row = {"Node": "far", "Address": "10.0.0.9"}
     agent.json("PUT", "/v1/catalog/register", row)
@@ -347,6 +354,7 @@ def test_distances(agent: Agent) -> None:
     assert lictor(agent, "rtt", "far", "nobody").returncode == 1
 
 
+@pytest.mark.system
 def test_z_the_agent_leaves(agent: Agent) -> None:
     assert lictor(agent, "leave").stdout == b"Graceful leave complete\n"
     assert agent.process is not None and agent.process.wait(60) == 0

@@ -71,6 +71,7 @@ def test_what_the_table_knows(
     assert offered(monkeypatch, capsys, line) == expected
 
 
+@pytest.mark.system
 def test_what_the_agent_knows(
     agent: Agent, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -92,6 +93,7 @@ def test_what_the_agent_knows(
         assert offered(monkeypatch, capsys, line) == expected, line
 
 
+@pytest.mark.system
 def test_names_are_escaped_for_the_shell(
     agent: Agent, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -174,6 +176,7 @@ def shell(name: str, script: str, environment: dict[str, str]) -> str:
     return done.stdout
 
 
+@pytest.mark.system
 def test_in_bash(shell_environment: dict[str, str]) -> None:
     script = """
 source <(lictor completion bash)
@@ -190,11 +193,13 @@ complete -p lictor
     ]  # fmt: skip
 
 
+@pytest.mark.system
 def test_in_fish(shell_environment: dict[str, str]) -> None:
     script = 'lictor completion fish | source; complete -C "lictor kv e"; complete -C "lictor kv get app/o"'
     assert shell("fish", script, shell_environment).split() == ["export", "app/one"]
 
 
+@pytest.mark.system
 def test_in_zsh(shell_environment: dict[str, str]) -> None:
     script = r"""
 zmodload zsh/zpty
@@ -210,6 +215,7 @@ zpty -d inner
     assert shell("zsh", script, shell_environment).strip() == "app/one"
 
 
+@pytest.mark.system
 def test_install_and_uninstall(shell_environment: dict[str, str], tmp_path: Path) -> None:
     def lictor(*words: str) -> subprocess.CompletedProcess[str]:
         env = {**shell_environment, "XDG_CONFIG_HOME": str(tmp_path / "config")}

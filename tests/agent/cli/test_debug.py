@@ -12,6 +12,8 @@ from agent.cli import debug
 from agent.cli.run import run
 from tests.support.process import Agent, dev_agent
 
+pytestmark = pytest.mark.system
+
 
 @pytest.fixture(scope="module")
 def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:

@@ -21,6 +21,7 @@ except ChildProcessError:
 
 
 @pytest.mark.parametrize("lack", ["", "import os; vars(os).pop('memfd_create', None); "])
+@pytest.mark.system
 def test_envoy_gets_its_configuration_and_no_process_that_it_does_not_know_of(tmp_path: Path, lack: str) -> None:
     binary = tmp_path / "envoy"
     binary.write_text(_ENVOY.format(python=sys.executable))
@@ -33,6 +34,7 @@ def test_envoy_gets_its_configuration_and_no_process_that_it_does_not_know_of(tm
     assert done.stdout.splitlines() == [f"{len(bootstrap)} ['--mode', 'serve']", "has no child"]
 
 
+@pytest.mark.system
 def test_a_token_for_the_service_alone_is_enough(tmp_path: Path) -> None:
     with denying(tmp_path, {"tokens": {"initial_management": "root"}}) as agent:
         identity = {"ServiceIdentities": [{"ServiceName": "web"}]}

@@ -15,6 +15,7 @@ from tests.support.process import Agent, free_ports
 ROOT = "11111111-2222-3333-4444-555555555555"
 
 
+@pytest.mark.system
 def test_a_call_in_a_cluster_that_denies_by_default(tmp_path: Path) -> None:
     port, behind, *proxies = free_ports(4)
     services: list[dict[str, Any]] = [
@@ -52,6 +53,7 @@ def test_a_call_in_a_cluster_that_denies_by_default(tmp_path: Path) -> None:
         agent.stop()
 
 
+@pytest.mark.system
 def test_the_agents_of_another_datacenter_are_asked(tmp_path: Path) -> None:
     """Calls to `db` lead to dc2, where its port is wrong at first."""
     upstream_port, behind, web_port, db_port, *wan = free_ports(6)
@@ -122,6 +124,7 @@ def write(folder: Path, name: str, **entry: Any) -> None:
     (folder / name).write_text(json.dumps(entry))
 
 
+@pytest.mark.system
 def test_an_agent_without_servers_cannot_see(tmp_path: Path) -> None:
     agent = Agent(tmp_path, [], {"data_dir": str(tmp_path / "data"), "performance": {"rpc_hold_timeout": "10ms"}})
     agent.start()

@@ -17,6 +17,7 @@ from agent.cli.tables import COMMANDS, GROUPS
 from tests.support import preloaded
 from tests.support.process import Agent, dev_agent, free_ports
 
+pytestmark = pytest.mark.system
 CASES = int(os.environ.get("LICTOR_WORDS", "1500"))
 """How many command lines are tried in this process."""
 OUTSIDE = (

@@ -22,6 +22,7 @@ def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:
         yield running
 
 
+@pytest.mark.system
 def test_every_member_says_that_there_is_no_keyring(agent: Agent) -> None:
     status, text = agent.request("GET", "/v1/operator/keyring")
     assert status == 500 and text.startswith(b"4 errors occurred:\n\t* WAN error: 1/1 nodes reported failure\n")
@@ -43,6 +44,7 @@ def test_every_member_says_that_there_is_no_keyring(agent: Agent) -> None:
         ("PUT", "?local-only=1", b"can only be used with GET"),
     ],
 )
+@pytest.mark.system
 def test_parameters_of_keyring_requests(agent: Agent, method: str, query: str, text: bytes) -> None:
     status, answer = agent.request(method, f"/v1/operator/keyring{query}", None if method == "GET" else {"Key": "x"})
     assert status == 400 and text in answer
@@ -96,6 +98,7 @@ async def test_what_went_wrong_is_told_by_member() -> None:
         (("-use=x", "-local-only"), "-local-only"),
     ],
 )
+@pytest.mark.system
 def test_keyring_commands(agent: Agent, words: tuple[str, ...], reason: str) -> None:
     refused = agent.cli("keyring", *words)
     assert refused.returncode == 1 and reason in refused.stderr
@@ -114,6 +117,7 @@ def test_distances_are_positive_and_the_same_both_ways(a: CoordinateVector, b: C
     assert estimate_round_trip(a, b) > 0 and math.isclose(estimate_round_trip(a, b), estimate_round_trip(b, a))
 
 
+@pytest.mark.system
 def test_the_time_between_two_nodes(agent: Agent) -> None:
     for name, x in (("east", 0.1), ("west", 0.25)):
         agent.json("PUT", "/v1/catalog/register", {"Node": name, "Address": "10.0.0.1"})

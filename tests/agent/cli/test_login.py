@@ -20,6 +20,7 @@ from tests.support.mutate import wrong_bytes, wrong_json
 from tests.support.process import Agent, dev_agent
 from tests.support.usage import unexpected
 
+pytestmark = pytest.mark.system
 REQUESTS = int(os.environ.get("LICTOR_FUZZ_REQUESTS", "300"))
 SEED = int(os.environ.get("LICTOR_FUZZ_SEED", "1"))
 ROOT = "10000000-0000-4000-8000-000000000001"

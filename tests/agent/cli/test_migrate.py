@@ -75,6 +75,7 @@ def test_the_exit_code_says_whether_the_way_is_free() -> None:
     assert migration_findings.exit_code([Finding(UNKNOWN, "", ""), Finding(MUST, "", "")]) == 2
 
 
+@pytest.mark.system
 def test_a_running_agent_and_files_are_looked_at(tmp_path: Path) -> None:
     data = tmp_path / "consul"
     write_server(data, [LogEntry(1, 1, 5, members({NODE: "10.0.0.1:8300"})), put(2, 1, "a", b"1")])
@@ -108,6 +109,7 @@ def test_a_running_agent_and_files_are_looked_at(tmp_path: Path) -> None:
     assert "is not a BoltDB file" in offline.stdout
 
 
+@pytest.mark.system
 def test_policies_that_cannot_be_read_are_named(tmp_path: Path) -> None:
     acl = {"enabled": True, "tokens": {"initial_management": "root"}}
     with dev_agent(tmp_path / "agent", acl=acl) as agent:
@@ -116,6 +118,7 @@ def test_policies_that_cannot_be_read_are_named(tmp_path: Path) -> None:
         assert "/v1/acl/polic" in agent.cli("migrate", "check", "-token=").stdout  # Nobody may look.
 
 
+@pytest.mark.system
 def test_a_running_lictor_is_checked_for_the_return_to_consul(tmp_path: Path) -> None:
     entry = {"Kind": "mesh", "HTTP": {"Incoming": {"RequestNormalization": {"MergeSlashes": True}}}}
     with dev_agent(tmp_path) as agent:

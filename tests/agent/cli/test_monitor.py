@@ -45,6 +45,7 @@ async def test_what_is_not_read_in_time_is_dropped_and_counted() -> None:
     assert len(lines) == 513 and lines[-1].startswith("... 88 lines were dropped")
 
 
+@pytest.mark.system
 def test_levels_are_checked(agent: Agent) -> None:
     assert agent.request("GET", "/v1/agent/monitor?loglevel=loud") == (400, b"Unknown log level: loud")
     refused = agent.cli("monitor", "-log-level=loud")
@@ -53,6 +54,7 @@ def test_levels_are_checked(agent: Agent) -> None:
     assert nobody.returncode == 1 and "connection refused" in nobody.stderr
 
 
+@pytest.mark.system
 def test_more_is_seen_than_the_agent_logs_itself(agent: Agent) -> None:
     connection = http.client.HTTPConnection("127.0.0.1", agent.ports["http"], timeout=60)
     connection.request("GET", "/v1/agent/monitor?loglevel=info&logjson")
@@ -65,6 +67,7 @@ def test_more_is_seen_than_the_agent_logs_itself(agent: Agent) -> None:
     assert "[INFO]" not in agent.log.read_text()
 
 
+@pytest.mark.system
 def test_the_command_goes_on_until_it_is_stopped(agent: Agent) -> None:
     with agent.running("monitor", "-log-level=info") as one:
         assert one.stdout is not None

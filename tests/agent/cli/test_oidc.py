@@ -39,6 +39,7 @@ def _log_out(agent: Agent, sink: Path, page: str) -> None:
     assert "contains no https URL" in agent.cli("logout", f"-token-file={sink}", **browser).stderr
 
 
+@pytest.mark.system
 def test_somebody_logs_in_in_a_browser_and_out_again(tmp_path: Path) -> None:
     acl = {"enabled": True, "default_policy": "deny", "tokens": {"initial_management": ROOT, "agent": ROOT}}
     agent = Agent(tmp_path / "agent", ["-dev"], {"acl": acl})

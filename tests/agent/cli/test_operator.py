@@ -7,6 +7,8 @@ import pytest
 
 from tests.support.process import Agent, dev_agent
 
+pytestmark = pytest.mark.system
+
 
 @pytest.fixture(scope="module")
 def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:

@@ -18,6 +18,7 @@ def run(command: str, **environment: str) -> subprocess.CompletedProcess[bytes]:
 
 
 @pytest.mark.parametrize("words", [["version"], ["kv", "get", "-h"], ["kv"], ["nosuch"]])
+@pytest.mark.system
 def test_what_asks_no_agent_imports_little(words: list[str]) -> None:
     script = (
         "import sys; sys.argv[1:] = sys.argv[2:]; from agent.cli.main import main; main();"
@@ -29,6 +30,7 @@ def test_what_asks_no_agent_imports_little(words: list[str]) -> None:
     assert done.stderr.splitlines()[-1] == "[]"
 
 
+@pytest.mark.system
 def test_completion_of_commands_imports_little() -> None:
     done = run(
         f"{sys.executable} -X importtime -m agent.cli.main lictor k lictor", COMP_LINE="lictor k", COMP_POINT="8"
@@ -38,6 +40,7 @@ def test_completion_of_commands_imports_little() -> None:
     assert not imported & set(HEAVY)
 
 
+@pytest.mark.system
 def test_a_full_disk_below_the_output() -> None:
     # The command itself meets the error, or the end of the process does.
     for line in ("$LICTOR keygen > /dev/full", "$LICTOR openapi > /dev/full", "$LICTOR -h > /dev/full"):
@@ -50,11 +53,13 @@ def test_a_full_disk_below_the_output() -> None:
     ("line", "code"),
     [("$LICTOR version >&-", 0), ("$LICTOR nosuch 2>&-", 127), ("$LICTOR kv put -http-addr=127.0.0.1:1 a - <&-", 1)],
 )
+@pytest.mark.system
 def test_streams_that_are_closed(line: str, code: int) -> None:
     done = run(line)
     assert done.returncode == code and b"Traceback" not in done.stderr and b"Internal error" not in done.stderr
 
 
+@pytest.mark.system
 def test_names_that_are_no_text() -> None:
     done = run("$LICTOR kv get -http-addr=127.0.0.1:1 \"$(printf 'a\\377')\"", LC_ALL="C")
     assert done.returncode == 1 and b'Get "http://127.0.0.1:1/v1/kv/a%FF"' in done.stderr
@@ -77,6 +82,7 @@ def test_internal_errors_are_one_line(monkeypatch: pytest.MonkeyPatch, capsys: p
         run_here(["keygen"])
 
 
+@pytest.mark.system
 def test_a_client_agent_does_without_the_modules_of_servers() -> None:
     done = run(f"{sys.executable} -X importtime -c 'import agent.cli.server, agent.lifecycle'")
     imported = {line.rpartition(b"|")[2].strip().decode() for line in done.stderr.splitlines()}

@@ -37,10 +37,12 @@ def saved(agent: Agent, tmp_path: Path) -> Path:
     return path
 
 
+@pytest.mark.system
 def test_nobody_else_can_read_it(saved: Path) -> None:
     assert saved.stat().st_mode & 0o777 == 0o600
 
 
+@pytest.mark.system
 def test_what_is_in_it(agent: Agent, saved: Path) -> None:
     shown = json.loads(agent.cli("snapshot", "inspect", "-format=json", str(saved)).stdout)
     rows = {row["Name"]: row for row in shown["Stats"]}
@@ -61,6 +63,7 @@ def test_what_is_in_it(agent: Agent, saved: Path) -> None:
         (["-kvfilter=none"], {}),
     ],
 )
+@pytest.mark.system
 def test_how_much_room_keys_take(agent: Agent, saved: Path, words: list[str], groups: dict[str, int]) -> None:
     done = agent.cli("snapshot", "inspect", "-kvdetails", *words, "-format=json", str(saved))
     shown = json.loads(done.stdout)
@@ -93,6 +96,7 @@ def test_the_file_name_can_describe_the_agent(
     assert ("ignores 'bogus'" in done.stderr) == ("bogus" in parts)
 
 
+@pytest.mark.system
 def test_the_raw_state_of_a_data_directory(agent: Agent, saved: Path, tmp_path: Path) -> None:
     folder = tmp_path / "snapshots" / "2-12-1"
     folder.mkdir(parents=True)
@@ -125,11 +129,13 @@ def test_the_raw_state_of_a_data_directory(agent: Agent, saved: Path, tmp_path: 
         (["restore", __file__], "gzip: invalid header"),
     ],
 )
+@pytest.mark.system
 def test_refusals(agent: Agent, words: list[str], reason: str) -> None:
     done = agent.cli("snapshot", *words)
     assert done.returncode == 1 and done.stdout == "" and reason in done.stderr
 
 
+@pytest.mark.system
 def test_a_restore_brings_back_what_was_saved(agent: Agent, saved: Path) -> None:
     assert agent.cli("kv", "delete", "top").returncode == 0
     done = agent.cli("snapshot", "restore", str(saved))
@@ -152,6 +158,7 @@ def test_sizes_for_people() -> None:
     ]  # fmt: skip
 
 
+@pytest.mark.system
 def test_what_breaks_off_leaves_nothing(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         host, port = listener.getsockname()

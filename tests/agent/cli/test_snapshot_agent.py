@@ -43,6 +43,7 @@ def _write(folder: Path, **settings: Any) -> str:
     return f"-config-file={file}"
 
 
+@pytest.mark.system
 def test_single_snapshots_are_kept_up_to_a_number_and_can_be_restored(agent: Agent, tmp_path: Path) -> None:
     (tmp_path / "consul-notes.snap").write_text("not a snapshot")
     (tmp_path / "consul-1.snap.partial").write_text("of an agent that was killed")
@@ -62,6 +63,7 @@ def test_single_snapshots_are_kept_up_to_a_number_and_can_be_restored(agent: Age
 
 
 @pytest.mark.parametrize("kind", ["s3", "azure key", "azure principal", "google"])
+@pytest.mark.system
 def test_the_last_snapshot_of_a_bucket_can_be_restored(agent: Agent, tmp_path: Path, kind: str) -> None:
     store = {"s3": S3Store, "google": GoogleStore}.get(kind, AzureStore)()
     azure = {"account_name": ACCOUNT, "container_name": "backups", "endpoint": store.url}
@@ -86,6 +88,7 @@ def test_the_last_snapshot_of_a_bucket_can_be_restored(agent: Agent, tmp_path: P
     assert agent.request("GET", "/v1/kv/restored?raw") == (200, kind.encode())
 
 
+@pytest.mark.system
 def test_one_file_names_stores_of_all_kinds(agent: Agent, tmp_path: Path) -> None:
     with AzureStore() as azure, GoogleStore() as google:
         container = {"account_name": ACCOUNT, "account_key": ACCOUNT_KEY, "container_name": "b", "endpoint": azure.url}
@@ -101,6 +104,7 @@ def test_one_file_names_stores_of_all_kinds(agent: Agent, tmp_path: Path) -> Non
     assert azure.objects == google.objects == {f"/b/{local.name}": local.read_bytes()}
 
 
+@pytest.mark.system
 def test_a_bucket_gets_snapshots_also_after_it_was_busy(agent: Agent, tmp_path: Path) -> None:
     with S3Store() as store:
         account = {"access_key_id": KEY, "secret_access_key": SECRET, "s3_region": REGION, "s3_endpoint": store.url}
@@ -122,6 +126,7 @@ def test_a_bucket_gets_snapshots_also_after_it_was_busy(agent: Agent, tmp_path: 
         assert store.objects.popitem()[1] == local.read_bytes()
 
 
+@pytest.mark.system
 def test_a_store_that_refuses_is_reported_and_leaves_nothing_behind(agent: Agent, tmp_path: Path) -> None:
     with S3Store() as store:
         run = _save(
@@ -135,6 +140,7 @@ def test_a_store_that_refuses_is_reported_and_leaves_nothing_behind(agent: Agent
     assert not list(tmp_path.iterdir())
 
 
+@pytest.mark.system
 def test_of_two_agents_one_saves_and_the_other_takes_over(agent: Agent, tmp_path: Path) -> None:
     def checks() -> dict[str, list[str]]:
         instances = agent.json("GET", "/v1/health/service/consul-snapshot")
@@ -160,6 +166,7 @@ def test_of_two_agents_one_saves_and_the_other_takes_over(agent: Agent, tmp_path
     assert checks() == {} and _findings(agent) == []
 
 
+@pytest.mark.system
 def test_a_restart_adds_no_snapshot_to_a_store_that_cannot_be_listed(agent: Agent) -> None:
     with S3Store() as store:
         words = (
@@ -177,6 +184,7 @@ def test_a_restart_adds_no_snapshot_to_a_store_that_cannot_be_listed(agent: Agen
             assert list(store.objects) == expected
 
 
+@pytest.mark.system
 def test_an_agent_that_cannot_save_gives_up_its_lock_and_is_reported(agent: Agent, tmp_path: Path) -> None:
     def critical() -> list[dict[str, Any]]:
         checks: list[dict[str, Any]] = agent.json("GET", "/v1/health/checks/failing")
@@ -208,6 +216,7 @@ def test_an_agent_that_cannot_save_gives_up_its_lock_and_is_reported(agent: Agen
         (("extra",), "Too many arguments"),
     ],
 )
+@pytest.mark.system
 def test_wrong_flags_are_named(agent: Agent, words: tuple[str, ...], problem: str) -> None:
     run = _save(agent, *words)
     assert run.returncode == 1 and problem in run.stderr
@@ -223,12 +232,14 @@ def test_wrong_flags_are_named(agent: Agent, words: tuple[str, ...], problem: st
         ({"local_storage": {}, "backup_destinations": {}}, "cannot be combined"),
     ],
 )
+@pytest.mark.system
 def test_wrong_settings_are_named(agent: Agent, tmp_path: Path, settings: dict[str, Any], problem: str) -> None:
     run = _save(agent, _write(tmp_path, **settings))
     assert run.returncode == 1 and problem in run.stderr
 
 
 @pytest.mark.parametrize("flag", ["-local-path", "-local-scratch-path"])
+@pytest.mark.system
 def test_snapshots_never_fill_a_disk(agent: Agent, tmp_path: Path, flag: str) -> None:
     with SmallDisk(tmp_path / "disk", 4 << 20) as disk:
         (disk.folder / "consul-1.snap").write_bytes(bytes((4 << 20) - (200 << 10)))  # Less than 5 % are left.
@@ -239,6 +250,7 @@ def test_snapshots_never_fill_a_disk(agent: Agent, tmp_path: Path, flag: str) ->
         assert shutil.disk_usage(disk.folder).free == free
 
 
+@pytest.mark.system
 def test_an_agent_logs_in_again_when_its_token_is_gone_and_logs_out_at_the_end(tmp_path: Path) -> None:
     credential, directory = tmp_path / "credential", tmp_path / "snapshots"
     directory.mkdir()

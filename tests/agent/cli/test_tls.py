@@ -17,6 +17,8 @@ from cryptography import x509
 
 from tests.support.process import Agent, dev_agent, free_ports
 
+pytestmark = pytest.mark.system
+
 
 def lictor(folder: Path, *words: str) -> subprocess.CompletedProcess[str]:
     command = [sys.executable, "-m", "agent.cli.main", *words]

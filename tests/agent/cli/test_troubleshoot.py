@@ -12,6 +12,7 @@ from tests.support.process import dev_agent, free_ports
 from tests.support.tools import lacking
 
 
+@pytest.mark.system
 def test_the_envoy_of_a_host(tmp_path: Path) -> None:
     if not Path(sys.executable).with_name("envoy").exists():
         lacking("needs lictor[envoy]")
@@ -50,6 +51,7 @@ def test_the_envoy_of_a_host(tmp_path: Path) -> None:
         assert agent.cli("troubleshoot", "upstreams", endpoint).returncode == 1
 
 
+@pytest.mark.system
 def test_ports(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     (closed,) = free_ports(1)
     with dev_agent(tmp_path) as agent:

@@ -10,7 +10,11 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from tests.support.process import Agent
+
+pytestmark = pytest.mark.system
 
 
 class _Backend(http.server.BaseHTTPRequestHandler):

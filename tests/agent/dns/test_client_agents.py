@@ -9,7 +9,7 @@ from dnslib import DNSRecord
 from tests.support.netns import Network
 from tests.support.servers import PORTS, ServerInNamespace
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.system, pytest.mark.timeout(600)]
 WITH_DNS = {**PORTS, "dns": 8600}
 
 

@@ -369,6 +369,7 @@ def _judge(expected: str | Open, said: str, status: int, body: bytes) -> None:
 
 
 @pytest.mark.parametrize("key", sorted(CASES), ids=" ".join)
+@pytest.mark.system
 def test_without_a_right(veiled: Veiled, key: tuple[str, str]) -> None:
     method, route = key
     for case in CASES[key]:
@@ -393,12 +394,14 @@ def test_without_a_right(veiled: Veiled, key: tuple[str, str]) -> None:
             assert status != 403, f"{path} is refused for everybody: {body!r}"
 
 
+@pytest.mark.system
 def test_an_executed_query_shows_no_instance(veiled: Veiled) -> None:
     for token in ("", veiled.unrelated):
         status, body = veiled.ask("GET", "/v1/query/veiled-query/execute", token)
         assert status == 200 and b'"Nodes":[]' in body.replace(b" ", b"") and OTHER.encode() not in body
 
 
+@pytest.mark.system
 def test_all_that_changes_nothing(veiled: Veiled) -> None:
     before = veiled.state()
     for (method, route), cases in CASES.items():
@@ -411,6 +414,7 @@ def test_all_that_changes_nothing(veiled: Veiled) -> None:
     assert veiled.state() == before
 
 
+@pytest.mark.system
 def test_heads_and_options_tell_nothing(veiled: Veiled) -> None:
     for (method, route), cases in CASES.items():
         if method == "GET":
@@ -420,6 +424,7 @@ def test_heads_and_options_tell_nothing(veiled: Veiled) -> None:
                 assert status in (200, 403, 405) and SHOWN.encode() not in body, (other, path, status, body)
 
 
+@pytest.mark.system
 def test_the_log_holds_no_secret(veiled: Veiled) -> None:
     veiled.ask("GET", "/v1/kv/veiled/key", UNKNOWN)
     text = veiled.agent.log.read_text()

@@ -12,6 +12,7 @@ import pytest
 from tests.support.netns import SmallDisk
 from tests.support.process import Agent, denying, dev_agent
 
+pytestmark = pytest.mark.system
 ROOT = "5d1c2b7e-7c1e-4d0e-9b39-5a6f2f0f6a01"
 UNKNOWN = "9a9a9a9a-7c1e-4d0e-9b39-5a6f2f0f6a01"
 ANONYMOUS = "00000000-0000-0000-0000-000000000002"

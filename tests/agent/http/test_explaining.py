@@ -14,6 +14,7 @@ from tests.support.veiled import ROOT, UNKNOWN, veiled_agent
 ROUTE = "/v1/internal/ui/explain"
 
 
+@pytest.mark.system
 def test_it_says_what_the_command_says(tmp_path) -> None:  # type: ignore[no-untyped-def]
     with dev_agent(tmp_path) as agent:
         for name, upstreams in (("web", [{"DestinationName": "api", "LocalBindPort": 9191}]), ("api", [])):
@@ -44,6 +45,7 @@ def test_it_says_what_the_command_says(tmp_path) -> None:  # type: ignore[no-unt
 
 
 @pytest.mark.parametrize(("token", "status"), [("", 403), (UNKNOWN, 403), (ROOT, 200)])
+@pytest.mark.system
 def test_it_tells_nothing_to_who_may_read_neither(tmp_path, token: str, status: int) -> None:  # type: ignore[no-untyped-def]
     with veiled_agent(tmp_path) as veiled:
         query = "?source=veiled-caller&destination=veiled"
@@ -69,6 +71,7 @@ async def test_its_thread_ends_when_the_caller_goes(monkeypatch: pytest.MonkeyPa
 
 
 @pytest.mark.parametrize(("blocked", "told"), [([], True), (["/v1/connect/"], False)])
+@pytest.mark.system
 def test_it_tells_nothing_of_what_the_agent_does_not_answer(tmp_path, blocked: list[str], told: bool) -> None:  # type: ignore[no-untyped-def]
     with dev_agent(tmp_path, http_config={"block_endpoints": blocked}) as agent:
         denied = {"Kind": "service-intentions", "Name": "api", "Sources": [{"Name": "web", "Action": "deny"}]}

@@ -49,6 +49,7 @@ class Lines:
         self._connection.close()
 
 
+@pytest.mark.system
 def test_a_change_is_told_while_the_others_wait(tmp_path) -> None:  # type: ignore[no-untyped-def]
     with dev_agent(tmp_path) as agent:
         agent.json("PUT", "/v1/kv/a", b"x")
@@ -79,6 +80,7 @@ class Backend(BaseHTTPRequestHandler):
         """Nobody reads it."""
 
 
+@pytest.mark.system
 def test_what_a_backend_says_is_told(tmp_path) -> None:  # type: ignore[no-untyped-def]
     """The agent passes it on piece by piece, and opens a connection for it."""
     with HTTPServer(("127.0.0.1", 0), Backend) as server:
@@ -92,6 +94,7 @@ def test_what_a_backend_says_is_told(tmp_path) -> None:  # type: ignore[no-untyp
     assert "Unclosed" not in (tmp_path / "agent.log").read_text()
 
 
+@pytest.mark.system
 def test_each_read_has_the_rights_of_who_asks(tmp_path) -> None:  # type: ignore[no-untyped-def]
     with veiled_agent(tmp_path) as veiled:
         reads = "read=/v1/kv/veiled/key&read=/v1/catalog/services"

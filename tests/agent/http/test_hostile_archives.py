@@ -28,6 +28,7 @@ from tests.support.mutate import wrong_bytes
 from tests.support.process import Agent, dev_agent
 from tests.support.usage import unexpected, usage
 
+pytestmark = pytest.mark.system
 TRIES = int(os.environ.get("LICTOR_FUZZ_REQUESTS", "1500"))
 SEED = int(os.environ.get("LICTOR_FUZZ_SEED", "1"))
 VALUES = (
@@ -136,7 +137,6 @@ def _places(value: Any) -> Iterator[tuple[Any, Any]]:
             yield from _places(item)
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(max(300, TRIES // 20))
 def test_wrong_records_are_refused_or_harmless(agent: Agent, saved: bytes) -> None:
     chance = random.Random(SEED)
@@ -160,7 +160,6 @@ def test_wrong_records_are_refused_or_harmless(agent: Agent, saved: bytes) -> No
     assert 0 < taken < TRIES
 
 
-@pytest.mark.slow
 def test_an_agent_outlives_them(agent: Agent, saved: bytes) -> None:
     chance = random.Random(SEED)
     header, records = unpacked(saved)

@@ -22,6 +22,7 @@ from tests.support.netns import Island
 from tests.support.process import Agent, dev_agent
 from tests.support.usage import unexpected, usage
 
+pytestmark = pytest.mark.system
 REQUESTS = int(os.environ.get("LICTOR_FUZZ_REQUESTS", "1000"))
 SEED = int(os.environ.get("LICTOR_FUZZ_SEED", "1"))
 MAX_GROWTH = 64 << 20
@@ -270,7 +271,6 @@ def well(agent: Agent) -> None:
     assert errors == "0" and "Traceback" not in log, unexpected(log)
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(max(300, REQUESTS // 20))
 def test_wrong_bodies(agent: Agent) -> None:
     chance = random.Random(SEED)
@@ -311,7 +311,6 @@ def test_wrong_bodies(agent: Agent) -> None:
     assert usage(agent).resident < early.resident + MAX_GROWTH, (early, usage(agent))
 
 
-@pytest.mark.slow
 def test_wrong_paths_and_queries(agent: Agent) -> None:
     chance = random.Random(SEED)
     values = (

@@ -16,6 +16,7 @@ import pytest
 
 from tests.support.process import Agent, dev_agent
 
+pytestmark = pytest.mark.system
 HOST = b"Host: x\r\n"
 CHUNKED = b"Transfer-Encoding: chunked\r\n\r\n1\r\nv\r\n0\r\n\r\n"
 LEADER = b"GET /v1/status/leader HTTP/1.1\r\n" + HOST + b"\r\n"
@@ -519,7 +520,6 @@ def test_answers_are_compressed_for_whoever_accepts_it(
 # Time
 
 
-@pytest.mark.slow
 def test_who_trickles_or_never_reads_is_let_go_while_others_are_served(agent: Agent) -> None:
     put = b"PUT /v1/kv/slow HTTP/1.1\r\n" + HOST
 

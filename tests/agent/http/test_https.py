@@ -22,6 +22,8 @@ from mesh.agent_ca import CertificateSpec
 from tests.support.certificates import Authority
 from tests.support.process import Agent, dev_agent, free_ports
 
+pytestmark = pytest.mark.system
+
 
 class Secured:
     """A dev agent with HTTPS, and connections to it."""

@@ -143,7 +143,7 @@ def _clean(agent: Agent) -> None:
     agent.json("DELETE", "/v1/kv/?recurse")
 
 
-@pytest.mark.slow
+@pytest.mark.system
 @pytest.mark.timeout(max(600, REQUESTS // 5))
 def test_answers_are_as_described(agent: Agent, tmp_path: Path) -> None:
     load_all_checks()

@@ -11,6 +11,8 @@ from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from tests.support.mesh import Mesh, ask, until
 from tests.support.process import Agent, dev_agent, free_ports
 
+pytestmark = pytest.mark.system
+
 
 @pytest.fixture(scope="module")
 def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:

@@ -20,6 +20,7 @@ from tests.support.mesh import Mesh, Service, answers, ask, until
 from tests.support.process import Agent, dev_agent, free_ports
 from tests.support.tools import need_program
 
+pytestmark = pytest.mark.system
 TRACING = (
     "type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager.Tracing"
 )

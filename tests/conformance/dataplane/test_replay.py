@@ -9,6 +9,7 @@ import pytest
 from tests.conformance.dataplane.replay import FOLDER, Replay, load
 from tests.support.process import Agent, free_ports
 
+pytestmark = pytest.mark.system
 ROOT = "00000000-0000-0000-0000-00000000aaaa"
 ACL = {"enabled": True, "default_policy": "deny", "tokens": {"initial_management": ROOT, "agent": ROOT}}
 TRUST = {"enabled": True, "ca_config": {"cluster_id": "11111111-2222-3333-4444-555555555555"}}

@@ -15,6 +15,8 @@ from kubernetes_controller.manifests.chart import compose_chart
 from kubernetes_controller.manifests.values import Values
 from tests.support.tools import need_program
 
+pytestmark = pytest.mark.system
+
 
 @pytest.fixture(scope="module")
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:

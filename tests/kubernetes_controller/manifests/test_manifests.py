@@ -107,6 +107,7 @@ def test_senseless_values_are_named(values: dict[str, Any], reason: str) -> None
 
 
 @pytest.mark.parametrize(("expected", "ready"), [(1, True), (2, False)])
+@pytest.mark.system
 def test_a_server_is_ready_once_there_is_a_leader(tmp_path: Path, expected: int, ready: bool) -> None:
     (container,) = objects()["StatefulSet", "lictor-server"]["spec"]["template"]["spec"]["containers"]
     path = container["readinessProbe"]["httpGet"]["path"]

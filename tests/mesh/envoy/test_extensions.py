@@ -45,6 +45,7 @@ async def start(stand: Stand) -> int:
     return to_web
 
 
+@pytest.mark.system
 async def test_scripts_know_the_caller(stand: Stand) -> None:
     script = """
         function envoy_on_request(request)
@@ -59,6 +60,7 @@ async def test_scripts_know_the_caller(stand: Stand) -> None:
     assert not stand.plane.refused
 
 
+@pytest.mark.system
 async def test_another_service_says_who_may_pass(stand: Stand) -> None:
     judge = HttpApp("judge")
     stand.apps["judge"] = judge
@@ -72,6 +74,7 @@ async def test_another_service_says_who_may_pass(stand: Stand) -> None:
     assert not stand.plane.refused
 
 
+@pytest.mark.system
 async def test_another_service_says_what_may_be_called(stand: Stand) -> None:
     authorizer = HttpApp("authorizer")
     stand.apps["authorizer"] = authorizer
@@ -116,6 +119,7 @@ class Collector:
         self._server.stop(None)
 
 
+@pytest.mark.system
 async def test_a_collector_gets_access_logs_of_both_directions(stand: Stand) -> None:
     collector = Collector()
     config = {
@@ -145,6 +149,7 @@ async def test_a_collector_gets_access_logs_of_both_directions(stand: Stand) -> 
         assert resource["shard"] == {"intValue": "7"} and len(resource["tags"]["arrayValue"]["values"]) == 2
 
 
+@pytest.mark.system
 async def test_a_collector_gets_access_logs_of_tcp_connections(stand: Stand) -> None:
     collector = Collector()
     config = {"GrpcService": {"Target": {"URI": f"127.0.0.1:{collector.port}"}}, "Body": "%BYTES_SENT%"}
@@ -161,6 +166,7 @@ async def test_a_collector_gets_access_logs_of_tcp_connections(stand: Stand) -> 
         collector.stop()
 
 
+@pytest.mark.system
 async def test_single_fields(stand: Stand) -> None:
     def patch(kind: str, direction: str, path: str, value: Any) -> dict[str, Any]:
         return {
@@ -188,6 +194,7 @@ async def test_single_fields(stand: Stand) -> None:
     assert not stand.plane.refused
 
 
+@pytest.mark.system
 async def test_what_cannot_be_applied(stand: Stand, monkeypatch: pytest.MonkeyPatch) -> None:
     # Written by a server without the extra `envoy`, which does not know its fields.
     monkeypatch.setattr("server.endpoints.config_entries._find_override_problems", lambda _: [])
@@ -224,6 +231,7 @@ def wasm_module() -> bytes:
     return b"\0asm\1\0\0\0" + b"".join(parts)
 
 
+@pytest.mark.system
 async def test_plugins(stand: Stand) -> None:
     file = stand.folder / "plugin.wasm"
     file.write_bytes(wasm_module())
@@ -235,6 +243,7 @@ async def test_plugins(stand: Stand) -> None:
     assert not stand.plane.refused
 
 
+@pytest.mark.system
 async def test_calls_that_invoke_a_function(stand: Stand) -> None:
     function = extension("aws/lambda", ARN="arn:aws:lambda:eu-west-1:111111111111:function:f")
     await stand.write(Kind="service-defaults", Name="f", Protocol="http", EnvoyExtensions=[function])
@@ -267,6 +276,7 @@ def test_what_is_said_of_a_subset_stands_in_place_of_what_is_said_of_the_service
     assert found == {"web": (100, True), "v1.web": (100, True), "v2.web": (10, False)}
 
 
+@pytest.mark.system
 async def test_faults_limits_and_mirrors(stand: Stand) -> None:
     await stand.write(Kind="proxy-defaults", Name="global", Config={"protocol": "http"})
     extensions = [

@@ -91,6 +91,7 @@ async def test_listeners_and_routes_require_tokens(stand: Stand, envoy_version: 
     assert not stand.plane.refused
 
 
+@pytest.mark.system
 async def test_a_connection_from_before_a_policy_needs_a_token_too(stand: Stand) -> None:
     okta, sign = issuer("okta")
     await stand.write(**okta)
@@ -138,6 +139,7 @@ def ask_securely(port: int, context: ssl.SSLContext, server_name: str, host: str
         return 0, b""
 
 
+@pytest.mark.system
 async def test_listeners_ask_for_certificates_and_serve_their_own_hosts_only(stand: Stand) -> None:
     port, public = free_ports(2)
     validations = {
@@ -168,6 +170,7 @@ async def test_listeners_ask_for_certificates_and_serve_their_own_hosts_only(sta
     assert not stand.plane.refused
 
 
+@pytest.mark.system
 async def test_services_outside_are_called_with_tls(stand: Stand) -> None:
     port, public = free_ports(2)
     app = await add_outside(stand, "web", tls=await certified(stand, ssl.PROTOCOL_TLS_SERVER, "web.example"))
@@ -208,6 +211,7 @@ def cookies_from(port: int, path: str) -> tuple[str, list[str]]:
         connection.close()
 
 
+@pytest.mark.system
 async def test_rules_keep_sessions_have_faults_and_may_be_ordered(stand: Stand) -> None:
     port, public = free_ports(2)
     await stand.write(Kind="api-gateway", Name="edge", Listeners=[{"Name": "web", "Port": port, "Protocol": "http"}])
@@ -266,6 +270,7 @@ def send_datagram(port: int, size: int = 1, seconds: float = 20) -> str:
             return ""
 
 
+@pytest.mark.system
 async def test_datagrams_are_divided_by_weight_beside_tcp_at_the_same_port(stand: Stand) -> None:
     port, public = free_ports(2)
     listeners = [{"Name": "web", "Port": port, "Protocol": "http"}, {"Name": "dns", "Port": port, "Protocol": "udp"}]

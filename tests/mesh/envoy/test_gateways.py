@@ -20,7 +20,7 @@ from tests.mesh.envoy.stand import Stand
 from tests.mesh.snapshot.world import TAIL
 from tests.support.process import free_ports
 
-pytestmark = pytest.mark.skipif(envoy_binary() is None, reason="needs the extra `envoy`")
+pytestmark = [pytest.mark.system, pytest.mark.skipif(envoy_binary() is None, reason="needs the extra `envoy`")]
 
 
 async def test_callers_outside_reach_services_by_host(stand: Stand) -> None:

@@ -19,7 +19,7 @@ from tests.mesh.envoy.stand import Stand
 from tests.support.netns import ports_of_its_own
 from tests.support.process import free_ports
 
-pytestmark = pytest.mark.skipif(envoy_binary() is None, reason="needs the extra `envoy`")
+pytestmark = [pytest.mark.system, pytest.mark.skipif(envoy_binary() is None, reason="needs the extra `envoy`")]
 SCOPE = "virtual.default.ns.default.ap.dc1.dc.consul"
 
 

@@ -11,7 +11,7 @@ from tests.mesh.envoy.issuer import issuer
 from tests.mesh.envoy.stand import Stand
 from tests.support.process import free_ports
 
-pytestmark = pytest.mark.skipif(envoy_binary() is None, reason="needs the extra `envoy`")
+pytestmark = [pytest.mark.system, pytest.mark.skipif(envoy_binary() is None, reason="needs the extra `envoy`")]
 PLAIN = {"Name": "lictor/plain-callers"}
 
 

@@ -17,7 +17,7 @@ from tests.mesh.envoy.stand import Stand
 from tests.mesh.snapshot.world import TAIL, listener
 from tests.support.process import free_ports
 
-pytestmark = pytest.mark.skipif(envoy_binary() is None, reason="needs the extra `envoy`")
+pytestmark = [pytest.mark.system, pytest.mark.skipif(envoy_binary() is None, reason="needs the extra `envoy`")]
 
 
 async def test_bytes_and_requests(stand: Stand) -> None:

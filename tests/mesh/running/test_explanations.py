@@ -25,10 +25,10 @@ from tests.mesh.running.caller import Caller
 from tests.mesh.running.mesh import App, Mesh, running_mesh, until
 from tests.support.netns import ports_of_its_own
 from tests.support.process import Agent, free_ports
-from tests.support.tools import lacking, required
+from tests.support.tools import lacking
 
 BREAKAGES = int(os.environ.get("LICTOR_BREAKAGES", "8"))
-SEED = os.environ.get("LICTOR_MESH_SEED", "1" if required() else str(random.randrange(10**6)))
+SEED = os.environ.get("LICTOR_MESH_SEED", "1")
 ONLY = os.environ.get("LICTOR_MESH_ONLY", "")
 NETWORK = 74
 WEB = 5000

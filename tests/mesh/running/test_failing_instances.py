@@ -15,7 +15,6 @@ from tests.mesh.running.hosts import Hosts, running_hosts
 from tests.mesh.running.load import SteadyLoad
 from tests.mesh.running.mesh import until
 
-pytestmark = pytest.mark.slow
 ENVOY = {"web": 5000, "pair": 5001, "solo": 5002, "line": 5003}
 """Where a caller with an Envoy reaches each service."""
 BUILTIN = {name: port + 100 for name, port in ENVOY.items()}

@@ -18,7 +18,6 @@ from tests.support.netns import ports_of_its_own
 from tests.support.tools import lacking
 from tests.support.vault import ROOT_TOKEN, running_vault
 
-pytestmark = pytest.mark.slow
 PORT = 5000
 OUTAGE = float(os.environ.get("LICTOR_OUTAGE", "10"))
 """Seconds for which all servers are gone."""

@@ -43,10 +43,10 @@ from tests.mesh.running.world import (
 )
 from tests.support.netns import ports_of_its_own
 from tests.support.process import free_ports
-from tests.support.tools import lacking, required
+from tests.support.tools import lacking
 
 SEQUENCES = int(os.environ.get("LICTOR_MESH_SEQUENCES", "10"))
-SEED = os.environ.get("LICTOR_MESH_SEED", "1" if required() else str(random.randrange(10**6)))
+SEED = os.environ.get("LICTOR_MESH_SEED", "1")
 ONLY = os.environ.get("LICTOR_MESH_ONLY", "")
 SEPARATE = bool(os.environ.get("LICTOR_MESH_SEPARATE"))
 """Whether each service has an Envoy of its own; otherwise one is there for all of them."""

@@ -16,7 +16,6 @@ from tests.mesh.running.hosts import Hosts, MeshHost, running_hosts
 from tests.mesh.running.mesh import until
 from tests.support.tools import need_program
 
-pytestmark = pytest.mark.slow
 DNS, SYSLOG, GAME, VOICE, FEW, AT_PEER = range(5000, 5006)
 MAX_SESSIONS = 5
 

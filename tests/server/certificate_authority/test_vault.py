@@ -28,6 +28,7 @@ from tests.server.certificate_authority.mesh_server import MeshServer, chain, is
 from tests.support.process import free_ports
 from tests.support.vault import Vault, running_vault
 
+pytestmark = pytest.mark.system
 FULL = '{ capabilities = ["create", "read", "update", "delete", "list"] }'
 OWN_TOKEN = """
 path "auth/token/renew-self" { capabilities = ["update"] }

@@ -69,7 +69,7 @@ def test_a_reset_forgets(tmp_path: Path) -> None:
 @given(cut=st.integers(1, 4000))
 def test_a_torn_write_is_cut_off(tmp_path_factory: pytest.TempPathFactory, cut: int) -> None:
     folder = tmp_path_factory.mktemp("wal")
-    log = opened(folder)
+    log = opened(folder, segment_bytes=1 << 20)
     log.save(HardState(1, "a", 0), entries(1, 3))
     durable = log._offset
     log.save(None, entries(4, 80))

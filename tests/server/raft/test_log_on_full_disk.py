@@ -10,6 +10,7 @@ from server.raft.log import WriteAheadLog
 from server.raft.messages import Entry, HardState
 from tests.support.netns import SmallDisk
 
+pytestmark = pytest.mark.system
 SEGMENT = 256 << 10
 
 

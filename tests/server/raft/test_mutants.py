@@ -18,6 +18,8 @@ from server.raft.ready import Ready, Role
 from tests.server.raft.simulated_cluster import Server
 from tests.server.raft.test_simulation import STEPS, build
 
+pytestmark = pytest.mark.system
+
 SEEDS = 4000
 
 

@@ -41,6 +41,7 @@ async def three(folder: Path) -> list[Apart]:
     return hosts
 
 
+@pytest.mark.system
 async def test_a_leader_leads_on_while_its_server_is_held_up(tmp_path: Path) -> None:
     hosts = await three(tmp_path)
     leader = await the_leader(list(hosts))
@@ -54,6 +55,7 @@ async def test_a_leader_leads_on_while_its_server_is_held_up(tmp_path: Path) -> 
         await host.stop()
 
 
+@pytest.mark.system
 async def test_an_engine_that_is_killed_comes_back_with_all_that_was_acknowledged(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -13,6 +13,8 @@ import pytest
 
 from tests.server.raft.simulated_cluster import CALM, Cluster, Faults
 
+pytestmark = pytest.mark.system
+
 SCHEDULES = int(os.environ.get("LICTOR_RAFT_SCHEDULES", "2000"))
 STEPS = 600
 BATCH = 100
