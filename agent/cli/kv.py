@@ -46,9 +46,10 @@ def query_keys(api: ApiClient, key: str, params: dict[str, Any]) -> Any:
 
 
 def fits_path(key: str) -> bool:
-    """Return whether a URL can name a key. The agent redirects unclean paths, and refuses unprintable ones."""
+    """Return whether a URL can name a key. The agent redirects unclean paths, and refuses control characters."""
     *folders, name = key.split("/")
-    return key.isprintable() and name not in (".", "..") and not {"", ".", ".."}.intersection(folders)
+    has_controls = any(character < " " or character == "\x7f" for character in key)
+    return not has_controls and name not in (".", "..") and not {"", ".", ".."}.intersection(folders)
 
 
 def transact(api: ApiClient, **operation: Any) -> bool:
