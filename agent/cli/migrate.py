@@ -67,10 +67,10 @@ def check(flags: Flags) -> int:
     for name, value in consul_info.items():
         print(f"{name + ':':<13}{printable(str(value))}")
     _print_findings(findings, _TITLES)
-    print(f"\n{_VERDICTS[code]}")
     if losses:
-        print("\nA return to Consul is another matter; only with -back does it decide the exit code.")
+        print("\nFor a return to Consul, which decides the exit code only with -back:")
         _print_findings(losses, _RETURN_TITLES)
+    print(f"\n{'For the move to lictor: ' if losses else ''}{_VERDICTS[code]}")
     return code
 
 

@@ -8,17 +8,19 @@ from mesh.documents.submissions import DOCUMENTS
 from model.codec import Wire, from_wire
 from model.commands import CommandType
 from model.consul_support import ENTRY_KINDS, RECORD_TYPES, find_unsupported
+from model.feature_gates import RESTRICT_PROXY_CODE
 from model.gojson import decode_json
 from model.structs.acl import ACLAuthMethod, ACLBindingRule, ACLRole, ACLToken
 from model.structs.catalog_rpc import RegisterRequest
 from model.structs.config_rpc import CONFIG_ENTRY_KINDS, ConfigEntryRequest, kind_of
 from model.structs.kv import DirEntry
 from model.structs.operator import AutopilotConfig, Retention, SystemMetadataEntry
-from server.endpoints.feature_gates import POLICY
+from server.endpoints.feature_gates import NEW_DEFAULTS, POLICY, is_enabled
 from server.fsm import read_records
 from server.state import stash
 from server.state.config_entries import entry_name
 from server.state.small_tables import RETENTION
+from server.state.store import Store
 
 _ROW_TYPES: dict[int, tuple[type[Wire], str]] = {
     CommandType.ACL_AUTH_METHOD: (ACLAuthMethod, "auth method {0.name}"),
@@ -35,7 +37,7 @@ _FATAL_ADVICE = "Do not restore this file in Consul. Save a new snapshot with li
 
 def check_snapshot(state: BinaryIO) -> Iterator[Finding]:
     """Check the records of an archive. Raises ValueError for invalid ones."""
-    documents = 0
+    documents, gates = 0, Store()
     for kind, value in read_records(state)[1]:
         if kind not in RECORD_TYPES:
             yield Finding(MUST, f"record of type {kind}", "crashes Consul", _FATAL_ADVICE)
@@ -46,11 +48,16 @@ def check_snapshot(state: BinaryIO) -> Iterator[Finding]:
         elif kind == CommandType.SYSTEM_METADATA:
             metadata = from_wire(SystemMetadataEntry, value)
             documents += metadata.key.startswith(DOCUMENTS)
+            if metadata.key in (POLICY, NEW_DEFAULTS):
+                gates.metadata.rows.put(metadata)
             yield from _check_metadata(metadata)
         elif kind in _ROW_TYPES:
             cls, name = _ROW_TYPES[kind]
             row = from_wire(cls, value)
             yield from _check_row(name.format(row), row)
+    if is_enabled(gates, RESTRICT_PROXY_CODE):  # New clusters have it, and Consul has nothing to replace it with.
+        text = "Consul accepts Lua, Wasm and raw Envoy configuration from every token that may write the service"
+        yield Finding(DIFFERS, f"feature gate {RESTRICT_PROXY_CODE}", text, "Review who has service:write.")
     if documents:
         yield Finding(DIFFERS, "documents", f"Consul keeps the entries made from them, and ignores all {documents}")
 

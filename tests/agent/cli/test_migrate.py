@@ -122,7 +122,8 @@ def test_policies_that_cannot_be_read_are_named(tmp_path: Path) -> None:
 def test_a_running_lictor_is_checked_for_the_return_to_consul(tmp_path: Path) -> None:
     entry = {"Kind": "mesh", "HTTP": {"Incoming": {"RequestNormalization": {"MergeSlashes": True}}}}
     with dev_agent(tmp_path) as agent:
-        assert agent.cli("migrate", "check", "-back").stdout == "Consul 1.16 supports all of this state.\n"
+        new = agent.cli("migrate", "check", "-back")
+        assert new.returncode == 0 and "feature gate restrict-proxy-code: Consul accepts Lua" in new.stdout
         agent.json("PUT", "/v1/config", entry)
         for flags, code in (((), 0), (("-back",), 2)):
             done = agent.cli("migrate", "check", *flags)

@@ -19,10 +19,10 @@ def record(message: str, *arguments: object, failed: bool = False) -> logging.Lo
 
 @pytest.mark.parametrize("formatter", [LineFormatter(), JsonFormatter()])
 def test_what_others_sent_cannot_forge_a_line(formatter: logging.Formatter) -> None:
-    line = formatter.format(record("from %s", "a\n2026-01-01 [INFO] b\x1b[31m\u2028\udcff\x85"))
+    line = formatter.format(record("from %s", "a\n2026-01-01 [INFO] b\x1b[31m\u2028\udcff\x85\u202e"))
     assert len(line.splitlines()) == 1
     line.encode("utf-8")
-    assert "\x1b" not in line and "2026-01-01 [INFO] b" in line
+    assert "\x1b" not in line and "\u202e" not in line and "2026-01-01 [INFO] b" in line
 
 
 def test_a_line_is_bounded() -> None:
