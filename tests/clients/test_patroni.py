@@ -22,7 +22,7 @@ import pytest
 
 from tests.support.cluster import start_all, three_servers
 from tests.support.process import Agent, free_ports
-from tests.support.tools import lacking, need_program
+from tests.support.tools import lacking, need_program, need_root
 
 SCOPE = "orders"
 TTL = 10
@@ -38,6 +38,7 @@ def _account() -> str | None:
     """Whom PostgreSQL runs as: it refuses root."""
     if os.geteuid() != 0:
         return None
+    need_root()
     try:
         return pwd.getpwnam("postgres").pw_name
     except KeyError:

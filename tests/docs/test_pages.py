@@ -12,7 +12,7 @@ from typing import NamedTuple
 import pytest
 
 from tests.support.terminal import Terminal, code_blocks, type_until_seen
-from tests.support.tools import ROOT, need_namespaces, need_program
+from tests.support.tools import ROOT, need_namespaces, need_program, need_root
 
 _AGENT = "lictor agent -dev\n"
 
@@ -156,7 +156,7 @@ def test_agents_and_commands_use_the_certificates_of_the_tls_page(tmp_path: Path
     ],
 )
 def test_programs_resolve_names_through_a_forwarder(word: str, command: str, tmp_path: Path) -> None:
-    need_namespaces()
+    need_root()
     need_program("dig")
     need_program(command.split()[0])
     (settings,) = (block for block in code_blocks("docs/installing.md", "") if word in block)

@@ -26,7 +26,7 @@ from tests.support.kubernetes.app import APP, ask
 from tests.support.netns import Host, Network
 from tests.support.process import Agent
 from tests.support.servers import PORTS, ServerInNamespace
-from tests.support.tools import lacking
+from tests.support.tools import lacking, need_root
 
 pytestmark = pytest.mark.system
 
@@ -183,6 +183,7 @@ def join(cluster: Cluster, host: Host, account: str) -> None:
 
 
 def test_one_envoy_is_the_proxy_of_all_pods_of_a_node_and_the_next_one_takes_over(cluster: Cluster) -> None:
+    need_root()
     web, shop, *nodes = (cluster.network.host(name) for name in ("web-2", "shop-2", "first", "second"))
     put(cluster.server, "/v1/catalog/deregister", {"Node": "n1-virtual"})  # Nobody answers for Pods of other tests.
     register(cluster, web, "web", "web")

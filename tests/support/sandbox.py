@@ -1,7 +1,7 @@
 """Runs a command where a user who is not root may make network namespaces: `python -m tests.support.sandbox COMMAND`.
 
-The command is root of a user namespace, with a loopback and a `/run` of its own. It has no other users and no network,
-so it hands downloads to `run_outside`. For root, and where the kernel refuses, the command runs as it is.
+The command is root of a user namespace, with its own loopback, `/run` and `/dev/shm`. It has no other users and no
+network, so it hands downloads to `run_outside`. For root, and where the kernel refuses, the command runs as it is.
 """
 
 from __future__ import annotations
@@ -21,10 +21,8 @@ from typing import Any
 
 _OUTSIDE = "LICTOR_SANDBOX"
 """The environment variable with the socket at which the process outside the sandbox listens."""
-_ENTER = (
-    *("unshare", "--user", "--map-root-user", "--net", "--mount"),
-    *("sh", "-c", 'ip link set lo up && mount -t tmpfs tmpfs /run && exec "$@"', "sh"),
-)
+_SET_UP = 'ip link set lo up && mount -t tmpfs tmpfs /run && mount -t tmpfs tmpfs /dev/shm && exec "$@"'
+_ENTER = ("unshare", "--user", "--map-root-user", "--net", "--mount", "sh", "-c", _SET_UP, "sh")
 
 
 def is_sandboxed() -> bool:

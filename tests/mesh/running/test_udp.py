@@ -76,7 +76,7 @@ def hosts(services: dict[str, Echo], tmp_path_factory: pytest.TempPathFactory) -
         ]
         a.register("shop", proxy={"Upstreams": upstreams})
         records = ("--host-record=db.example,192.0.2.7", f"--txt-record=long.example,{','.join(['x' * 200] * 8)}")
-        options = ("--keep-in-foreground", "--no-resolv", "--no-hosts", "--conf-file=/dev/null", "--pid-file=")
+        options = ("--no-daemon", "--no-resolv", "--no-hosts", "--conf-file=/dev/null", "--pid-file=")
         b.run("dns", need_program("dnsmasq"), *options, *records, f"--port={b.register('dns')}")
         for host, name in ((b, "syslog"), (b, "few"), (c, "spare")):
             services[name] = Echo(host, name, host.register(name))

@@ -79,9 +79,9 @@ def test_a_torn_write_is_cut_off(tmp_path_factory: pytest.TempPathFactory, cut: 
     data = path.read_bytes()
     keep = max(durable, (end - cut) // SECTOR * SECTOR)
     path.write_bytes(data[:keep] + b"\0" * (len(data) - keep))
-    loaded = WriteAheadLog(folder).load()
+    loaded = WriteAheadLog(folder, segment_bytes=1 << 20).load()
     assert loaded.log.last_index == 3
-    again = WriteAheadLog(folder).load()
+    again = WriteAheadLog(folder, segment_bytes=1 << 20).load()
     assert again.log.last_index == 3 and not again.remarks
 
 
