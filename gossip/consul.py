@@ -12,13 +12,14 @@ CLIENT_ROLE = "node"
 TEMPLATED_POLICIES_TAG = "ft_tp"
 """Consul has them since 1.17; lictor, which is called 1.16, says so by a feature tag."""
 RELEASE_PREFIX = "lictor-"
-LOG_FORMAT, _LOG_FORMAT_TAG = 5, "ft_log"
+LOG_FORMAT, _LOG_FORMAT_TAG = 6, "ft_log"
 """What this release may write to the log. Whatever older servers would drop from it raises the number:
 
 - 2 (0.2.0): templated policies, binding rules for policies, the kind `file-system-certificate`;
 - 3 (0.3.0): the fields of that number in `model/log_formats.py`, feature gates;
 - 4 (0.4.0): those of the number 4 there, checks of the type `session`, the kind `rate-limit`;
-- 5 (0.5.0): those of the number 5 there, keys with a time to live, the history of keys, `JudgedAt` of locks.
+- 5 (0.5.0): those of the number 5 there, keys with a time to live, the history of keys, `JudgedAt` of locks;
+- 6 (0.7.0): documents with denials that an older leader would compile again, and weaker.
 """
 _BUILD = re.compile(r"(\d+\.\d+\.\d+)(?:-?([0-9A-Za-z.]+))?(?::.*)?")
 

@@ -13,6 +13,8 @@
     definitions     what documents about gateways define for one another
     routing         routes and shares of any kind of document → service-router, service-splitter
     access          access rules of any kind of document → service-intentions
+    enforcement     composes intentions and TLS modes from the rules of all documents
+    policy_scope, policy_conditions, policy_rules    what Istio's policies apply to, and their rules as access rules
     istio, security, smi, gateway_api, consul    the kinds, a module for each family
 
 `lictor config` reads them from files, `lictor kubernetes` watches them, and the servers compile them. Nothing is left

@@ -52,6 +52,9 @@ class AccessRule(NamedTuple):
         )
 
 
+DENY_ALL, ALLOW_NOTHING = AccessRule(False, (WILDCARD,)), AccessRule(True, ())
+
+
 class Baseline(NamedTuple):
     """The state without any document.
 
@@ -60,6 +63,8 @@ class Baseline(NamedTuple):
 
     entries: Mapping[tuple[str, str], Any] = {}
     default_allow: bool = True
+    unusable: Mapping[str, str] = {}
+    """Why conditions on requests cannot be stored for some services, by their names."""
 
     def sources_of(self, service: str, peer: str = "") -> dict[str, SourceIntention]:
         """Return the manual intentions for callers of a service from this cluster, or from a peer."""
@@ -125,7 +130,9 @@ def compose_intentions(
         return merged
     of_peers = [item for item in present.sources or () if item.peer]  # Documents do not cover them.
     sources = [*(merged.entry.sources or ()), *of_peers]
-    return merged._replace(entry=msgspec.structs.replace(present, sources=sources))
+    is_for_all = any(rule.allows or rule.applies_to(WILDCARD) for rule in rules)
+    kept = [Caller(item.name, item.peer) for item in of_peers if is_for_all and not _denies_all(item)]
+    return merged._replace(entry=msgspec.structs.replace(present, sources=sources), kept=(*merged.kept, *kept))
 
 
 def _compose_entry(service: str, sources: Sequence[SourceIntention]) -> ServiceIntentionsConfigEntry:
@@ -142,6 +149,30 @@ def keep_denials(entry: ServiceIntentionsConfigEntry) -> ServiceIntentionsConfig
     if len(denials) == len(entry.sources or ()):
         return entry
     return msgspec.structs.replace(entry, sources=denials) if denials else None
+
+
+def without_requests(entry: ServiceIntentionsConfigEntry) -> ServiceIntentionsConfigEntry:
+    """Return an entry in which the callers that need permissions or a token are denied."""
+    sources = [
+        msgspec.structs.replace(source, action="deny", permissions=None) if source.permissions or entry.jwt else source
+        for source in entry.sources or ()
+    ]
+    return msgspec.structs.replace(entry, sources=sources, jwt=None)
+
+
+def add_denials(entry: ServiceIntentionsConfigEntry, rules: Sequence[AccessRule]) -> ServiceIntentionsConfigEntry:
+    """Return an entry with denials applied to the callers that it covers."""
+    sources = {(source.name, source.peer): source for source in entry.sources or ()}
+    if (others := sources.get((WILDCARD, ""))) is not None and not _denies_all(others):
+        for name in sorted({name for rule in rules for name in (*rule.sources, *rule.excepted)}):
+            sources.setdefault(
+                (name, ""), SourceIntention(name=name, action=others.action, permissions=others.permissions)
+            )
+    restricted = [
+        source if source.peer else _apply_denials(source, [rule for rule in rules if rule.applies_to(source.name)])
+        for source in sources.values()
+    ]
+    return msgspec.structs.replace(entry, sources=restricted)
 
 
 def _merge_allowing(

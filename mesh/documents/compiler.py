@@ -81,7 +81,9 @@ class _Compilation:
         self._refused_names: set[str] = set()
         """Names of refused documents."""
         self._frozen: set[Key] = set()
-        """Entries that stay unchanged, since one of their documents is refused."""
+        """Entries that stay unchanged, since they or one of their documents are refused."""
+        self._unusable: dict[str, str] = {}
+        """See `Baseline.unusable`."""
 
     def run(self) -> Outcome:
         """Find the changes. Raises Rejected."""
@@ -110,7 +112,7 @@ class _Compilation:
 
     @property
     def _baseline(self) -> Baseline:
-        return Baseline(self._manual, self._state.default_allow)
+        return Baseline(self._manual, self._state.default_allow, self._unusable)
 
     def _comparable(self, entry: Any) -> Any:
         """Return `entry_plan.strip_server_fields`, cached for each entry: there may be thousands."""
@@ -279,6 +281,8 @@ class _Compilation:
     def _remaining_manual_part(self, generated: Entry, by_hand: Any) -> Any | None:
         """Return the manual part that remains of an entry that documents generate now."""
         takeover, is_new = self._submission.takeover, generated.key not in self._state.records
+        if generated.is_amendment:
+            return by_hand
         if is_new and self._is_own(by_hand):
             return None  # An earlier release generated it from documents.
         if generated.shared:
@@ -429,10 +433,16 @@ class _Compilation:
             ]
             self._raise_if_refused()
         changed = [item for item in refused if self._is_submitted(item) and self._restore_document(item)]
+        if changed:
+            return True
         # The entries of a document stay while it cannot be translated: else what it denies would be allowed.
-        records = self._state.records.items()
-        self._frozen |= {key for key, record in records if not refused.isdisjoint(record.documents)}
-        return bool(changed)
+        for key, record in self._state.records.items():
+            if blocking := sorted(refused & record.documents):
+                self._frozen.add(key)
+                written = [item for item in generated.documents(key) - record.documents if self._is_submitted(item)]
+                self._add_problem(written, f"cannot change {'/'.join(key)} while {blocking[0][1]} is refused")
+        self._raise_if_refused()
+        return False
 
     def _restore_document(self, document: DocumentId) -> bool:
         """Restore the earlier version of a document; returns whether that is a change."""
@@ -447,7 +457,11 @@ class _Compilation:
         return True
 
     def _exclude_documents(self, error: PlanError, generated: GeneratedEntries) -> None:
-        """Exclude the newest document of each entry that is refused. Raises Rejected."""
+        """Exclude the newest document of each entry that is refused. Raises Rejected.
+
+        One that restricts calls stays, and its service gets rules for whole connections instead.
+        """
+        limited = set(self._unusable)
         for key, reason in error.reasons.items():
             text = f"makes the entry {'/'.join(key)}, which is refused: {reason}"
             if not self._submission.partly:
@@ -460,7 +474,12 @@ class _Compilation:
                 key=lambda document: age_key((document, self._documents[document])),
                 reverse=True,
             )
-            newest = next((document for document in documents if self._restore_document(document)), None)
+            applied = generated.applied_documents(key)
+            changed = [item for item in documents if self._documents[item] != self._before.get(item)]
+            if applied and key[0].startswith("service-") and key[1] not in limited and applied.issuperset(changed[:1]):
+                self._unusable.setdefault(key[1], f"the entry {'/'.join(key)} is refused: {reason}")
+                continue
+            newest = next((item for item in documents if item not in applied and self._restore_document(item)), None)
             self._add_problem([newest] if newest is not None else documents, text)
             if newest is None:
                 self._frozen.add(key)

@@ -4,12 +4,15 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from mesh.documents.document import Document, Reference
+from mesh.documents.access import WILDCARD, AccessRule
+from mesh.documents.document import Document, DocumentRefused, Reference
 from mesh.documents.draft import Draft
 from mesh.documents.names import Names
 from mesh.entry_plan import SINGLETON_NAMES
+from mesh.entry_rules import normalize_entry
 from mesh.proxy_code import code_of_entry, mark_entry
 from model.config_entry_input import parse_entry
+from model.errors import RpcError
 from model.structs.config_entries import ServiceConfigEntry
 from model.structs.config_rpc import CONFIG_ENTRY_KINDS
 from model.weak_decode import WeakError
@@ -57,16 +60,56 @@ def _translate_resource(document: Document, draft: Draft) -> None:
         if not isinstance(destination, dict) or not isinstance(destination.get("name"), str):
             raise document.refuse("spec.destination.name", "is required")
         value = {key: item for key, item in value.items() if key != "destination"}
-        name = destination["name"]
+        _add_intentions(document, draft, destination["name"], value)
+        return
     if kind in SINGLETON_NAMES and name != SINGLETON_NAMES[kind]:
         raise document.refuse("metadata.name", f"must be {SINGLETON_NAMES[kind]}")
     name_field = {} if kind == "mesh" else {"Name": name}
     _add_entry(document, draft, {**value, "Kind": kind, **name_field}, "spec")
 
 
+def _add_intentions(document: Document, draft: Draft, service: str, spec: dict[str, Any]) -> None:
+    """Add the entry of a ServiceIntentions; if that is refused, deny the callers that it restricts."""
+    restricted = _restricted_callers(spec)
+    if restricted:
+        document.mark_restricting()
+    try:
+        _add_entry(document, draft, {**spec, "Kind": "service-intentions", "Name": service}, "spec")
+    except DocumentRefused as refusal:
+        if not service or (WILDCARD in service and service != WILDCARD):
+            raise
+        document.deny_instead(refusal, "the callers that it restricts are denied, and it allows nothing")
+        # A name takes precedence over `*`, also in the document that has the entry.
+        other = draft.parts.get(("service-intentions", service))
+        named = [
+            source.name for source in (other.entry.sources if other is not None else None) or () if not source.peer
+        ]
+        excepted = tuple(name for name in named if name not in restricted and name != WILDCARD)
+        draft.add_rules(document, [service], [AccessRule(False, tuple(restricted), excepted=excepted)])
+
+
+def _restricted_callers(spec: Mapping[str, Any]) -> list[str]:
+    """Return the callers that intentions, which may be invalid, deny something; `*` if they cannot be told."""
+    sources = spec.get("sources") or []
+    if not isinstance(sources, list) or not all(isinstance(source, dict) for source in sources):
+        return [WILDCARD]
+    names = []
+    for source in sources:
+        permissions = source.get("permissions")
+        rules = permissions if permissions and isinstance(permissions, list) else [source]
+        if spec.get("jwt") or any(not isinstance(rule, dict) or rule.get("action") != "allow" for rule in rules):
+            name = source.get("name")
+            names.append(name if isinstance(name, str) and name and WILDCARD not in name else WILDCARD)
+    return list(dict.fromkeys(names))
+
+
 def _add_entry(document: Document, draft: Draft, value: dict[str, Any], field: str = "") -> None:
     try:
         entry = parse_entry(value)
+        if document.is_applied:
+            normalize_entry(entry)
+    except RpcError as error:
+        raise document.refuse(field, f"is not valid: {error.text}") from None
     except WeakError as error:
         reasons = re.findall(r"\* (.*)", str(error)) or [str(error)]
         raise document.refuse(field, f"is not valid: {'; '.join(reasons)}") from None

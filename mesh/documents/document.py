@@ -13,6 +13,8 @@ from model.durations import DurationError, parse_duration
 MAX_PROBLEMS = 50
 """Maximum number of problems that are reported for one document."""
 UNSUPPORTED = "has no counterpart"
+DENIES_MORE = "DeniesMore"
+"""The code of problems for which a document denies more than it asks."""
 
 
 class Reference(NamedTuple):
@@ -62,8 +64,24 @@ class Document:
         self.position = position
         """Its position among the translated documents."""
         self.annotations: Mapping[str, Any] = {}
+        self.is_applied = False
+        """Whether it restricts calls and is in force already, as in Kubernetes: then it denies instead of failing."""
         self.problems: list[Problem] = []
         self.fields = Fields(value, "", self)
+
+    def mark_restricting(self) -> None:
+        """Record that the document restricts calls."""
+        self.is_applied = self.names.is_applied()
+
+    def deny_instead(self, refusal: "DocumentRefused", effect: str) -> None:
+        """Turn a refusal into a problem that names its `effect`. Raises the refusal unless the document is applied."""
+        if not self.is_applied:
+            raise refusal
+        problem = self.problems.pop()
+        self.problems.insert(
+            0, problem._replace(reason=f"{problem.reason}, so {effect}", refused=False, code=DENIES_MORE)
+        )
+        self.fields.ignore()
 
     def spec(self) -> "Fields":
         """Return the fields under `spec`, which is required."""
@@ -74,8 +92,10 @@ class Document:
 
     def note(self, field: str, reason: str, code: str = "") -> None:
         """Record that a field is left out."""
-        if len(self.problems) < MAX_PROBLEMS:
-            self.problems.append(Problem(self.reference, field, reason, False, self.position, code))
+        problem = Problem(self.reference, field, reason, False, self.position, code)
+        is_first_of_code = bool(code) and all(item.code != code for item in self.problems)
+        if (len(self.problems) < MAX_PROBLEMS or is_first_of_code) and problem not in self.problems:
+            self.problems.append(problem)
 
     def refuse(self, field: str, reason: str) -> DocumentRefused:
         """Record why the document cannot be translated, and return the exception to raise."""

@@ -1,30 +1,20 @@
 """The entries of one translation while it runs, merged from all documents."""
 
 import contextlib
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 import msgspec
 
 from mesh.chains import L7_PROTOCOLS
-from mesh.default_rules import PERMISSIVE
 from mesh.documents import names
-from mesh.documents.access import (
-    WILDCARD,
-    AccessRule,
-    Baseline,
-    MergedIntentions,
-    compose_intentions,
-    merge_native_intentions,
-)
+from mesh.documents.access import WILDCARD, AccessRule, Baseline
 from mesh.documents.definitions import Definitions
 from mesh.documents.document import Document, DocumentRefused, Fields
 from mesh.documents.routing import Backend, Route, Scope, compose_entries, compose_router, fixed_response, sort_key
-from mesh.documents.tokens import Token
+from mesh.documents.tokens import Issuer, Token
 from mesh.entry_plan import Key, key_of
-from mesh.extensions import rules as extensions
-from mesh.intentions import PLAIN_CALLERS
 from model.codec import Wire
 from model.structs.catalog import EnvoyExtension
 from model.structs.config_entries import PortConfig, ProxyConfigEntry, ServiceConfigEntry
@@ -37,10 +27,6 @@ from model.structs.routing import (
 
 PARTIAL_KINDS = ("service-defaults", "proxy-defaults", "mesh")
 """Kinds of entries of which documents only define a part."""
-
-
-MAX_PERMISSIONS = 20_000
-"""Maximum number of permissions in the intentions for one service."""
 
 
 class ConflictingFields(Exception):
@@ -56,6 +42,8 @@ class Part(NamedTuple):
     entry: Any
     documents: tuple[Document, ...]
     overruled: tuple[str, ...] = ()
+    is_amendment: bool = False
+    """Whether it is a manual entry to which documents about all services only add denials."""
 
 
 class PortRoutes(NamedTuple):
@@ -78,14 +66,38 @@ class TlsMode(NamedTuple):
     document: Document
 
 
+class ServiceRule(NamedTuple):
+    """An access rule of a document, which selects Pods by `labels`; with `is_partial`, not all of the service's."""
+
+    rule: AccessRule
+    document: Document
+    labels: Mapping[str, str] = {}
+    is_partial: bool = False
+
+
+class Authentication(NamedTuple):
+    """The issuers of a RequestAuthentication, and its services, which are None if unknown, as in `PolicyScope`."""
+
+    issuers: tuple[Issuer, ...]
+    namespace: str
+    services: Container[str] | None
+    partial: Container[str]
+    labels: Mapping[str, str]
+
+
 @dataclass(frozen=True)
 class SharedState:
-    """The state that documents of all sources share, beside the baseline without them."""
+    """The state that documents of all sources share, beside the baseline without them.
+
+    In a survey, documents never conflict: an entry lists all that would define it, with the content of the first.
+    """
 
     standing: Baseline
+    is_survey: bool = False
     parts: dict[Key, Part] = field(default_factory=dict)
     routes: dict[str, list[PortRoutes]] = field(default_factory=dict)
-    rules: dict[str, list[tuple[AccessRule, Document]]] = field(default_factory=dict)
+    rules: dict[str, list[ServiceRule]] = field(default_factory=dict)
+    gateway_rules: dict[str, list[ServiceRule]] = field(default_factory=dict)
     tokens: dict[str, list[tuple[Token, Document]]] = field(default_factory=dict)
     tls_modes: dict[str, list[TlsMode]] = field(default_factory=dict)
     wholes: dict[str, str] = field(default_factory=dict)
@@ -100,13 +112,14 @@ class Draft:
         self.names = names.Names()
         """Resolves the references of the current document."""
         self.parts = state.parts
-        self._baseline = state.standing
+        self._is_survey = state.is_survey
         self._routes = state.routes
         self._sole_routers = state.sole_routers
         """The document that has all routes of a service."""
         self._default_ports = state.default_ports
         """The arguments of `require_default_protocol`."""
         self._rules = state.rules
+        self._gateway_rules = state.gateway_rules
         self._tokens = state.tokens
         self._tls_modes = state.tls_modes
         self._main_services = state.wholes
@@ -115,10 +128,13 @@ class Draft:
         """The port of each service in the first document that names one."""
         self.outside: set[str] = set()
         """Hosts outside the mesh that a document defines."""
-        self.issuers: dict[str, tuple[str, str]] = {}
-        """The issuer of each jwt-provider, and the namespace that defines it."""
+        self.external_services: dict[tuple[str, str], list[str]] = {}
+        """Their services, by the namespace and name of that document."""
+        self.authentications: list[Authentication] = []
         self.request_groups: dict[tuple[str, str], dict[str, ServiceRouteHTTPMatch]] = {}
         """Conditions that other documents refer to, by namespace, document and their own name."""
+        self.tcp_routes: dict[tuple[str, str], list[str]] = {}
+        """The ports of SMI's TCPRoutes, by namespace and name."""
         self.grants: set[tuple[tuple[str, str, str], tuple[str, str, str, str]]] = set()
         """Allowed references to other namespaces: (group, kind, namespace) to (group, kind, namespace, name or "")."""
         self.open_listeners: dict[tuple[str, str, str], str] = {}
@@ -134,14 +150,17 @@ class Draft:
             if existing is None:
                 merged[key] = Part(entry, (document,))
                 continue
+            combined, reason = existing.entry, ""
             others = ", ".join(str(item.reference) for item in existing.documents)
-            if key[0] not in (*PARTIAL_KINDS, "service-resolver"):
-                raise document.refuse("", f"makes the entry {key[0]}/{key[1]}, which {others} makes already")
-            try:
-                combined = merge_parts(existing.entry, entry)
-            except ConflictingFields as field:
-                reason = f"wants another {field} in the entry {key[0]}/{key[1]} than {others}"
-                raise document.refuse("", reason) from None
+            if key[0] in (*PARTIAL_KINDS, "service-resolver"):
+                try:
+                    combined = merge_parts(existing.entry, entry)
+                except ConflictingFields as field:
+                    reason = f"wants another {field} in the entry {key[0]}/{key[1]} than {others}"
+            elif key[0] != "jwt-provider" or entry != existing.entry:  # Several clusters may have the same issuer.
+                reason = f"makes the entry {key[0]}/{key[1]}, which {others} makes already"
+            if reason and not self._is_survey:
+                raise document.refuse("", reason)
             merged[key] = Part(combined, tuple(dict.fromkeys((*existing.documents, document))))
         self.parts.update(merged)
 
@@ -167,39 +186,15 @@ class Draft:
     def _require_unrouted(self, document: Document, services: Sequence[str]) -> None:
         # Else the splitter of one document would divide the requests that the router of the other one passes on.
         for service in services:
-            if (other := self._sole_routers.get(service)) is not None:
+            if (other := self._sole_routers.get(service)) is not None and not self._is_survey:
                 raise document.refuse("", f"routes the requests for {service}, which {other.reference} does already")
 
     def add_tls_mode(self, service: str, mode: TlsMode) -> None:
         """Add a mode for a service, or for all. One that selects it wins over that of its namespace."""
         self._tls_modes.setdefault(service, []).append(mode)
 
-    def _finish_tls_modes(self) -> None:
-        for service, modes in self._tls_modes.items():
-            for _, mode, document in (item for item in modes if item.selects == any(other.selects for other in modes)):
-                plain = [EnvoyExtension(name=extensions.PLAIN_CALLERS)] if mode == PERMISSIVE else None
-                with contextlib.suppress(DocumentRefused):
-                    self.add(document, _defaults(service, mutual_tls_mode=mode, envoy_extensions=plain))
-
-    def _has_plain_callers(self, service: str) -> bool:
-        """Return whether callers without TLS may reach a service, or for `*` any."""
-        keys = [("service-defaults", service), ("proxy-defaults", "global")]
-        if service == WILDCARD:
-            keys = [*self.parts, *self._baseline.entries]
-        entries = [self._baseline.entries.get(key) for key in keys]
-        entries += [self.parts[key].entry for key in keys if key in self.parts]
-        listed = (item for entry in entries for item in getattr(entry, "envoy_extensions", None) or ())
-        return any(item.name == extensions.PLAIN_CALLERS for item in listed)
-
     def finish(self) -> None:
-        """Compose the entries that several documents may define for one service."""
-        for key, part in self.parts.items():
-            if key[0] == "service-intentions":
-                merged = merge_native_intentions(part.entry, self._baseline)
-                self.parts[key] = part._replace(entry=merged.entry, overruled=merged.overruled)
-                _report_manual_intentions(part.documents[0], key[1], merged)
-        self._finish_tls_modes()
-        self._finish_rules()
+        """Compose the protocols and routes that several documents may define for one service."""
         self._finish_default_ports()
         for service, service_routes in self._routes.items():
             first, *others = dict.fromkeys(item.document for item in service_routes)
@@ -235,6 +230,11 @@ class Draft:
             else defaults.protocol
         )
         return own or self.names.protocol(service, port) or "http"
+
+    def documented_protocol(self, service: str) -> str:
+        """Return the protocol that documents have given a service so far, or ""."""
+        part = self.parts.get(("service-defaults", self.main_service(service)))
+        return str(part.entry.protocol) if part is not None else ""
 
     def amend(self, document: Document, entry: Any) -> None:
         """Replace an entry by one that another document has added to."""
@@ -288,7 +288,7 @@ class Draft:
 
     def add_extension(self, document: Document, service: str, extension: EnvoyExtension) -> None:
         """Add an extension to a service, or to all."""
-        self.add(document, _defaults(service, envoy_extensions=[extension]))
+        self.add(document, compose_defaults(service, envoy_extensions=[extension]))
 
     def add_token(self, document: Document, services: Iterable[str], token: Token, alone: bool) -> None:
         """Refuse requests to services with an invalid token.
@@ -301,51 +301,23 @@ class Draft:
             if alone:
                 self._rules.setdefault(service, [])
 
-    def add_rules(self, document: Document, services: Iterable[str], rules: Sequence[AccessRule]) -> None:
-        """Add access rules for services. A policy that denies may have none."""
+    def add_rules(
+        self,
+        document: Document,
+        services: Iterable[str],
+        rules: Sequence[AccessRule],
+        labels: Mapping[str, str] | None = None,
+        partial: Container[str] = (),
+    ) -> None:
+        """Add access rules for services, if there are any; see `ServiceRule` for the `labels` and `partial` ones."""
         for service in services if rules else ():
-            self._rules.setdefault(service, []).extend((rule, document) for rule in rules)
+            listed = (ServiceRule(rule, document, labels or {}, service in partial) for rule in rules)
+            self._rules.setdefault(service, []).extend(listed)
 
-    def _finish_rules(self) -> None:
-        """Compose intentions from the rules. Those for all services are repeated where one has rules of its own."""
-        common, verified = self._rules.get(WILDCARD, []), self._tokens.get(WILDCARD, [])
-        used: set[Document] = set()
-        for service, service_rules in self._rules.items():
-            applicable, applicable_tokens = service_rules, list[tuple[Token, Document]]()
-            if service != WILDCARD:  # Intentions for all services cannot judge requests.
-                applicable, applicable_tokens = service_rules + common, self._tokens.get(service, []) + verified
-            used.update(document for _, document in applicable_tokens)
-            documents = dict.fromkeys(document for _, document in (*applicable, *applicable_tokens))
-            rules, tokens = [rule for rule, _ in applicable], [token for token, _ in applicable_tokens]
-            if not self._has_plain_callers(service):
-                rules = [item for rule in rules if (item := rule.without(PLAIN_CALLERS)).sources or rule.allows]
-            if not rules and not tokens:
-                for document in documents:
-                    document.note("", f"has no effect: {service} takes no calls without TLS")
-                continue
-            try:
-                if _count_permissions(rules) * (len(tokens) + 1) > MAX_PERMISSIONS:
-                    raise next(iter(documents)).refuse("", f"makes too many permissions for {service}")
-                for document in documents:
-                    if (
-                        any(rule.requests for rule, origin in applicable if origin is document)
-                        or document in dict(applicable_tokens).values()
-                    ):
-                        self.names = document.names
-                        self.require_protocol(document, [service])
-                first, *others = documents
-                merged = compose_intentions(service, rules, self._baseline, tokens)
-                self.add(first, merged.entry)
-                key = "service-intentions", service
-                self.parts[key] = Part(merged.entry, (first, *others), merged.overruled)
-                _report_manual_intentions(first, service, merged)
-            except DocumentRefused:
-                continue
-        for document in dict.fromkeys(
-            document for applicable_tokens in self._tokens.values() for _, document in applicable_tokens
-        ):
-            if document not in used:
-                document.note("", "has no effect on services whose protocol is tcp, as it has no selector")
+    def add_gateway_rule(self, document: Document, gateways: Iterable[str], rule: AccessRule) -> None:
+        """Add a rule for gateways. It closes them unless it, or another one beside it, allows every caller."""
+        for gateway in gateways:
+            self._gateway_rules.setdefault(gateway, []).append(ServiceRule(rule, document))
 
     def read_port(self, fields: Fields, key: tuple[str, str] | None, service: str) -> names.Port | None:
         """Read the port of a service, which is the Kubernetes Service `key`; None without one, or for an unknown one.
@@ -376,7 +348,7 @@ class Draft:
         return names.external_service_name(host)
 
 
-def _defaults(service: str, **fields: Any) -> ServiceConfigEntry | ProxyConfigEntry:
+def compose_defaults(service: str, **fields: Any) -> ServiceConfigEntry | ProxyConfigEntry:
     """Return a part of the defaults of a service, or of all."""
     if service == WILDCARD:
         return ProxyConfigEntry(kind="proxy-defaults", name="global", **fields)
@@ -387,23 +359,6 @@ def _sort_routes(items: Sequence[PortRoutes]) -> list[Route]:
     """Return routes by their specificity; requests that match none get a 404."""
     routes = [route for item in sorted(items, key=lambda item: sort_key(item.routes)) for route in item.routes]
     return [*routes, fixed_response(404)] if routes and routes[-1].matches else routes
-
-
-def _report_manual_intentions(document: Document, service: str, merged: MergedIntentions) -> None:
-    """Report the callers whose manual intentions differ from the documents."""
-    reasons = [(item, f"does not let {item} call {service}, which an intention denies") for item in merged.held]
-    reasons += [
-        (item, f"does not keep {item} from calling {service}, which an intention allows") for item in merged.kept
-    ]
-    for caller, reason in reasons:
-        hint = "" if caller.peer else f": lictor intention delete '{caller.name}' '{service}'"  # It knows no peers.
-        document.note("", f"{reason} that was made by hand{hint}")
-
-
-def _count_permissions(rules: Sequence[AccessRule]) -> int:
-    """Return the maximum number of permissions of some rules: those of all, for each named source."""
-    sources = {source for rule in rules for source in (*rule.sources, *rule.excepted)}
-    return (len(sources) + 1) * (sum(len(rule.requests) for rule in rules) + 1)
 
 
 def merge_parts(first: Wire, second: Wire) -> Wire:

@@ -2,8 +2,9 @@
 
 import msgspec
 
+from mesh.documents.access import DENY_ALL
 from mesh.documents.definitions import BackendPolicy, ListenerPolicy
-from mesh.documents.document import Document, Fields
+from mesh.documents.document import Document, DocumentRefused, Fields
 from mesh.documents.draft import Draft
 from mesh.documents.gateway_listeners import read_authorities
 from mesh.gateway_tokens import requirement_problem
@@ -75,13 +76,20 @@ def translate_gateway_policy(document: Document, draft: Draft) -> None:
         raise target.refuse("kind", "must be Gateway")
     if target.string("namespace", namespace) != namespace:
         raise target.refuse("namespace", "must be the policy's own")
-    name, section = target.required("name"), target.string("sectionName")
-    policy = ListenerPolicy(_read_policy(spec.object("default")), _read_policy(spec.object("override")), document)
-    if policy.default is None and policy.override is None:
-        raise spec.refuse("", "needs jwt.providers in default or in override")
-    policies = draft.definitions.listener_policies
-    if (other := policies.setdefault((namespace, name, section), policy).document) is not document:
-        raise target.refuse("", f"is that of {other.reference} already")
+    name, policies = target.required("name"), draft.definitions.listener_policies
+    entry_name = draft.names.entry("Gateway", namespace, name)
+    document.mark_restricting()
+    try:
+        section = target.string("sectionName")
+        policy = ListenerPolicy(_read_policy(spec.object("default")), _read_policy(spec.object("override")), document)
+        if policy.default is None and policy.override is None:
+            raise spec.refuse("", "needs jwt.providers in default or in override")
+        if (other := policies.setdefault((namespace, name, section), policy).document) is not document:
+            raise target.refuse("", f"is that of {other.reference} already")
+    except DocumentRefused as refusal:
+        document.deny_instead(refusal, "the gateway is closed")
+        draft.add_gateway_rule(document, [entry_name], DENY_ALL)
+        return
     gateway = draft.definitions.gateways.get((namespace, name))
     if gateway is None or not any(
         item.protocol == "http" and section in ("", item.name) for item in gateway.listeners or ()

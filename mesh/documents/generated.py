@@ -23,6 +23,11 @@ class GeneratedEntries(NamedTuple):
         entry = self.entries.get(key)
         return frozenset(self.ids[position] for position in entry.positions) if entry is not None else frozenset()
 
+    def applied_documents(self, key: Key) -> frozenset[DocumentId]:
+        """Return those of them that restrict calls, and must not be refused."""
+        entry = self.entries.get(key)
+        return frozenset(self.ids[position] for position in entry.applied) if entry is not None else frozenset()
+
     @property
     def refused(self) -> set[DocumentId]:
         """The documents that cannot be translated."""

@@ -106,6 +106,7 @@ def _translate_service_entry(document: Document, draft: Draft) -> None:
         )
         draft.add(document, entry)
         draft.outside.add(host.lower())
+        draft.external_services.setdefault(document.reference[2:], []).append(entry.name)
 
 
 KINDS = {

@@ -31,7 +31,8 @@ _BALANCING = {
 
 def translate_destination_rule(document: Document, draft: Draft) -> None:
     spec = document.spec()
-    service = draft.resolve_host(document, "spec.host", spec.required("host"))
+    host = spec.required("host")
+    service = draft.resolve_host(document, "spec.host", host)
     if spec.strings("exportTo") not in ([], ["*"]):
         document.note("spec.exportTo", "has no counterpart: entries hold in the whole cluster")
     subsets = {}
@@ -49,12 +50,15 @@ def translate_destination_rule(document: Document, draft: Draft) -> None:
         prioritize_by_locality=service_policy.locality_policy(),
         **service_policy.settings(),
     )
-    for extension in service_policy.extensions():
+    # Those of subsets come last, as they override those of the whole service.
+    extensions = [*service_policy.extensions(), *(x for name, item in subset_policies for x in item.extensions(name))]
+    has_resolver = resolver != ServiceResolverConfigEntry(kind="service-resolver", name=service)
+    if host.startswith("*.") and service == "*" and (extensions or has_resolver):
+        document.note("spec.host", "has no counterpart for all services of one namespace, so the rule has no effect")
+        return
+    for extension in extensions:
         draft.add_extension(document, service, extension)
-    for name, policy in subset_policies:  # They come last, as they override those of the whole service.
-        for extension in policy.extensions(name):
-            draft.add_extension(document, service, extension)
-    if resolver != ServiceResolverConfigEntry(kind="service-resolver", name=service):
+    if has_resolver:
         draft.add(document, resolver)
 
 

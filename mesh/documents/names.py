@@ -46,6 +46,21 @@ class Part(NamedTuple):
     """The namespace and name of a Kubernetes Service that stands for all of them."""
 
 
+class Selection(NamedTuple):
+    """The services and gateways whose Pods something selects; those in `partial` also have other Pods."""
+
+    services: Sequence[str]
+    partial: Sequence[str] = ()
+    gateways: Sequence[str] = ()
+
+
+class Callers(NamedTuple):
+    """The services of some identities: `certain` ones have no other identity, `possible` ones include the others."""
+
+    certain: Sequence[str]
+    possible: Sequence[str]
+
+
 class Unresolved(Exception):
     """An invalid reference; `code` is one of the words above."""
 
@@ -56,9 +71,16 @@ class Unresolved(Exception):
 
 ISTIO_ROOT = "istio-system"
 """The namespace whose Istio documents apply to all others."""
+INGRESS_LABELS = frozenset(
+    {("istio", "ingressgateway"), ("istio", "ingress"), ("app", "istio-ingressgateway"), ("app", "istio-ingress")}
+)
+"""The labels of Istio's usual ingress gateway."""
+GATEWAY_LABEL = "gateway.networking.k8s.io/gateway-name"
+GATEWAY_CLASS_LABEL = "gateway.networking.k8s.io/gateway-class-name"
 _APP_LABELS = ("app.kubernetes.io/name", "app", "k8s-app")
 _CONSUMER = re.compile(r"[^.]+\.([^.]+)\.consumer(?:-route-[0-9]+)?")
-_ACCOUNT = re.compile(r"(?:spiffe://)?[^/*]+/ns/([^/*]+)/sa/([^/*]+)")
+ACCOUNT_PATTERN = re.compile(r"/ns/([^/*]+)/sa/([^/*]+|\*)")
+"""A pattern of `Names.callers` for one service account, or for all of one namespace."""
 
 
 class Names:
@@ -116,7 +138,7 @@ class Names:
         return None
 
     def selected(self, namespace: str, labels: Mapping[str, str]) -> Sequence[str] | None:
-        """Return the services whose instances have some labels; None when that is unknown."""
+        """Return the services with instances that have some labels; None when that is unknown."""
         for label in _APP_LABELS:
             if set(labels) == {label}:
                 return [self.service(namespace, labels[label])]
@@ -137,10 +159,36 @@ class Names:
         """
         return ""
 
-    def principal(self, text: str) -> str | None:
-        """Return the service of an identity such as cluster.local/ns/default/sa/web; None for any other pattern."""
-        match = _ACCOUNT.fullmatch(text)
-        return self.account(match[1], match[2]) if match else None
+    def is_applied(self) -> bool:
+        """Return whether documents are in force before they are translated, so that refusing them prevents nothing."""
+        return False
+
+    def selection(self, namespace: str, labels: Mapping[str, str], everywhere: bool) -> Selection | None:
+        """Return what has Pods with some labels, in a namespace or `everywhere`; None when that is unknown."""
+        services = self.selected(namespace, labels) if labels else None
+        return None if services is None else Selection(services)
+
+    def targeted(self, namespace: str, name: str) -> Selection:
+        """Return the services that the Pods behind a Kubernetes Service are."""
+        return Selection([self.service(namespace, name)])
+
+    def callers(self, patterns: Sequence[str]) -> Callers | None:
+        """Return the services of the identities that match any pattern, such as /ns/shop/sa/web-*; None if unknown."""
+        services: list[str] = []
+        for match in map(ACCOUNT_PATTERN.fullmatch, patterns):
+            found = match and (self.inside(match[1]) if match[2] == "*" else [self.account(match[1], match[2])])
+            if found is None:
+                return None
+            services += found
+        return Callers(services, services)
+
+    def listening_ports(self, service: str) -> Sequence[int] | None:
+        """Return numbers that include all ports of a service's instances; None when they are unknown."""
+        return None
+
+    def provider(self, namespace: str, name: str) -> str:
+        """Return the name of the jwt-provider for a rule of a RequestAuthentication."""
+        return name
 
 
 def service_key(namespace: str, host: str) -> tuple[str, str] | None:

@@ -11,10 +11,20 @@ from typing import Any
 import msgspec
 
 from mesh.chains import L7_PROTOCOLS, Lookup, find_protocol_source, protocol_of
-from mesh.documents.names import NOT_FOUND, Names, Part, Place, Port, Unresolved
+from mesh.documents.names import ACCOUNT_PATTERN, NOT_FOUND, Callers, Names, Part, Place, Port, Selection, Unresolved
 
 RecordedResults = dict[str, Any]
 """By query: the name of the method and its arguments, as JSON."""
+_RESULT_TYPES: dict[str, Any] = {
+    "port": Port,
+    "is_applied": bool,
+    "selection": Selection,
+    "targeted": Selection,
+    "callers": Callers,
+    "listening_ports": list[int],
+    "provider": str,
+}
+"""The types of results that are None unless they were recorded."""
 
 
 def _query_key(name: str, arguments: Sequence[object]) -> str:
@@ -69,6 +79,34 @@ class _QueriedNames(Names):
         services: Sequence[str] | None = self._query("inside", namespace)
         return services
 
+    # Releases before 0.7 neither record nor ask what follows. So the look-ups of the base class are made, too: servers
+    # of those releases need their results, and documents that they stored have no others.
+
+    def is_applied(self) -> bool:
+        return bool(self._query("is_applied"))
+
+    def selection(self, namespace: str, labels: Mapping[str, str], everywhere: bool) -> Selection | None:
+        earlier = super().selection(namespace, labels, everywhere)
+        selection: Selection | None = self._query("selection", namespace, labels, everywhere)
+        return selection or earlier
+
+    def targeted(self, namespace: str, name: str) -> Selection:
+        earlier = super().targeted(namespace, name)
+        selection: Selection | None = self._query("targeted", namespace, name)
+        return selection or earlier
+
+    def callers(self, patterns: Sequence[str]) -> Callers | None:
+        earlier = super().callers(patterns)
+        callers: Callers | None = self._query("callers", patterns)
+        return callers or earlier
+
+    def listening_ports(self, service: str) -> Sequence[int] | None:
+        ports: Sequence[int] | None = self._query("listening_ports", service)
+        return ports
+
+    def provider(self, namespace: str, name: str) -> str:
+        return str(self._query("provider", namespace, name) or name)
+
 
 class RecordingNames(_QueriedNames):
     """Forwards look-ups to other names, and records the `results`."""
@@ -85,7 +123,9 @@ class RecordingNames(_QueriedNames):
         except Unresolved as error:
             self.results[key] = {"Code": error.code, "Text": str(error)}
             raise
-        self.results[key] = result._asdict() if isinstance(result, Part | Place | Port) else result
+        self.results[key] = (
+            result._asdict() if isinstance(result, Part | Place | Port | Selection | Callers) else result
+        )
         return result
 
     def protocol(self, service: str, port: str = "") -> str:
@@ -109,10 +149,10 @@ class RecordedNames(_QueriedNames):
             raise Unresolved(str(result["Code"]), str(result.get("Text", "")))
         if name in ("selected", "inside"):
             return [str(service) for service in result] if isinstance(result, list) else None
+        if name in _RESULT_TYPES:
+            return _decode_result(result, _RESULT_TYPES[name])
         if name == "part":
             return _decode_part(result) if isinstance(result, dict) else None
-        if name == "port":
-            return _decode_port(result)
         if name == "istio_gateway":
             return result if isinstance(result, str) else ""
         if name in ("backend", "udp_backend"):
@@ -120,6 +160,14 @@ class RecordedNames(_QueriedNames):
                 raise Unresolved(NOT_FOUND, "is not known")
             return self._decode_place(result)
         return result if isinstance(result, str) else f"{arguments[-1]}.{arguments[-2]}"  # No service's name has a dot.
+
+    def callers(self, patterns: Sequence[str]) -> Callers | None:
+        # An account that was not recorded would match no caller, even where a rule excludes it.
+        accounts = (match.groups() for match in map(ACCOUNT_PATTERN.fullmatch, patterns) if match and match[2] != "*")
+        is_recorded = _query_key("callers", [patterns]) in self._results or all(
+            _query_key("account", account) in self._results for account in accounts
+        )
+        return super().callers(patterns) if is_recorded else None
 
     def _decode_place(self, fields: Mapping[str, Any]) -> Place:
         decoded = Place(*(type(empty)(fields.get(name, empty)) for name, empty in Place("")._asdict().items()))
@@ -131,9 +179,9 @@ class RecordedNames(_QueriedNames):
         return configured_protocol(self._lookup, service, port)
 
 
-def _decode_port(fields: Any) -> Port | None:
+def _decode_result(result: Any, kind: Any) -> Any:
     try:
-        return msgspec.convert([fields[name] for name in Port._fields], Port)
+        return msgspec.convert([result[name] for name in kind._fields] if hasattr(kind, "_fields") else result, kind)
     except (msgspec.ValidationError, LookupError, TypeError):
         return None
 

@@ -1,11 +1,15 @@
 """Translates the Service Mesh Interface: TrafficSplit, TrafficTarget, and the HTTPRouteGroup that both refer to."""
 
-from collections.abc import Iterator
+import re
+from collections.abc import Iterator, Sequence
 
-from mesh.documents.access import AccessRule, compose_permission
-from mesh.documents.document import Document, Fields
+from mesh.documents.access import ALLOW_NOTHING, AccessRule, compose_permission
+from mesh.documents.document import DENIES_MORE, Document, DocumentRefused, Fields
 from mesh.documents.draft import Draft
+from mesh.documents.names import Callers
 from mesh.documents.routing import Backend, Route, compose_entries
+from mesh.permission_rules import check_permissions
+from model.errors import RpcError
 from model.structs.intentions import IntentionHTTPHeaderPermission, IntentionHTTPPermission
 from model.structs.routing import ServiceRouteHTTPMatch, ServiceRouteHTTPMatchHeader
 
@@ -39,8 +43,11 @@ def _read_headers(fields: Fields) -> Iterator[ServiceRouteHTTPMatchHeader]:
             yield ServiceRouteHTTPMatchHeader(name=name.lower(), regex=headers.required(name))
 
 
-def _ignore_ports(document: Document, draft: Draft) -> None:
-    """Ignore the ports of a service, which has only one."""
+def _translate_tcp_route(document: Document, draft: Draft) -> None:
+    """Store the ports, which have an effect where a TrafficTarget refers to them."""
+    matches = _read_spec(document).raw("matches")
+    ports = matches.get("ports") if isinstance(matches, dict) else None
+    draft.tcp_routes[document.reference[2:]] = [str(port) for port in ports] if isinstance(ports, list) else []
     document.fields.ignore()
 
 
@@ -98,17 +105,36 @@ def _read_weight(fields: Fields) -> float:
 
 def _translate_traffic_target(document: Document, draft: Draft) -> None:
     """Translate the rules for some callers; everything else is denied."""
-    spec, namespace = _read_spec(document), document.reference.namespace
+    spec = _read_spec(document)
     destination = spec.object("destination")
     if destination is None:
         raise spec.refuse("destination", "is required")
-    service = _read_account(draft, destination, namespace)
-    destination.report_unsupported("has no counterpart: a rule is for all ports of a service", "port")
-    callers = [_read_account(draft, item, namespace) for item in spec.objects("sources")]
-    requests = []
+    document.mark_restricting()
+    account = _read_account(document, destination)
+    services = account.possible
+    try:
+        rule, ports = _read_target_rule(document, draft, spec)
+        if (port := destination.raw("port")) is not None:
+            ports = [str(port)]
+        open_services = [name for name in account.certain if _has_only_ports(document, draft, name, ports)]
+    except DocumentRefused as refusal:
+        document.deny_instead(refusal, "it allows nothing")
+        rule, open_services = ALLOW_NOTHING, []
+    for service in services:
+        if service not in account.certain:
+            document.note("", f"allows nothing at {service}, which other accounts may be, too", DENIES_MORE)
+        draft.add_rules(document, [service], [rule if service in open_services else ALLOW_NOTHING])
+
+
+def _read_target_rule(document: Document, draft: Draft, spec: Fields) -> tuple[AccessRule, list[str]]:
+    """Return the rule of a TrafficTarget, and the ports that it is limited to, if any."""
+    namespace = document.reference.namespace
+    callers = [name for item in spec.objects("sources") for name in _read_account(document, item).certain]
+    requests, ports = [], list[str]()
     allows_connections = False
     for item in spec.objects("rules") or spec.objects("specs"):
         if item.peek("kind") == "TCPRoute":
+            ports += draft.tcp_routes.get((namespace, item.string("name")), ())
             item.ignore()
             allows_connections = True
             continue
@@ -116,14 +142,32 @@ def _translate_traffic_target(document: Document, draft: Draft) -> None:
             compose_permission(True, _to_permission(match))
             for match in _resolve_matches(draft, _check_kind(item), namespace)
         ]
-    rule = AccessRule(True, tuple(callers), () if allows_connections else tuple(requests))
-    draft.add_rules(document, [service], [rule])
+    try:
+        check_permissions("", "", requests)
+    except RpcError as error:
+        raise spec.refuse("rules", f"make an invalid permission: {error.text.partition('].')[2]}") from None
+    return AccessRule(True, tuple(callers), () if allows_connections else tuple(requests)), ports
 
 
-def _read_account(draft: Draft, fields: Fields, namespace: str) -> str:
+def _has_only_ports(document: Document, draft: Draft, service: str, ports: Sequence[str]) -> bool:
+    """Return whether a rule for some ports can be one for the whole service; reports it where that is in doubt."""
+    known = draft.names.listening_ports(service) if ports else None
+    if ports and not known:
+        document.note("", f"is for all ports of {service}: a rule for some of them has no counterpart")
+    elif known and not set(map(str, known)) <= set(ports):
+        document.note("", f"allows nothing at {service}, which has other ports, too", DENIES_MORE)
+        return False
+    return True
+
+
+def _read_account(document: Document, fields: Fields) -> Callers:
+    """Return the services that a service account is the identity of."""
     if fields.string("kind", "ServiceAccount") != "ServiceAccount":
         raise fields.refuse("kind", "must be ServiceAccount")
-    return draft.names.account(fields.string("namespace", namespace), fields.required("name"))
+    namespace, name = fields.string("namespace", document.reference.namespace), fields.required("name")
+    service = [document.names.account(namespace, name)]
+    is_name = re.fullmatch(r"[\w.-]+/[\w.-]+", f"{namespace}/{name}") is not None
+    return (document.names.callers([f"/ns/{namespace}/sa/{name}"]) if is_name else None) or Callers(service, service)
 
 
 def _to_permission(match: ServiceRouteHTTPMatch) -> IntentionHTTPPermission:
@@ -135,7 +179,7 @@ def _to_permission(match: ServiceRouteHTTPMatch) -> IntentionHTTPPermission:
 
 KINDS = {
     (SPECS, "HTTPRouteGroup"): _translate_route_group,
-    (SPECS, "TCPRoute"): _ignore_ports,
+    (SPECS, "TCPRoute"): _translate_tcp_route,
     (SPLIT, "TrafficSplit"): _translate_traffic_split,
     (ACCESS, "TrafficTarget"): _translate_traffic_target,
 }

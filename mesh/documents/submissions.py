@@ -10,7 +10,7 @@ from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 
-from mesh.documents import consul
+from mesh.documents import consul, security
 from mesh.documents.document import Reference
 from mesh.documents.state import (
     FILES,
@@ -207,6 +207,9 @@ class _SubmissionParser:
 def _strip_metadata(value: Mapping[str, Any]) -> dict[str, Any]:
     """Return a document without metadata that only Kubernetes needs, and that changes all the time."""
     metadata = {key: value["metadata"].get(key) for key in ("name", "namespace", "creationTimestamp")}
+    annotations = value["metadata"].get("annotations") if "metadata" in value else None
+    if isinstance(annotations, dict):
+        metadata["annotations"] = {key: annotations[key] for key in security.ANNOTATIONS if key in annotations}
     content = {key: item for key, item in value.items() if key != "status"}
     return (
         {**content, "metadata": {key: item for key, item in metadata.items() if item}}

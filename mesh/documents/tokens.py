@@ -30,11 +30,21 @@ _DENY_REST = IntentionPermission(action="deny", http=_EVERY_REQUEST)
 
 
 class Token(NamedTuple):
-    """A token of a provider, and the header that has it after a prefix."""
+    """A token of a provider, and the header that has it after a prefix; without a provider, none there is valid."""
 
     provider: str
     header: str = "authorization"
     prefix: str = "Bearer "
+    is_partial: bool = False
+    """Whether only some Pods of the service are meant to verify it."""
+
+
+class Issuer(NamedTuple):
+    """The `provider` that verifies an issuer's tokens; `split_claims` are lists of words, by their paths with dots."""
+
+    provider: str
+    issuer: str
+    split_claims: frozenset[str]
 
 
 def refuse_invalid_tokens(source: SourceIntention, tokens: Sequence[Token], default_allow: bool) -> SourceIntention:
@@ -54,7 +64,7 @@ def _permissions_with_tokens(permission: IntentionPermission, tokens: Sequence[T
     if permission.action == "deny" or permission.jwt is not None:
         yield permission
         return
-    for name in dict.fromkeys(token.provider for token in tokens):
+    for name in dict.fromkeys(token.provider for token in tokens if token.provider):
         requirement = IntentionJWTRequirement(providers=[IntentionJWTProvider(name=name)])
         yield msgspec.structs.replace(permission, jwt=requirement)
     http = permission.http or _EVERY_REQUEST

@@ -7,6 +7,7 @@ from mesh.documents import consul, gateway_api, istio, kubernetes, security, smi
 from mesh.documents.access import Baseline
 from mesh.documents.document import Document, DocumentRefused, Problem, Reference
 from mesh.documents.draft import PARTIAL_KINDS, Draft, Part, SharedState, overlay_part
+from mesh.documents.enforcement import Enforcement
 from mesh.documents.names import Names
 from mesh.entry_plan import Key, key_of, write_sort_key
 from mesh.entry_rules import normalize_entry
@@ -38,7 +39,8 @@ class Entry(NamedTuple):
     """A configuration entry in its stored form, and the documents that generate it.
 
     A `shared` one has only the documents' part: overlay it on the existing entry. `overruled` names callers whose
-    manual intentions make the documents pointless.
+    manual intentions make the documents pointless. `applied` has the positions of documents that restrict calls, and
+    must not be refused.
     """
 
     entry: Any
@@ -46,6 +48,8 @@ class Entry(NamedTuple):
     positions: tuple[int, ...]
     shared: bool
     overruled: tuple[str, ...] = ()
+    applied: tuple[int, ...] = ()
+    is_amendment: bool = False
 
     @property
     def key(self) -> Key:
@@ -77,8 +81,13 @@ def translate(documents: Iterable[Any], names: Names | None = None) -> Translati
     return translate_all([SourceDocument(item, resolver) for item in documents])
 
 
-def translate_all(documents: Iterable[SourceDocument], baseline: Baseline = Baseline()) -> Translation:
-    """Translate documents of several sources together, beside the baseline without them."""
+def translate_all(
+    documents: Iterable[SourceDocument], baseline: Baseline = Baseline(), is_survey: bool = False
+) -> Translation:
+    """Translate documents of several sources together, beside the baseline without them.
+
+    A survey finds what each document is about: its entries list even those that conflict, and may be invalid.
+    """
     result = []
     by_reference: dict[tuple[str, Reference], Document] = {}
     for position, written in enumerate(documents):
@@ -90,14 +99,16 @@ def translate_all(documents: Iterable[SourceDocument], baseline: Baseline = Base
             document.refuse("", "is defined more than once")
         else:
             by_reference[written.source, document.reference] = document
-    shared = SharedState(baseline)
+    shared = SharedState(baseline, is_survey)
     drafts = {source: Draft(shared) for source, _ in by_reference}
     for (source, _), document in sorted(by_reference.items(), key=lambda item: _translation_order(item[1])):
         drafts[source].names = document.names
         _translate(document, drafts[source])
-    Draft(shared).finish()
+    draft = Draft(shared)
+    Enforcement(draft, shared).finish()
+    draft.finish()
     parts = sorted(shared.parts.items(), key=lambda item: write_sort_key(item[0]))
-    entries = [entry for key, part in parts if (entry := _finish_entry(key, part)) is not None]
+    entries = [entry for key, part in parts if (entry := _finish_entry(key, part, is_survey)) is not None]
     return Translation(tuple(entries), tuple(problem for document in result for problem in document.problems))
 
 
@@ -160,12 +171,13 @@ def _translate(document: Document, draft: Draft) -> None:
     document.fields.report_unread()
 
 
-def _finish_entry(key: Key, part: Part) -> Entry | None:
+def _finish_entry(key: Key, part: Part, is_survey: bool) -> Entry | None:
     """Return an entry in its stored form, unless the rules for entries refuse it."""
     try:
-        entry = normalize_entry(part.entry)
+        entry = part.entry if is_survey else normalize_entry(part.entry)
     except RpcError as error:
-        for document in part.documents:
+        # Applied documents have checked their own parts.
+        for document in [item for item in part.documents if not item.is_applied] or part.documents:
             is_entry = document.reference.group == consul.NATIVE_GROUP
             what = "is not valid" if is_entry else f"makes an invalid entry {'/'.join(key)}"
             document.refuse("", f"{what}: {error.text}")
@@ -177,4 +189,6 @@ def _finish_entry(key: Key, part: Part) -> Entry | None:
         tuple(item.position for item in documents),
         key[0] in PARTIAL_KINDS and all(item.reference.group != consul.NATIVE_GROUP for item in documents),
         part.overruled,
+        tuple(item.position for item in documents if item.is_applied),
+        part.is_amendment,
     )

@@ -230,7 +230,9 @@ def match_claim_patterns(claim: Claim) -> dict[str, Any]:
 
 
 def _match_string(pattern: Pattern) -> dict[str, Any]:
-    return {"safe_regex": {"regex": "(?s).+"}} if pattern.kind == "any" else {pattern.kind: pattern.text}
+    if pattern.kind == "any":
+        return {"safe_regex": {"regex": "(?s).+"}}
+    return {pattern.kind: pattern.text}
 
 
 def _match_metadata(provider: str, path: Sequence[str], value: dict[str, Any]) -> dict[str, Any]:

@@ -31,6 +31,7 @@ from mesh.documents.submissions import (
 from mesh.entry_plan import Change, Key, format_entry, key_of
 from model.commands import CommandType
 from model.errors import PERMISSION_DENIED, RpcError
+from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.config_rpc import (
     ConfigDocument,
     ConfigDocumentsRequest,
@@ -44,7 +45,7 @@ from model.structs.operator import SystemMetadataEntry, SystemMetadataRequest
 from model.tables import Watch
 from server.endpoints.authorizer import Authorizer, authorizer
 from server.endpoints.config_entries import check_overrides
-from server.endpoints.context import WRITES, Context, propose, read, write
+from server.endpoints.context import WRITES, Context, propose, read, require_current_servers, write
 from server.endpoints.entry_rights import authorize_entry, can_read, require_read, require_write
 from server.state.store import Store
 
@@ -91,6 +92,8 @@ async def apply_documents(context: Context, args: ConfigDocumentsRequest) -> Con
                 return await _reply(submitted, None, problems)
             if submitted.body.dry_run:
                 return await _reply(submitted, outcome, problems)
+            if not submitted.submission.partly and any(map(_has_newer_denials, _submitted_entries(outcome))):
+                require_current_servers(context, "policies that deny by patterns, negations or ports", 6)
             try:
                 rejections = await _write_outcome(context, args.token, submitted, outcome, rows, written)
             except _ConcurrentChange:
@@ -218,6 +221,23 @@ def _check_rights(store: Store, authz: Authorizer, submitted: ParsedSubmission, 
             require_write(authz, entry)
     if outcome.documents and not outcome.concerned:  # Others may come to depend on them.
         authz.require("operator", "write")
+
+
+def _submitted_entries(outcome: Outcome) -> Iterator[Any]:
+    """Yield the changed entries that documents generate, of those that a submission covers."""
+    return (item.after for item in outcome.changes if item.key in outcome.concerned and outcome.records.get(item.key))
+
+
+def _has_newer_denials(entry: Any) -> bool:
+    """Return whether an entry denies by pseudo-headers, which releases before 0.7 would drop when they compile it."""
+    sources = (entry.sources or ()) if isinstance(entry, ServiceIntentionsConfigEntry) else ()
+    return any(
+        header.name.startswith(":") and header.name != ":authority"
+        for source in sources
+        for permission in source.permissions or ()
+        if permission.action == "deny" and permission.http is not None
+        for header in permission.http.header or ()
+    )
 
 
 def _explain_refusal(outcome: Outcome, key: Key, error: RpcError) -> list[SubmissionProblem]:

@@ -37,7 +37,8 @@ def _matches(http: IntentionHTTPPermission, method: str, path: str, headers: dic
 
 def _has(one: IntentionHTTPHeaderPermission, headers: dict[str, str]) -> bool:
     value = headers.get(one.name)
-    fits = value is not None and (one.present or value == one.exact or bool(re.fullmatch(one.regex, value)))
+    pattern = one.regex or re.escape(one.exact) or f"{re.escape(one.prefix)}.*{re.escape(one.suffix)}"
+    fits = value is not None and bool(re.fullmatch(pattern, value))
     return fits != one.invert
 
 
@@ -56,7 +57,7 @@ def allowed_by(intention: SourceIntention | Intention, request: str, default: bo
     """Whether an intention allows a request such as `GET /`; the default does where no permission is about it. The only
     valid token is "valid"."""
     method, path = request.split()
-    known = {name.replace("_", "-"): value for name, value in headers.items()}
+    known = {":method": method, ":path": path, **{name.replace("_", "-"): value for name, value in headers.items()}}
     for permission in intention.permissions or ():
         assert permission.http is not None
         if permission.jwt is not None and known.get("authorization") != "Bearer valid":
@@ -141,11 +142,12 @@ def test_headers_hosts_and_excluded_methods():
   - to: [{{operation: {{notMethods: [POST], hosts: ["*.example.com"]}}}}]
     when: [{{key: "request.headers[x-team]", values: [blue, "green*"], notValues: [greenish]}}]
 """)
-    host = {":authority": "a.Example.com:80"}
+    host = {":authority": "a.Example.com"}
     assert may(one, "a", "GET /", **host, x_team="blue")
     assert may(one, "a", "GET /", **host, x_team="greenest")
     assert not may(one, "a", "GET /", **host, x_team="greenish")
     assert not may(one, "a", "GET /", **host)
+    assert not may(one, "a", "GET /", **{":authority": "a.example.com:80"}, x_team="blue")
     assert not may(one, "a", "POST /", **host, x_team="blue")
     assert not may(one, "a", "GET /", **{":authority": "example.org"}, x_team="blue")
 
@@ -285,3 +287,29 @@ def test_a_dry_run_denies_nothing() -> None:
 def test_a_service_verifies_tokens_without_any_policy() -> None:
     (extension,) = entries(LOGIN % "")["service-defaults/web"]["EnvoyExtensions"]
     assert (extension["Name"], extension["Arguments"]) == ("lictor/jwt", {"Providers": ["login"]})
+
+
+@pytest.mark.parametrize(
+    ("spec", "field"),
+    [
+        (f"{WEB}, action: CUSTOM, rules: [{{}}]", "spec.action"),
+        (f"{WEB}, action: DENY, rules: [{{from: [{{source: {{namespaces: [test-*]}}}}]}}]", "namespaces"),
+        (f"{WEB}, action: DENY, rules: [{{from: [{{source: {{notNamespaces: [default]}}}}]}}]", "notNamespaces"),
+        (f"{WEB}, action: DENY, rules: [{{from: [{{source: {{requestPrincipals: ['*']}}}}]}}]", "requestPrincipals"),
+        (f"{WEB}, action: DENY, rules: [{{to: [{{operation: {{ports: ['80']}}}}]}}]", "ports"),
+        ("selector: {matchLabels: {app: istio-ingressgateway}}, action: DENY, rules: [{}]", "spec.selector"),
+        ("selector: {matchExpressions: [{key: app}]}, rules: [{}]", "matchExpressions"),
+    ],
+)
+def test_a_restriction_that_cannot_be_enforced_is_refused_when_it_is_written(spec: str, field: str) -> None:
+    found = translated(policy(f"{{{spec}}}"))
+    assert [(one.refused, one.field.endswith(field)) for one in found.problems] == [(True, True)]
+    assert not found.entries
+
+
+def test_tokens_of_another_services_issuer_allow_nothing() -> None:
+    asks = policy("{selector: {matchLabels: {app: db}}, rules: [{from: [{source: {requestPrincipals: ['*']}}]}]}")
+    (entry,) = (
+        one.entry for one in translated(f"{LOGIN % ''}---\n{asks}").entries if one.key == ("service-intentions", "db")
+    )
+    assert [(one.name, one.action) for one in entry.sources] == [("*", "deny")]

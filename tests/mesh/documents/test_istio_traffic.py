@@ -455,3 +455,11 @@ def test_an_empty_cors_origin_is_refused(origin: str) -> None:
     route = f"[{{corsPolicy: {{allowOrigins: [{origin}]}}, route: [{{destination: {{host: web}}}}]}}]"
     found = translated(virtual_service(route))
     assert found.problems[0].refused and "allowOrigins[0] must have one of" in str(found.problems[0])
+
+
+def test_a_destination_rule_for_one_namespace_does_not_change_the_whole_mesh() -> None:
+    head = "apiVersion: networking.istio.io/v1\nkind: DestinationRule\nmetadata: {name: all}\n"
+    rule = head + "spec: {host: '*.team.svc.cluster.local', trafficPolicy: %s}"
+    limited = translated(rule % "{connectionPool: {tcp: {maxConnections: 1}}}")
+    assert not limited.entries and [one.field for one in limited.problems] == ["spec.host"]
+    assert translated(rule % "{tls: {mode: ISTIO_MUTUAL}}") == ((), ())

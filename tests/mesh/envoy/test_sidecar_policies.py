@@ -1,11 +1,14 @@
 """Real requests through sidecars: routes of ports and of single callers, invalid tokens, and callers without TLS."""
 
+import base64
 from typing import Any
 
 import pytest
 
 pytest.importorskip("envoy.config", reason="needs the extra `envoy`")
 
+from mesh.documents.translation import translate
+from mesh.entry_plan import format_entry
 from tests.mesh.envoy.apps import HttpApp, TcpApp, ask, envoy_binary, greet
 from tests.mesh.envoy.issuer import issuer
 from tests.mesh.envoy.stand import Stand
@@ -96,4 +99,35 @@ async def test_a_caller_without_tls_hears_a_server_that_speaks_first_unless_it_i
     await stand.write(Kind="service-intentions", Name="db", Sources=[{"Name": "*", "Action": "deny"}])
     await stand.push()
     await stand.until(lambda: greet(plain), lambda greeting: greeting == "")
+    assert not stand.plane.refused
+
+
+async def test_istios_denials_by_patterns_negations_and_ports_hold(stand: Stand) -> None:
+    provider, sign = issuer("login")
+    app = HttpApp("web")
+    rules = [
+        {"to": [{"operation": {"notMethods": ["GET", "POST"]}}]},
+        {"to": [{"operation": {"methods": ["POST"], "ports": [str(app.port)]}}]},
+        {"to": [{"operation": {"methods": ["GET"], "notPorts": [str(app.port)]}}]},
+        {"from": [{"source": {"notRequestPrincipals": ["*"]}}], "to": [{"operation": {"notPaths": ["/open/*"]}}]},
+        {"from": [{"source": {"requestPrincipals": ["login/guest-*"]}}]},
+        {"when": [{"key": "request.auth.claims[scope]", "values": ["guest"]}]},
+    ]
+    keys = base64.b64decode(provider["JSONWebKeySet"]["Local"]["JWKS"]).decode()  # type: ignore[index]
+    specs = {
+        "RequestAuthentication": {"jwtRules": [{"issuer": "login", "jwks": keys}]},
+        "AuthorizationPolicy": {"action": "DENY", "rules": rules},
+    }
+    head, web = {"apiVersion": "security.istio.io/v1", "metadata": {"name": "web"}}, {"matchLabels": {"app": "web"}}
+    await stand.write(Kind="service-defaults", Name="web", Protocol="http")
+    for item in translate({**head, "kind": kind, "spec": {"selector": web, **x}} for kind, x in specs.items()).entries:
+        await stand.write(**format_entry(item.entry))
+    (port,) = free_ports(1)
+    await stand.add("web", app)
+    await stand.add("shop", Upstreams=[{"DestinationName": "web", "LocalBindPort": port}])
+    await stand.until(lambda: ask(port, "/open/a?b").status, lambda status: status == 200)
+    assert [ask(port, path).status for path in ("/", "/?/open/a", "/open/../a", "/open/%2e%2e/a")] == [403] * 4
+    assert [ask(port, "/open/a", method).status for method in ("POST", "PURGE")] == [403, 403]
+    tokens = [sign(sub="ann", scope="guests"), sign(sub="guest-7"), sign(sub="ann", scope="read guest"), sign()]
+    assert [ask(port, Authorization=token).status for token in tokens] == [200, 403, 403, 403]
     assert not stand.plane.refused

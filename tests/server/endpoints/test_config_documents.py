@@ -11,7 +11,7 @@ from mesh.documents.submissions import MAX_DOCUMENT
 from model.commands import CommandType
 from model.errors import RpcError
 from model.structs.config_entries import ServiceConfigEntry
-from server.endpoints.context import WRITES
+from server.endpoints.context import WRITES, ServerMember
 from tests.server.endpoints.acl_server import ROOT, AclServer, acl_server, refusal
 from tests.server.endpoints.fake import FakeServer
 
@@ -256,3 +256,32 @@ async def test_a_refusal_does_not_name_the_hidden_service_of_a_replaced_document
     text = await refusal(submit(server, policy("rules", "web"), token=token, DryRun=dry_run))
     assert "Permission denied" in text and "payroll" not in text
     assert '"db"' in await refusal(submit(server, policy("other", "db"), token=token, DryRun=dry_run))
+
+
+async def test_a_denial_that_an_older_leader_would_weaken_waits_for_the_upgrade() -> None:
+    server = FakeServer()
+    server.members.append(ServerMember("id-2", "old", "127.0.0.2:8300", "alive", log_format=5))
+    await submit(server, policy("a", action="DENY", rules=[{"to": [{"operation": {"methods": ["POST"]}}]}]))
+    negated = policy("b", action="DENY", rules=[{"to": [{"operation": {"notMethods": ["GET"]}}]}])
+    with pytest.raises(RpcError, match="upgrade old first"):
+        await submit(server, negated)
+    server.members.pop()
+    assert (await submit(server, negated))["Written"]
+
+
+async def test_a_policy_for_a_dry_run_makes_no_entry() -> None:
+    server, trial = FakeServer(), policy("a", action="DENY", rules=[{}])
+    trial["metadata"]["annotations"] = {"istio.io/dry-run": "true"}
+    assert (await submit(server, trial))["Written"] and names(server) == []
+
+
+@pytest.mark.parametrize("options", [{"Force": True}, {"Owner": "directory"}])
+async def test_a_denial_for_all_services_takes_over_no_manual_intentions(options: dict[str, Any]) -> None:
+    server = FakeServer()
+    sources = [{"Name": "*", "Action": "allow"}]
+    await submit(server, {"Kind": "service-intentions", "Name": "web", "Sources": sources})
+    denial = policy("a", action="DENY", rules=[{"from": [{"source": {"principals": ["td/ns/a/sa/evil"]}}]}])
+    denial["metadata"]["namespace"], denial["spec"]["selector"] = "istio-system", None
+    reply = await submit(server, denial, **options)
+    (entry,) = (change["After"] for change in reply["Changes"] if change["Name"] == "web")
+    assert {source["Name"]: source["Action"] for source in entry["Sources"]} == {"evil": "deny", "*": "allow"}

@@ -1,0 +1,280 @@
+"""Composes intentions and TLS modes from the rules of all documents.
+
+A document that is applied cannot be refused any more. So where its rules do not fit a service, they are replaced there
+by rules that deny more.
+"""
+
+import contextlib
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any
+
+import msgspec
+
+from mesh.chains import L7_PROTOCOLS
+from mesh.default_rules import PERMISSIVE
+from mesh.documents.access import (
+    ALLOW_NOTHING,
+    DENY_ALL,
+    WILDCARD,
+    AccessRule,
+    MergedIntentions,
+    add_denials,
+    compose_intentions,
+    merge_native_intentions,
+    without_requests,
+)
+from mesh.documents.document import DENIES_MORE, Document, DocumentRefused
+from mesh.documents.draft import Draft, Part, ServiceRule, SharedState, TlsMode, compose_defaults
+from mesh.documents.tokens import Token
+from mesh.entry_plan import key_of
+from mesh.extensions import rules as extensions
+from mesh.intentions import PLAIN_CALLERS
+from model.structs.catalog import EnvoyExtension
+
+MAX_PERMISSIONS = 20_000
+"""Maximum number of permissions in the intentions for one service."""
+_INTENTIONS = "service-intentions"
+_JUDGES_PLAIN_CALLERS = EnvoyExtension(name=extensions.PLAIN_CALLERS)
+_Tokens = list[tuple[Token, Document]]
+
+
+class Enforcement:
+    """Turns the access rules, tokens and TLS modes of a translation into entries."""
+
+    def __init__(self, draft: Draft, state: SharedState) -> None:
+        self._draft = draft
+        self._state = state
+        self._baseline = state.standing
+
+    def finish(self) -> None:
+        """Add the entries to the draft."""
+        for key, part in self._draft.parts.items():
+            if key[0] == _INTENTIONS:
+                self._draft.parts[key] = self._merge_native(part)
+        for service, modes in self._state.tls_modes.items():
+            self._finish_tls_mode(service, modes)
+        verified = {document for service in self._state.rules for _, document in self._tokens_of(service)}
+        for service in self._state.rules:
+            with contextlib.suppress(DocumentRefused):
+                self._finish_rules(service)
+        self._repeat_common_denials()
+        for document in dict.fromkeys(document for tokens in self._state.tokens.values() for _, document in tokens):
+            if document not in verified:
+                document.note("", "has no effect on services whose protocol is tcp, as it has no selector")
+        self._close_gateways()
+
+    def _merge_native(self, part: Part) -> Part:
+        entry, document = part.entry, part.documents[0]
+        if reason := self._baseline.unusable.get(entry.name):
+            entry = without_requests(entry)
+            if entry != part.entry:
+                document.note(
+                    "",
+                    f"cannot check requests: {reason}, so callers with permissions or tokens are denied",
+                    DENIES_MORE,
+                )
+        merged = merge_native_intentions(entry, self._baseline)
+        _report_other_intentions(document, entry.name, merged)
+        return part._replace(entry=merged.entry, overruled=merged.overruled)
+
+    # TLS
+
+    def _defaults_of(self, service: str) -> Iterator[Any]:
+        """Yield the documented and the manual defaults of a service, or for `*` of all."""
+        key = key_of(compose_defaults(service))
+        if key in self._draft.parts:
+            yield self._draft.parts[key].entry
+        if key in self._baseline.entries:
+            yield self._baseline.entries[key]
+
+    def _finish_tls_mode(self, service: str, modes: Sequence[TlsMode]) -> None:
+        """Add the mode of a service. One that selects it wins over that of its namespace."""
+        selects = any(item.selects for item in modes)
+        modes = [item for item in modes if item.selects == selects]
+        strict = next((item.document for item in modes if item.mode != PERMISSIVE and item.document.is_applied), None)
+        is_permissive = any(entry.mutual_tls_mode == PERMISSIVE for entry in self._defaults_of(service))
+        for _, mode, document in modes:
+            fields: dict[str, Any] = {"mutual_tls_mode": mode}
+            if mode == PERMISSIVE and strict is not None:
+                document.note("", f"has no effect on {service}, for which {strict.reference} is STRICT", DENIES_MORE)
+                continue
+            if mode == PERMISSIVE:
+                fields["envoy_extensions"] = [_JUDGES_PLAIN_CALLERS]
+            elif is_permissive and document.is_applied:
+                document.note("", f"contradicts the defaults of {service}, so an intention denies calls without TLS")
+                self._draft.add_rules(document, [service], [AccessRule(False, (PLAIN_CALLERS,))])
+                fields = {"envoy_extensions": [_JUDGES_PLAIN_CALLERS]}
+            with contextlib.suppress(DocumentRefused):
+                self._draft.add(document, compose_defaults(service, **fields))
+
+    def _has_plain_callers(self, service: str) -> bool:
+        """Return whether intentions decide about callers without TLS at a service, or for `*` at any."""
+        entries: Iterable[Any] = (*self._defaults_of(service), *self._defaults_of(WILDCARD))
+        if service == WILDCARD:
+            entries = (*(part.entry for part in self._draft.parts.values()), *self._baseline.entries.values())
+        listed = (item for entry in entries for item in getattr(entry, "envoy_extensions", None) or ())
+        return self._state.is_survey or any(item.name == extensions.PLAIN_CALLERS for item in listed)
+
+    def _is_permissive(self, service: str) -> bool:
+        entries = (*self._defaults_of(service), *self._defaults_of(WILDCARD))
+        return next((entry.mutual_tls_mode for entry in entries if entry.mutual_tls_mode), "") == PERMISSIVE
+
+    # Intentions
+
+    def _tokens_of(self, service: str) -> _Tokens:
+        if service == WILDCARD:  # Intentions for all services cannot judge requests.
+            return []
+        tokens = self._state.tokens.get(service, []) + self._state.tokens.get(WILDCARD, [])
+        if len({document for _, document in tokens}) == 1:
+            return tokens
+        # A token for some Pods is invalid at the others, if those verify tokens.
+        return [(token._replace(provider="") if token.is_partial else token, origin) for token, origin in tokens]
+
+    def _finish_rules(self, service: str) -> None:
+        """Compose the intentions of a service, which repeat the rules for all services. Raises DocumentRefused."""
+        common = self._state.rules.get(WILDCARD, []) if service != WILDCARD else []
+        listed, tokens = _intersect_partial(service, self._state.rules[service] + common), self._tokens_of(service)
+        documents = list(dict.fromkeys([*(item.document for item in listed), *(origin for _, origin in tokens)]))
+        rules = [item.rule for item in listed]
+        if not self._has_plain_callers(service):
+            rules = [item for rule in rules if (item := rule.without(PLAIN_CALLERS)).sources or rule.allows]
+            if self._is_permissive(service):
+                reason = f"does not apply to calls without TLS, which the defaults of {service} let in"
+                documents[0].note("", f"{reason} without the extension {extensions.PLAIN_CALLERS}")
+        if not rules and not tokens:
+            for document in documents:
+                document.note("", f"has no effect: {service} takes no calls without TLS")
+            return
+        is_applied = any(document.is_applied for document in documents)
+        rules, tokens = self._fit_to_service(service, listed, rules, tokens, is_applied)
+        if rules or tokens:
+            self._add_intentions(service, documents, rules, [token for token, _ in tokens], is_applied)
+
+    def _fit_to_service(
+        self, service: str, listed: Sequence[ServiceRule], rules: list[AccessRule], tokens: _Tokens, is_applied: bool
+    ) -> tuple[list[AccessRule], _Tokens]:
+        """Give a service the protocol that rules and tokens need, or else return stricter ones for connections."""
+        matching = dict.fromkeys(item.document for item in listed if item.rule.requests)
+        verifying = dict.fromkeys(document for _, document in tokens)
+        protocol = self._draft.documented_protocol(service) if is_applied else ""
+        if protocol not in ("", *L7_PROTOCOLS):
+            for document in verifying:  # As in Istio.
+                document.note("", f"has no effect on {service}, whose protocol is {protocol}")
+            return _for_connections(rules, matching, f"{service} has the protocol {protocol}"), []
+        reason = self._baseline.unusable.get(service, "")
+        if _count_permissions(rules) * (len(tokens) + 1) > MAX_PERMISSIONS:
+            if not is_applied:
+                culprit = listed[0].document if listed else tokens[0][1]
+                raise culprit.refuse("", f"makes too many permissions for {service}")
+            reason = f"{service} would have too many permissions"
+        if reason:
+            for document in verifying:
+                document.note("", f"cannot check tokens: {reason}, so all calls to {service} are denied", DENIES_MORE)
+            rules = _for_connections(rules, matching, reason)
+            return [DENY_ALL] if tokens else rules, []
+        for document in {**matching, **verifying}:
+            self._draft.names = document.names
+            self._draft.require_protocol(document, [service], protocol)
+        return rules, tokens
+
+    def _add_intentions(
+        self, service: str, documents: list[Document], rules: list[AccessRule], tokens: list[Token], is_applied: bool
+    ) -> None:
+        key = _INTENTIONS, service
+        native = self._draft.parts.get(key) if is_applied else None
+        baseline = self._baseline
+        if native is not None:  # It has the manual intentions already, and takes their place.
+            common = {item: entry for item in [(_INTENTIONS, WILDCARD)] if (entry := baseline.entries.get(item))}
+            baseline = baseline._replace(entries={**common, key: native.entry})
+        merged = compose_intentions(service, rules, baseline, tokens)
+        if native is None:
+            self._draft.add(documents[0], merged.entry)
+            earlier = self._draft.parts[key].documents
+            self._draft.parts[key] = Part(merged.entry, tuple(dict.fromkeys((*earlier, *documents))), merged.overruled)
+            _report_other_intentions(documents[0], service, merged)
+            return
+        self._draft.parts[key] = Part(merged.entry, (*native.documents, *documents), native.overruled)
+        _report_other_intentions(documents[0], service, merged, native.documents[0])
+        for name in merged.overruled:
+            documents[0].note("", f"adds up with {native.documents[0].reference}, which decides about {name}")
+
+    def _repeat_common_denials(self) -> None:
+        """Add the denials for all services to those with other intentions than from rules, which take precedence."""
+        denials = [item for item in self._state.rules.get(WILDCARD, ()) if not item.rule.allows]
+        keys = (*self._draft.parts, *self._baseline.entries) if denials else ()
+        for key in dict.fromkeys(key for key in keys if key[0] == _INTENTIONS and key[1] not in self._state.rules):
+            part = self._draft.parts.get(key) or Part(self._baseline.entries[key], (), is_amendment=True)
+            rules = [item.rule for item in denials]
+            if not self._has_plain_callers(key[1]):
+                rules = [rule.without(PLAIN_CALLERS) for rule in rules]
+            if (entry := add_denials(part.entry, rules)) != part.entry:
+                documents = tuple(dict.fromkeys((*part.documents, *(item.document for item in denials))))
+                self._draft.parts[key] = part._replace(entry=entry, documents=documents)
+
+    # Gateways
+
+    def _close_gateways(self) -> None:
+        """Detach all routes from the gateways that policies restrict: gateways have no intentions."""
+        closed = set()
+        for gateway, rules in self._state.gateway_rules.items():
+            is_open = any(item.rule.allows and item.rule.sources for item in rules)
+            for document in (item.document for item in rules if not (item.rule.allows and is_open)):
+                closed.add(gateway)
+                document.note("", f"cannot be enforced at the gateway {gateway}, which serves no route", DENIES_MORE)
+        for key, part in list(self._draft.parts.items()) if closed and not self._state.is_survey else ():
+            if key[0] in ("http-route", "tcp-route"):
+                parents = [parent for parent in part.entry.parents or () if parent.name not in closed]
+                if parents:
+                    self._draft.parts[key] = part._replace(entry=msgspec.structs.replace(part.entry, parents=parents))
+                elif part.entry.parents:
+                    del self._draft.parts[key]
+
+
+def _intersect_partial(service: str, listed: Sequence[ServiceRule]) -> list[ServiceRule]:
+    """Return rules that are safe for all Pods of a service: without what is allowed at some and denied at others."""
+    if not any(item.is_partial and item.rule.allows for item in listed):
+        return list(listed)
+    policies: dict[Document, list[ServiceRule]] = {}
+    for item in listed:
+        if item.rule.allows:
+            policies.setdefault(item.document, []).append(item)
+    result = []
+    for item in listed:
+        for others in policies.values() if item.is_partial and item.rule.allows and item.rule.sources else ():
+            is_within = bool(item.labels) and item.labels.items() <= others[0].labels.items()
+            if not is_within and all(other.rule != item.rule for other in others):
+                reason = f"allows nothing at {service} that {others[0].document.reference} denies at its other Pods"
+                item.document.note("", reason, DENIES_MORE)
+                item = item._replace(rule=ALLOW_NOTHING)
+                break
+        result.append(item)
+    return result
+
+
+def _for_connections(rules: Sequence[AccessRule], documents: Iterable[Document], reason: str) -> list[AccessRule]:
+    """Return rules without conditions on requests, and report that to the documents that have such conditions."""
+    for document in documents:
+        effect = "rules about requests deny whole connections, or allow nothing"
+        document.note("", f"cannot check requests: {reason}, so {effect}", DENIES_MORE)
+    return [rule._replace(requests=()) for rule in rules if not rule.allows] + [
+        ALLOW_NOTHING if rule.requests else rule for rule in rules if rule.allows
+    ]
+
+
+def _report_other_intentions(
+    document: Document, service: str, merged: MergedIntentions, origin: Document | None = None
+) -> None:
+    """Report the callers whose manual intentions, or those of the document `origin`, differ from the rules."""
+    reasons = [(item, f"does not let {item} call {service}, which an intention denies") for item in merged.held]
+    reasons += [
+        (item, f"does not keep {item} from calling {service}, which an intention allows") for item in merged.kept
+    ]
+    for caller, reason in reasons:
+        hint = "" if caller.peer else f": lictor intention delete '{caller.name}' '{service}'"  # It knows no peers.
+        document.note("", f"{reason} in {origin.reference}" if origin else f"{reason} that was made by hand{hint}")
+
+
+def _count_permissions(rules: Sequence[AccessRule]) -> int:
+    """Return the maximum number of permissions of some rules: those of all, for each named source."""
+    sources = {source for rule in rules for source in (*rule.sources, *rule.excepted)}
+    return (len(sources) + 1) * (sum(len(rule.requests) for rule in rules) + 1)

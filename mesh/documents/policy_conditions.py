@@ -1,0 +1,80 @@
+"""Reads a rule of an AuthorizationPolicy as lists of conditions: it matches a request that meets all of one list."""
+
+import re
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from mesh.documents.document import Fields
+
+MAX_PERMISSIONS = 1000
+"""Maximum number of permissions that one rule may need for each of its sources."""
+_SOURCE = {
+    "principals": "source.principal",
+    "namespaces": "source.namespace",
+    "serviceAccounts": "source.serviceaccount",
+    "requestPrincipals": "request.auth.principal",
+}
+_OPERATION = {"paths": "path", "methods": "method", "hosts": "host", "ports": "destination.port"}
+_KEYS = {*_SOURCE.values(), "destination.port"}
+"""Keys of `when` that are the names of attributes."""
+_CLAIM_KEYS = {"request.auth.audiences": "aud", "request.auth.presenter": "azp"}
+_HEADER = re.compile(r"request\.headers\[(.+)\]")
+_CLAIM = re.compile(r"request\.auth\.claims((?:\[[^\[\]]+\])+)")
+
+
+class Condition(NamedTuple):
+    """An `attribute` of a request matches one of the `values`, or, unless it `holds`, none of them.
+
+    The attribute is "" for a `field` without a counterpart. `key` is the name of a header, or the path of a claim.
+    """
+
+    field: str
+    attribute: str = ""
+    values: tuple[str, ...] = ()
+    holds: bool = True
+    key: tuple[str, ...] = ()
+
+
+def read_conditions(rule: Fields) -> list[list[Condition]]:
+    """Return a list of conditions for each pair of a rule's sources and operations. Raises DocumentRefused."""
+    sources = [_read_part(item, "source", _SOURCE) for item in rule.objects("from")] or [[]]
+    operations = [_read_part(item, "operation", _OPERATION) for item in rule.objects("to")] or [[]]
+    common = [condition for item in rule.objects("when") for condition in _read_when(item)]
+    common += _read_unknown(rule)
+    if len(sources) * len(operations) > MAX_PERMISSIONS:
+        raise rule.refuse("", "has too many combinations of sources and operations")
+    return [[*source, *operation, *common] for source in sources for operation in operations]
+
+
+def _read_part(item: Fields, name: str, attributes: dict[str, str]) -> list[Condition]:
+    fields = item.object(name)
+    if fields is None:
+        raise item.refuse(name, "is required")
+    conditions = [
+        Condition(fields.path_of(field), attribute, tuple(values), holds)
+        for positive, attribute in attributes.items()
+        for field, holds in ((positive, True), (f"not{positive[0].upper()}{positive[1:]}", False))
+        if (values := fields.strings(field))
+    ]
+    return [*conditions, *_read_unknown(fields), *_read_unknown(item)]
+
+
+def _read_when(fields: Fields) -> Iterator[Condition]:
+    text, values, others = fields.required("key"), fields.strings("values"), fields.strings("notValues")
+    if not values and not others:
+        raise fields.refuse("values", "is required")
+    attribute, key = text if text in _KEYS else "", tuple[str, ...]()
+    if header := _HEADER.fullmatch(text):
+        attribute, key = "header", (header[1],)
+    elif claim := _CLAIM.fullmatch(text):
+        attribute, key = "claim", tuple(claim[1][1:-1].split("]["))
+    elif text in _CLAIM_KEYS:
+        attribute, key = "claim", (_CLAIM_KEYS[text],)
+    for listed, holds in ((values, True), (others, False)):
+        if listed:
+            yield Condition(fields.path_of("key"), attribute, tuple(listed), holds, key)
+    yield from _read_unknown(fields)
+
+
+def _read_unknown(fields: Fields) -> list[Condition]:
+    return [Condition(fields.path_of(name)) for name in fields.names() if fields.raw(name) != []]

@@ -1,0 +1,68 @@
+"""Evaluates an RBAC message as Envoy does; it fails for any field that it does not know."""
+
+import re
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+
+class Attributes(NamedTuple):
+    """What Envoy knows of a request: the caller's URI, headers and pseudo-headers, and the JWT filter's metadata."""
+
+    identity: str
+    headers: Mapping[str, str]
+    metadata: Mapping[str, Any]
+
+
+def is_allowed(rules: Any, request: Attributes) -> bool:
+    """Return whether rules let a request pass."""
+    matches = any(
+        any(_holds(item, request) for item in policy.principals)
+        and any(_holds(item, request) for item in policy.permissions)
+        for policy in rules.policies.values()
+    )
+    return bool(matches == (rules.action == rules.ALLOW))
+
+
+def _holds(condition: Any, request: Attributes) -> bool:
+    ((field, value),) = condition.ListFields()
+    if field.name in ("and_ids", "and_rules", "or_rules"):
+        ((_, items),) = value.ListFields()
+        return (any if field.name == "or_rules" else all)(_holds(item, request) for item in items)
+    if field.name in ("not_id", "not_rule"):
+        return not _holds(value, request)
+    if field.name == "authenticated":
+        return _matches(value.principal_name, request.identity)
+    if field.name == "url_path":
+        return _matches(value.path, request.headers[":path"].partition("?")[0])
+    if field.name == "header":
+        text = request.headers.get(value.name, "" if value.treat_missing_header_as_empty else None)
+        if text is None:
+            return bool(value.present_match and value.invert_match)
+        return bool((value.present_match or _matches(value.string_match, text)) != value.invert_match)
+    if field.name == "sourced_metadata":
+        found: Any = request.metadata
+        for segment in value.metadata_matcher.path:
+            found = found.get(segment.key) if isinstance(found, Mapping) else None
+        return _matches_value(value.metadata_matcher.value, found)
+    assert field.name == "any"
+    return True
+
+
+def _matches_value(matcher: Any, value: Any) -> bool:
+    kind = matcher.WhichOneof("match_pattern")
+    if kind == "list_match":
+        return isinstance(value, list) and any(_matches_value(matcher.list_match.one_of, item) for item in value)
+    if kind == "string_match":
+        return isinstance(value, str) and _matches(matcher.string_match, value)
+    assert kind == "present_match"
+    return value is not None
+
+
+def _matches(matcher: Any, text: str) -> bool:
+    kind = matcher.WhichOneof("match_pattern")
+    if kind == "safe_regex":
+        return re.fullmatch(matcher.safe_regex.regex, text) is not None
+    wanted = getattr(matcher, kind)
+    if matcher.ignore_case:
+        text, wanted = text.lower(), wanted.lower()
+    return bool({"exact": text.__eq__, "prefix": text.startswith, "suffix": text.endswith}[kind](wanted))
