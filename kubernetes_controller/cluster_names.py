@@ -1,24 +1,37 @@
 """What the names in documents mean in this cluster, and which namespace may say something about a service."""
 
 import contextlib
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from kubernetes_controller.gateways.gateways import Destinations, config_entry_name
 from kubernetes_controller.gateways.service_ports import resolve_port
+from kubernetes_controller.identities import OwnerLookup
 from kubernetes_controller.informer import Informer
 from kubernetes_controller.mesh_services import MeshServices, SelectorIndex
 from kubernetes_controller.objects import Service
-from mesh.documents.document import Problem
-from mesh.documents.names import NOT_PERMITTED, Names, Part, Place, Port, Unresolved, consumer_namespace
+from kubernetes_controller.workloads import Workloads
+from mesh.documents import consul, security
+from mesh.documents.document import Problem, Reference
+from mesh.documents.names import (
+    ISTIO_ROOT,
+    NOT_PERMITTED,
+    Callers,
+    Names,
+    Part,
+    Place,
+    Port,
+    Selection,
+    Unresolved,
+    consumer_namespace,
+)
 from mesh.documents.recorded_names import configured_protocol
+from mesh.documents.state import MADE_OF
 from mesh.documents.translation import Translation
 from mesh.entry_plan import Key
 
 _ROUTING = ("service-router", "service-splitter", "service-resolver")
-
-OwnerLookup = Callable[[str, str], str]
-"""Returns the namespace that owns a service, if it is not the given one; else ""."""
+_GATEWAY = "terminating-gateway"
 
 
 class ClusterNames(Names):
@@ -34,10 +47,17 @@ class ClusterNames(Names):
         mesh_services: MeshServices,
         destinations: Destinations | None = None,
         deleted: Sequence[Service] = (),
+        workloads: Workloads | None = None,
     ) -> None:
         """`deleted` are Services that may come back; policies stay about them until then."""
         self._services = services
-        self._selectable = [*services, *(service for service in deleted if services.get(service.metadata.key) is None)]
+        self._selectable: dict[str, list[Service]] = {}
+        """By namespace."""
+        for service in (*services, *(service for service in deleted if services.get(service.metadata.key) is None)):
+            if service.spec.selector:
+                self._selectable.setdefault(service.metadata.namespace, []).append(service)
+        self._workloads = workloads or Workloads(services=list(services), owner_of=owner_of)
+        self._callers: dict[tuple[str, ...], Callers] = {}
         self._selections = SelectorIndex(services, mesh_services)
         self._mesh_services = mesh_services
         self._entries = entries
@@ -92,13 +112,69 @@ class ClusterNames(Names):
             return None
         return resolve_port(service, port, whole, self._mesh_services.ports(whole.metadata.key))
 
+    def is_applied(self) -> bool:
+        """Return True: Kubernetes has accepted its documents."""
+        return True
+
     def selected(self, namespace: str, labels: Mapping[str, str]) -> list[str]:
-        """Return the services whose selector matches instances with these labels."""
-        return [
-            service.metadata.name
-            for service in self._selectable
-            if service.metadata.namespace == namespace and labels.items() <= service.spec.selector.items()
+        """Return the namespace's own services that have Pods with these labels, or select such Pods."""
+        names = [
+            *(
+                item.metadata.name
+                for item in self._selectable.get(namespace, ())
+                if labels.items() <= item.spec.selector.items()
+            ),
+            *(
+                item.service
+                for item in self._workloads.by_namespace.get(namespace, ())
+                if labels.items() <= item.labels.items()
+            ),
         ]
+        return sorted(name for name in set(names) if not self._owner_of(name, namespace))
+
+    def selection(self, namespace: str, labels: Mapping[str, str], everywhere: bool) -> Selection:
+        """Return what has Pods with some labels, in a namespace or `everywhere`."""
+        workloads = self._workloads.by_namespace
+        namespaces = {*self._selectable, *workloads} if everywhere else {namespace}
+        services = {service for item in namespaces for service in self.selected(item, labels)}
+        others = {
+            workload.service
+            for item in namespaces
+            for workload in workloads.get(item, ())
+            if not labels.items() <= workload.labels.items()
+        }
+        gateways = [
+            gateway.service
+            for gateway in self._workloads.gateways
+            if labels and (everywhere or namespace in gateway.namespaces) and labels.items() <= set(gateway.labels)
+        ]
+        return Selection(sorted(services), sorted(services & others), sorted(gateways))
+
+    def targeted(self, namespace: str, name: str) -> Selection:
+        """Return the namespace's own services that the Pods behind a Kubernetes Service are."""
+        service = self._services.get((namespace, name))
+        workloads = self._workloads.by_namespace.get(namespace, ())
+        if service is not None and service.spec.selector and all(item.service != name for item in workloads):
+            return self.selection(namespace, service.spec.selector, False)._replace(gateways=())
+        return Selection(() if self._owner_of(name, namespace) else [name])
+
+    def callers(self, patterns: Sequence[str]) -> Callers:
+        """Return the services of the identities that match any pattern."""
+        key = tuple(patterns)
+        if key not in self._callers:
+            self._callers[key] = self._workloads.find_callers(patterns)
+        return self._callers[key]
+
+    def listening_ports(self, service: str) -> list[int] | None:
+        """Return the ports of a service's Pods; None without any."""
+        return sorted(self._workloads.ports.get(service, ())) or None
+
+    def provider(self, namespace: str, name: str) -> str:
+        """Return a name that no other namespace gets, unless an earlier release made the entry without one."""
+        meta = getattr(self._entries.get(("jwt-provider", name)), "meta", None) or {}
+        return (
+            name if meta.get(MADE_OF, "").startswith(f"RequestAuthentication {namespace}/") else f"{name}.{namespace}"
+        )
 
     def account(self, namespace: str, name: str) -> str:
         """Return the service that a service account is the identity of: none, if another namespace owns that
@@ -108,13 +184,7 @@ class ClusterNames(Names):
 
     def inside(self, namespace: str) -> Sequence[str] | None:
         """Return all services of a namespace."""
-        return [
-            service.metadata.name
-            for service in self._selectable
-            if service.metadata.namespace == namespace
-            and service.spec.selector
-            and not self._owner_of(service.metadata.name, namespace)
-        ]
+        return self.selected(namespace, {})
 
     def protocol(self, service: str, port: str = "") -> str:
         """Return the protocol of a service by its entries. That it speaks TCP says nothing of its other ports."""
@@ -125,14 +195,32 @@ def find_foreign_documents(translation: Translation, owner_of: OwnerLookup) -> d
     """Return, by position, the documents about services of other namespaces, which they must not change."""
     problems = {}
     for entry in translation.entries:
-        kind, name = entry.key
-        if not kind.startswith("service-"):
-            continue
+        linked = [item.name for item in entry.entry.services or ()] if entry.key[0] == _GATEWAY else []
+        # A terminating gateway gets the identities of its services, and their calls.
+        keys = [entry.key, *(("service-defaults", name) for name in linked if name != "*")]
         for document, position in zip(entry.documents, entry.positions, strict=True):
-            if owner := owner_of(name, document.namespace):
-                reason = f"is about the service {name!r}, which belongs to the namespace {owner!r}"
-                problems[position] = Problem(document, "", reason, refused=True)
+            for key in keys:
+                if problem := check_ownership(document, key, owner_of):
+                    problems[position] = problem
     return problems
+
+
+def check_ownership(document: Reference, key: Key, owner_of: OwnerLookup) -> Problem | None:
+    """Return the problem if a document must not define an entry.
+
+    consul-k8s' kinds for the whole mesh may be in any namespace: Kubernetes' RBAC decides who writes them.
+    """
+    kind, name = key
+    if document.group == security.GROUP and document.namespace == ISTIO_ROOT:
+        return None
+    if kind == "proxy-defaults" and document.group != consul.GROUP:
+        name = "*"
+    elif not kind.startswith("service-"):
+        return None
+    if owner := owner_of(name, document.namespace):
+        subject = "all services, which belong" if name == "*" else f"the service {name!r}, which belongs"
+        return Problem(document, "", f"is about {subject} to the namespace {owner!r}", refused=True)
+    return None
 
 
 def with_documented_services(

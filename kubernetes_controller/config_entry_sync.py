@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import hashlib
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Any, NamedTuple
 
 import msgspec
@@ -20,7 +20,7 @@ from kubernetes_controller.api import KubernetesError
 from kubernetes_controller.cluster import ClusterApi, ClusterError
 from kubernetes_controller.cluster_names import (
     ClusterNames,
-    OwnerLookup,
+    check_ownership,
     find_foreign_documents,
     routed_addresses,
     with_documented_services,
@@ -30,13 +30,16 @@ from kubernetes_controller.documents import Documents, may_take_over, synced_sta
 from kubernetes_controller.events import EventRecorder
 from kubernetes_controller.gateways.gateways import Binding, Destinations, GatewayController
 from kubernetes_controller.gateways.service_ports import service_documents
+from kubernetes_controller.identities import Grant, OwnerLookup
 from kubernetes_controller.informer import Informer
 from kubernetes_controller.mesh_services import MeshServices
-from kubernetes_controller.objects import Resource, Service
+from kubernetes_controller.objects import Pod, Resource, Service
 from kubernetes_controller.submission import Submission, encode_submission
+from kubernetes_controller.workloads import PodTemplates, Workloads
 from mesh.api_gateway_rules import BOUND
+from mesh.documents import security, smi
 from mesh.documents.consul import GROUP
-from mesh.documents.document import Problem, Reference
+from mesh.documents.document import DENIES_MORE, Problem, Reference
 from mesh.documents.names import Names
 from mesh.documents.recorded_names import RecordingNames
 from mesh.documents.translation import SourceDocument, translate_all
@@ -47,6 +50,8 @@ log = logging.getLogger("lictor.kubernetes")
 
 GATEWAY_API = "gateway.networking.k8s.io"
 CHANNEL = f"{GATEWAY_API}/channel"
+_POLICY_GROUPS = (f"{security.GROUP}/", f"{smi.ACCESS}/")
+"""The groups of documents that refer to Pods and accounts."""
 DEBOUNCE = 0.05
 """Seconds after a change to wait for others."""
 RESYNC_INTERVAL = 60.0
@@ -72,10 +77,12 @@ class ConfigEntrySync:
         mesh_services: MeshServices,
         home: str,
         gateways: GatewayController | None = None,
+        pods: Informer[Pod] | None = None,
+        grants: Callable[[], Collection[Grant] | None] = lambda: None,
     ) -> None:
         """`kubernetes` identifies this Kubernetes cluster among others that write entries here. Documents in the
         namespace `home` may be about all services; "" if all may, as without access control. Without
-        `gateways`, those of the Gateway API are ignored.
+        `gateways`, those of the Gateway API are ignored. Policies are resolved by the `pods` and `grants`.
         """
         self._documents = documents
         self._cluster = cluster
@@ -86,6 +93,12 @@ class ConfigEntrySync:
         self._mesh_services = mesh_services
         self._home = home
         self._gateways = gateways
+        self._pods = pods
+        self._grants = grants
+        self._templates = PodTemplates(self._pods_changed)
+        self._has_policies = False
+        self._withdrawn: dict[Reference, tuple[Any, Problem]] = {}
+        """Documents that are not submitted while they have this spec, and why."""
         self._changed = asyncio.Event()
         self._last_sync: tuple[object, float] = None, 0.0
         """The entries as they were at last, and when everything was looked at."""
@@ -110,12 +123,21 @@ class ConfigEntrySync:
         if old != new:
             self._changed.set()
 
+    def _pods_changed(self) -> None:
+        if self._has_policies:
+            self._changed.set()
+
     async def run(self) -> None:
         """Sync until cancelled."""
+        self._templates = PodTemplates(self._pods_changed)  # After a failure, changes have been missed.
         with (
             self._documents.subscribe(lambda *_: self.trigger()),
             self._services.subscribe(self._service_changed),
+            self._pods.subscribe(self._templates.update, present=False) if self._pods else contextlib.nullcontext(),
         ):
+            if self._pods is not None:
+                await self._pods.synced.wait()
+                await self._pods.replay(self._templates.update)
             while True:
                 await self._services.synced.wait()
                 await self._documents.wait_until_synced()  # Else entries of unknown documents would be deleted.
@@ -161,12 +183,17 @@ class ConfigEntrySync:
             return False
         self._deleted = {key: item for key, item in self._deleted.items() if now < item[0] + DELETED_GRACE_PERIOD}
         deleted = [service for _, service in self._deleted.values()]
-        draft = await asyncio.to_thread(self._translate, list(self._documents), entries, deleted)
+        present = list(self._documents)
+        self._has_policies = any(item.api_version.startswith(_POLICY_GROUPS) for _, item in present)
+        pods = list(self._templates) if self._has_policies else []
+        draft = await asyncio.to_thread(self._translate, present, entries, deleted, pods, self._grants())
         resources, binding, destinations = draft.resources, draft.binding, draft.destinations
         if self._gateways is not None and destinations is not None:
             await self._gateways.backends.require_ports(destinations.ports)
         problems = await self._submit(draft, versions)
         is_refused = any(problem.refused for problem in problems)
+        if is_refused and self._home:
+            await self._withdraw_foreign(draft)
         await self._assign_addresses(draft.addresses)
         problems = [*problems, *draft.foreign, *(binding.problems if binding is not None else ())]
         self._observed = {key: number for key, number in self._observed.items() if key in resources}
@@ -190,14 +217,28 @@ class ConfigEntrySync:
         return not is_refused
 
     def _translate(
-        self, present: list[tuple[str, Resource]], entries: dict[Key, Any], deleted: list[Service]
+        self,
+        present: list[tuple[str, Resource]],
+        entries: dict[Key, Any],
+        deleted: list[Service],
+        pods: Sequence[Pod] = (),
+        grants: Collection[Grant] | None = None,
     ) -> "_Draft":
         """Translate all documents, the oldest first. That takes long: call it in a thread."""
         present.sort(key=lambda item: (item[1].metadata.creation_timestamp, item[1].metadata.key))
         resources = {
             _reference_to(resource): (path, resource) for path, resource in present if _is_mesh_document(resource)
         }
-        documents = [_content(item) for _, item in resources.values() if item.metadata.deletion_timestamp is None]
+        withdrawn = self._withdrawn = {
+            reference: item
+            for reference, item in self._withdrawn.items()
+            if reference in resources and resources[reference][1].spec == item[0]
+        }
+        documents = [
+            _content(item)
+            for reference, (_, item) in resources.items()
+            if item.metadata.deletion_timestamp is None and reference not in withdrawn
+        ]
         destinations = binding = None
         live_documents = [item for _, item in present if item.metadata.deletion_timestamp is None]
         if self._gateways is not None:
@@ -205,25 +246,38 @@ class ConfigEntrySync:
             binding = self._gateways.bind(live_documents, is_experimental)
             destinations = Destinations(self._services, self._gateways.backends, binding.istio)
             documents += binding.documents
-        names = ClusterNames(self._services, entries, self._owner_of, self._mesh_services, destinations, deleted)
+        running = binding.running if binding is not None else []
+        services = [*deleted, *self._services]
+
+        def names_for(owner_of: OwnerLookup) -> ClusterNames:
+            workloads = Workloads(pods, services, grants, owner_of, running)
+            return ClusterNames(
+                self._services, entries, owner_of, self._mesh_services, destinations, deleted, workloads
+            )
+
+        names, owner_of = names_for(self._owner_of), self._owner_of
         subset_services = list(names.parts())
         documents += service_documents(subset_services, live_documents, self._services.get)
         written = _to_written(documents, names)
-        translation = translate_all(written)
-        owner_of = self._owner_of
+        translation = translate_all(written, is_survey=True)
         if self._home:
             owner_of = with_documented_services(translation, self._services, self._owner_of, self._home)
-        foreign = find_foreign_documents(translation, owner_of)
-        if foreign or any(owner_of(service.metadata.name, service.metadata.namespace) for service in subset_services):
-            remaining = [document for position, document in enumerate(documents) if position not in foreign]
-            # Nor may a gateway's route take another namespace's service for the Service that is called like it.
-            names = ClusterNames(self._services, entries, owner_of, self._mesh_services, destinations, deleted)
-            written = _to_written(remaining, names)
-            translation = translate_all(written)
+        is_contested = any(owner_of(service.metadata.name, service.metadata.namespace) for service in subset_services)
+        foreign = [problem for _, problem in withdrawn.values()]
+        if is_contested or find_foreign_documents(translation, owner_of):
+            # Neither a policy nor a gateway's route may take another namespace's service for a Service of its name.
+            names = names_for(owner_of)
+            while True:
+                written = _to_written(documents, names)
+                translation = translate_all(written, is_survey=True)
+                if not (problems := find_foreign_documents(translation, owner_of)):
+                    break
+                foreign += problems.values()
+                documents = [document for position, document in enumerate(documents) if position not in problems]
         migrated = {reference for reference, (_, resource) in resources.items() if may_take_over(resource)}
-        submission = encode_submission(f"kubernetes/{self._kubernetes}", written, migrated)
+        submission = encode_submission(f"kubernetes/{self._kubernetes}", written, migrated, names)
         addresses = routed_addresses(translation, self._services, self._mesh_services)
-        return _Draft(resources, submission, list(foreign.values()), addresses, binding, destinations)
+        return _Draft(resources, submission, foreign, addresses, binding, destinations, owner_of)
 
     def trigger(self) -> None:
         """Sync again: something that documents depend on has changed."""
@@ -254,6 +308,21 @@ class ConfigEntrySync:
             self._submitted = digest, problems
         return problems
 
+    async def _withdraw_foreign(self, draft: "_Draft") -> None:
+        """Withdraw documents whose stored version is about another namespace's service: the servers keep the earlier
+        version of a refused document, and the service may have had no owner then.
+        """
+        for row in await self._cluster.get_items("/v1/config-documents"):
+            await checkpoint()
+            stored = msgspec.json.decode(row)
+            reference = Reference(stored["Group"], stored["Kind"], stored["Namespace"], stored["Name"])
+            if stored["Source"] != f"kubernetes/{self._kubernetes}" or reference not in draft.resources:
+                continue
+            for kind, _, name in (text.partition("/") for text in stored.get("Entries") or ()):
+                if problem := check_ownership(reference, (kind, name), draft.owner_of):
+                    self._withdrawn[reference] = draft.resources[reference][1].spec, problem
+                    self.trigger()
+
     async def _assign_addresses(self, addresses: dict[str, str]) -> None:
         """Assign cluster IPs to services that may have no Pods, for transparent proxies. Those that are no longer
         needed are taken back: Kubernetes gives them to other Services.
@@ -274,20 +343,21 @@ class ConfigEntrySync:
     # Reporting
 
     async def _report(self, path: str, resource: Resource, problems: list[Problem]) -> None:
-        """Report the result in a document's status, or by an event."""
+        """Report the result in the status of a document of consul-k8s, by an event, or for Istio's policies by both."""
         text = "; ".join(f"{problem.field} {problem.reason}".strip() for problem in problems)
         text = f"spec {resource.defect}" if resource.defect else text
         if not path.startswith(f"/apis/{GROUP}/"):
             if text:
                 await self._events.warn(resource.kind, resource.api_version, resource.metadata, "NotTranslated", text)
-            return
+            if not path.startswith(f"/apis/{security.GROUP}/"):
+                return
         if resource.metadata.deletion_timestamp is not None:
             await self._documents.release(path, resource)
             return
         reference = _reference_to(resource)
-        status = synced_status(
-            resource, any(problem.refused for problem in problems), text, self._observed.get(reference, -1)
-        )
+        is_refused = any(problem.refused for problem in problems)
+        failure = "Refused" if is_refused else DENIES_MORE if any(item.code == DENIES_MORE for item in problems) else ""
+        status = synced_status(resource, bool(failure), text, self._observed.get(reference, -1), failure)
         if status is not None:
             await self._documents.update_status(path, resource, status)
             self._observed[reference] = resource.metadata.generation
@@ -303,12 +373,16 @@ class _Draft(NamedTuple):
     addresses: dict[str, str]
     binding: Binding | None
     destinations: Destinations | None
+    owner_of: OwnerLookup
 
 
 def _content(resource: Resource) -> dict[str, Any]:
     """Return what the servers keep of a document: nothing else that changes makes them compile all again."""
     metadata = resource.metadata
-    about = {"name": metadata.name, "namespace": metadata.namespace, "creationTimestamp": metadata.creation_timestamp}
+    about: dict[str, Any] = {"name": metadata.name, "namespace": metadata.namespace}
+    about["creationTimestamp"] = metadata.creation_timestamp
+    if annotations := {key: metadata.annotations[key] for key in security.ANNOTATIONS if key in metadata.annotations}:
+        about["annotations"] = annotations
     spec = {"spec": resource.defect or resource.spec} if resource.defect or resource.spec else {}
     return {"metadata": about, "kind": resource.kind, "apiVersion": resource.api_version, **spec}
 

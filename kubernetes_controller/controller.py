@@ -181,7 +181,6 @@ class Controller:
         identities = ServiceOwners(
             self._cluster, method, self._namespaces, self._accounts, namespace, lambda: entries.trigger()
         )
-        await _retry(identities.refresh)
         gateways, meshed = None, MeshServices(lambda: entries.trigger())
         if self._settings.gateways:
             gateways = GatewayController(
@@ -214,7 +213,10 @@ class Controller:
             meshed,
             namespace if method else "",
             gateways,
+            self._sources.pods,
+            identities.grants,
         )
+        await _retry(identities.refresh)
         tasks = Tasks(log)
         tasks.keep("watching documents", documents.run)
         if gateways is not None:

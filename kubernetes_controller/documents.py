@@ -10,6 +10,7 @@ from kubernetes_controller.api import KubernetesApi, KubernetesError
 from kubernetes_controller.definitions import Definition
 from kubernetes_controller.informer import Handler, Informer
 from kubernetes_controller.objects import Resource, timestamp
+from mesh.documents import security
 from mesh.documents.consul import GROUP
 
 log = logging.getLogger("lictor.kubernetes")
@@ -126,22 +127,27 @@ def may_take_over(resource: Resource) -> bool:
     return resource.metadata.annotations.get(MIGRATE, "").lower() == "true"
 
 
-def synced_status(resource: Resource, refused: bool, text: str, observed: int = -1) -> dict[str, Any] | None:
+def synced_status(
+    resource: Resource, refused: bool, text: str, observed: int = -1, reason: str = "Refused"
+) -> dict[str, Any] | None:
     """Return a document's new status; None if it is the same for this generation, or if that was `observed`
-    already.
+    already. If it is `refused`, it does not have the effect that it asks for, for this `reason`.
     """
     new_condition = {
         "type": "Synced",
         "status": "False" if refused else "True",
-        "reason": "Refused" if refused else "Synced",
+        "reason": reason if refused else "Synced",
     }
     if text:
         new_condition["message"] = text[:1000]
     conditions = resource.status.get("conditions")  # The status may hold anything: others may write it, too.
     previous: dict[str, Any] = {}
+    others = []  # A patch replaces the whole list.
     for condition in conditions if isinstance(conditions, list) else ():
         if isinstance(condition, dict) and condition.get("type") == "Synced":
             previous = condition
+        elif isinstance(condition, dict) and isinstance(condition.get("type"), str):
+            others.append(condition)
     previous_condition = {
         key: value for key, value in previous.items() if key not in ("lastTransitionTime", "observedGeneration")
     }
@@ -151,5 +157,5 @@ def synced_status(resource: Resource, refused: bool, text: str, observed: int = 
     now = timestamp()
     since = previous.get("lastTransitionTime") if previous.get("status") == new_condition["status"] else None
     times = {"lastTransitionTime": since if isinstance(since, str) else now, "observedGeneration": generation}
-    status: dict[str, Any] = {"conditions": [{**new_condition, **times}]}
-    return status if refused else {**status, "lastSyncedTime": now}
+    status: dict[str, Any] = {"conditions": [{**new_condition, **times}, *others]}
+    return status if refused or resource.api_version.startswith(security.GROUP) else {**status, "lastSyncedTime": now}

@@ -23,6 +23,9 @@ _SELECTOR = re.compile(
 _PROXY = "-sidecar-proxy"
 """Ends the names of proxies. Who is `web` may change what the catalog says of `web-sidecar-proxy`, too."""
 
+OwnerLookup = Callable[[str, str], str]
+"""Returns the namespace that owns a service, if it is not the given one; else ""."""
+
 
 class Grant(NamedTuple):
     """The right of a namespace's service account to be a service."""
@@ -64,7 +67,7 @@ class ServiceOwners:
         """`method` is the auth method with which this cluster's Pods log in; "": there is no access control, and
         every Pod may be any service. Documents in the namespace `home` may be about all services.
 
-        `on_claim` is called when a name gets an owner: documents of other namespaces about it are invalid from then on.
+        `on_claim` is called when the grants change: they decide whom policies mean, and which documents are valid.
         """
         self._cluster = cluster
         self.method = method
@@ -77,6 +80,8 @@ class ServiceOwners:
         self._granted: set[Grant] = set()
         """What our auth method's rules say."""
         self._unwritten: set[Grant] = set()
+        self._known: frozenset[Grant] = frozenset()
+        """What the rules of all auth methods said at the last refresh."""
         self._lock = asyncio.Lock()
 
     def _reserved_names(self) -> dict[str, set[str]]:
@@ -106,7 +111,7 @@ class ServiceOwners:
         owners = self._owners.setdefault(service.lower(), set())
         if owners and grant.namespace not in owners:
             return f"that is a service of the namespace {min(owners)!r}"
-        if not owners:
+        if grant not in self._unwritten:
             self._on_claim()
         owners.add(grant.namespace)
         self._unwritten.add(grant)
@@ -115,6 +120,10 @@ class ServiceOwners:
     def is_granted(self, pod: Pod, service: str) -> bool:
         """Return whether the servers already let a Pod's account be a service."""
         return Grant(pod.metadata.namespace, pod.spec.service_account_name, service) in self._granted
+
+    def grants(self) -> frozenset[Grant] | None:
+        """Return all grants, including those of other clusters; None without access control."""
+        return self._known.union(self._granted, self._unwritten) if self.method else None
 
     def owner_of(self, service: str, namespace: str) -> str:
         """Return the namespace that owns a service, if it is neither this one nor the controller's own; else ""."""
@@ -144,7 +153,7 @@ class ServiceOwners:
 
     async def _refresh(self) -> bool:
         owners = self._reserved_names()
-        granted = set()
+        granted, known = set(), set()
         withdrawn = []
         rules = await self._cluster.get("/v1/acl/binding-rules") or ()
         for rule in sorted(rules, key=lambda row: int(row.get("CreateIndex", 0))):
@@ -162,13 +171,17 @@ class ServiceOwners:
                     continue
                 granted.add(grant)
             namespaces.add(grant.namespace)
+            known.add(grant)
         if withdrawn:
             await self._withdraw(withdrawn, {grant.service for grant in granted})
         revoked = self._granted - granted
         self._unwritten -= granted
         for grant in self._unwritten:
             owners.setdefault(grant.service.lower(), set()).add(grant.namespace)
-        self._owners, self._granted = owners, granted
+        before = self.grants()
+        self._owners, self._granted, self._known = owners, granted, frozenset(known)
+        if self.grants() != before:
+            self._on_claim()
         return bool(revoked)
 
     async def _withdraw(self, rules: list[dict[str, Any]], retained: set[str]) -> None:

@@ -1,18 +1,33 @@
 """All documents of a cluster as one request to the servers. Pure."""
 
 import hashlib
+from collections import Counter
 from collections.abc import Container, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 import msgspec
 
-from mesh.documents.document import Problem, Reference
+from mesh.documents.document import DENIES_MORE, Problem, Reference
+from mesh.documents.names import Names
 from mesh.documents.recorded_names import RecordingNames
-from mesh.documents.translation import SourceDocument, read_reference
+from mesh.documents.submissions import MAX_DOCUMENT
+from mesh.documents.translation import SourceDocument, read_reference, translate_all
 
 MAX_BYTES = (1 << 24) - (1 << 12)
 """Bytes of all documents; the servers refuse a request of more than 16 MiB as a whole."""
 _NO_REFERENCE = Reference("", "", "", "")
+_METADATA = ("name", "namespace", "creationTimestamp", "annotations")
+_RULE_FIELDS = {
+    "AuthorizationPolicy": "rules",
+    "GatewayPolicy": "default",
+    "PeerAuthentication": "mtls",
+    "RequestAuthentication": "jwtRules",
+    "ServiceIntentions": "sources",
+    "TrafficTarget": "sources",
+}
+"""The kinds that restrict calls, each with a field that has its rules."""
+_SCOPE_FIELDS = ("action", "destination", "selector", "targetRef", "targetRefs")
+_MAX_SCOPE_BYTES = 1 << 12
 
 
 class Submission(NamedTuple):
@@ -21,40 +36,72 @@ class Submission(NamedTuple):
     body: bytes
     digest: bytes
     references: list[Reference]
-    withheld: frozenset[int]
-    """Positions of documents for which there was no room."""
+    withheld: Mapping[int, str]
+    """Why there was no room for some documents, by their positions."""
 
     def problems(self, reported: Iterable[Mapping[str, Any]]) -> list[Problem]:
         """Return the problems of documents, from those in the servers' response."""
-        reason = f"is among the largest documents, which together may have {MAX_BYTES} bytes"
-        return [
-            Problem(self.references[row["Position"]], row["Field"], row["Reason"], row["Refused"], code=row["Code"])
-            for row in reported
-            if row["Position"] >= 0 and row["Position"] not in self.withheld
-        ] + [Problem(self.references[position], "", reason, refused=True) for position in sorted(self.withheld)]
+        problems, closed = [], set()
+        for row in (row for row in reported if row["Position"] >= 0):
+            position = row["Position"]
+            if position not in self.withheld:
+                reference = self.references[position]
+                problems.append(Problem(reference, row["Field"], row["Reason"], row["Refused"], code=row["Code"]))
+            elif row["Code"] == DENIES_MORE:
+                closed.add(position)
+        for position, reason in sorted(self.withheld.items()):
+            problem = Problem(self.references[position], "", reason, refused=True)
+            closure = problem._replace(reason=f"{reason}, so it allows nothing", refused=False, code=DENIES_MORE)
+            problems.append(closure if position in closed else problem)
+        return problems
 
 
-def encode_submission(source: str, written: Sequence[SourceDocument], migrated: Container[Reference]) -> Submission:
-    """Encode translated documents. The largest make room if they have to, so that they stop no others: they get a spec
-    that the servers refuse, which leaves their earlier versions in force.
+def encode_submission(
+    source: str, written: Sequence[SourceDocument], migrated: Container[Reference], names: Names | None = None
+) -> Submission:
+    """Encode translated documents, whose references `names` resolves.
+
+    Those that are too large, and if need be the largest of the namespace that has the most, are withheld, so that they
+    stop no others: they get a spec that the servers refuse. A policy then closes its services, and other documents
+    stay in force as they were.
     """
     references = [read_reference(document.value) or _NO_REFERENCE for document in written]
-    parts = []
-    for document, reference in zip(written, references, strict=True):
-        assert isinstance(document.names, RecordingNames)
-        fields = {"Document": document.value, "Names": document.names.results, "Migrate": reference in migrated}
-        parts.append(msgspec.json.encode(fields))
-    size, withheld = sum(map(len, parts)) + len(parts), set[int]()
-    for position in sorted(range(len(parts)), key=lambda position: len(parts[position]), reverse=True):
-        if size <= MAX_BYTES:
+    parts = [_encode(document, reference in migrated) for document, reference in zip(written, references, strict=True)]
+    sizes, totals = list(map(len, parts)), Counter[str]()
+    for reference, size in zip(references, sizes, strict=True):
+        totals[reference.namespace] += size
+    total, withheld = sum(sizes) + len(sizes), dict[int, str]()
+    order = [(size > MAX_DOCUMENT, totals[item.namespace], size) for item, size in zip(references, sizes, strict=True)]
+    for position in sorted(range(len(parts)), key=order.__getitem__, reverse=True):
+        size, value = sizes[position], written[position].value
+        if size <= MAX_DOCUMENT and total <= MAX_BYTES:
             break
-        value = written[position].value
         if "spec" in value:
-            about = {key: value["metadata"].get(key) for key in ("name", "namespace", "creationTimestamp")}
-            stub = {"apiVersion": value["apiVersion"], "kind": value["kind"], "metadata": about, "spec": "withheld"}
-            size -= len(parts[position])
-            parts[position] = msgspec.json.encode({"Document": stub})
-            size += len(parts[position])
-            withheld.add(position)
+            stub = SourceDocument(_withhold(value), RecordingNames(names or Names()))
+            translate_all([stub])
+            parts[position] = _encode(stub, False)
+            total += len(parts[position]) - size
+            withheld[position] = (
+                f"has {size} bytes, and may have {MAX_DOCUMENT}"
+                if size > MAX_DOCUMENT
+                else f"is among the largest documents, which together may have {MAX_BYTES} bytes"
+            )
     body = msgspec.json.encode({"Source": source, "Prune": True, "Documents": list(map(msgspec.Raw, parts))})
-    return Submission(body, hashlib.blake2b(body).digest(), references, frozenset(withheld))
+    return Submission(body, hashlib.blake2b(body).digest(), references, withheld)
+
+
+def _encode(document: SourceDocument, migrates: bool) -> bytes:
+    assert isinstance(document.names, RecordingNames)
+    return msgspec.json.encode({"Document": document.value, "Names": document.names.results, "Migrate": migrates})
+
+
+def _withhold(value: Mapping[str, Any]) -> dict[str, Any]:
+    """Return an invalid document in place of one: of a policy, it has only what that applies to."""
+    kind, spec = value["kind"], value["spec"]
+    stub: Any = "withheld"
+    if kind in _RULE_FIELDS and isinstance(spec, dict):
+        scope = {key: spec[key] for key in _SCOPE_FIELDS if key in spec}
+        if len(msgspec.json.encode(scope)) <= _MAX_SCOPE_BYTES:
+            stub = {**scope, _RULE_FIELDS[kind]: "withheld"}
+    about = {key: item for key, item in value["metadata"].items() if key in _METADATA}
+    return {"apiVersion": value["apiVersion"], "kind": kind, "metadata": about, "spec": stub}

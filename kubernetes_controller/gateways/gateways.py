@@ -43,9 +43,10 @@ from kubernetes_controller.informer import Informer
 from kubernetes_controller.injection import Injection
 from kubernetes_controller.mesh_services import MeshServices
 from kubernetes_controller.objects import Resource, Service
+from kubernetes_controller.workloads import RunningGateway
 from mesh.documents import istio
 from mesh.documents.document import Problem, Reference
-from mesh.documents.names import Part, Place
+from mesh.documents.names import GATEWAY_CLASS_LABEL, GATEWAY_LABEL, INGRESS_LABELS, ISTIO_ROOT, Part, Place
 
 log = logging.getLogger("lictor.kubernetes")
 T = TypeVar("T")
@@ -64,6 +65,32 @@ class Binding(NamedTuple):
     live_objects: frozenset[str]
     """The objects of all Gateways, also of those that are invalid just now: these keep running."""
     is_experimental: bool
+
+    @property
+    def running(self) -> list[RunningGateway]:
+        """The gateways as Istio's policies see them."""
+        ingress = [
+            RunningGateway(
+                gateway_service_name(*running_key(key)),
+                (key[0], ISTIO_ROOT, "istio-ingress"),
+                INGRESS_LABELS,
+                (ISTIO_ROOT, "istio-ingressgateway-service-account"),
+            )
+            for key in self.istio
+        ]
+        return ingress + [
+            RunningGateway(
+                gateway_service_name(namespace, name),
+                (namespace,),
+                {
+                    (GATEWAY_LABEL, name),
+                    ("istio.io/gateway-name", name),
+                    (GATEWAY_CLASS_LABEL, gateway.spec.gateway_class_name),
+                },
+                (namespace, f"{name}-istio"),
+            )
+            for (namespace, name), gateway in self.gateways.items()
+        ]
 
     @property
     def problems(self) -> list[Problem]:

@@ -13,14 +13,8 @@ from kubernetes_controller.gateways.objects import GatewaySpec, Key, Listener
 from kubernetes_controller.gateways.references import Condition, ProblemOf
 from kubernetes_controller.objects import Resource
 from mesh.documents import istio
-from mesh.documents.names import ISTIO_ROOT
+from mesh.documents.names import INGRESS_LABELS, ISTIO_ROOT
 
-_INGRESS_LABELS = {
-    ("istio", "ingressgateway"),
-    ("istio", "ingress"),
-    ("app", "istio-ingressgateway"),
-    ("app", "istio-ingress"),
-}
 _ACCEPTED = Condition("Accepted", True, "Accepted")
 
 
@@ -66,7 +60,7 @@ def parse_istio_gateway(document: Resource, certificate_problem: ProblemOf) -> I
     Istio looks for certificates where its gateway runs, so those of its own namespace count, too.
     """
     spec = msgspec.convert(document.spec, _Spec)
-    if not spec.selector or not spec.selector.items() <= _INGRESS_LABELS:
+    if not spec.selector or not spec.selector.items() <= INGRESS_LABELS:
         return None
     namespace, name = running_key(document.metadata.key)
     certificates, problems = dict[Key, Key](), []

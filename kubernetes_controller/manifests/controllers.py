@@ -11,6 +11,7 @@ from kubernetes_controller.manifests.resources import PLURALS
 from kubernetes_controller.manifests.values import SECRET, TemplateValues
 from kubernetes_controller.manifests.yaml_text import Conditional, document, documents_if
 from kubernetes_controller.service_importer import ROLE as IMPORTER_ROLE
+from mesh.documents import security
 from mesh.documents.consul import GROUP
 
 PEERING_ROLE = "lictor-peering"
@@ -90,7 +91,7 @@ def _cluster_rules(values: TemplateValues) -> Iterator[Any]:
     yield rule("Tells Pods which of their annotations make no sense.", "core", "events", "create")
     yield rule("Which kinds of documents there are.", "apiextensions.k8s.io", "customresourcedefinitions", _READ)
     yield rule("Documents that make configuration entries.", " ".join(api_groups()), "*", _READ)
-    yield rule("What became of them.", GROUP, "*/status", "patch")
+    yield rule("What became of them.", f"{GROUP} {security.GROUP}", "*/status", "patch")
     yield rule("Removes the finalizers that consul-k8s has left.", GROUP, " ".join(PLURALS), "patch")
     yield rule("The owner of what it creates in other namespaces.", parts.RBAC, "clusterroles", "get", [NAME])
     configurations = "mutatingwebhookconfigurations validatingwebhookconfigurations"

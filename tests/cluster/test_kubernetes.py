@@ -546,6 +546,8 @@ def test_no_namespace_gets_the_service_of_another_by_an_account_of_its_name(kube
     kubernetes.kubectl("apply", "-n", "other", "-f", "-", text=workload("web", "evil"))
     said = "that is a service of the namespace 'default'"
     kubernetes.until(lambda: said in events(kubernetes, "NotRegistered", "other"), "the Pod is refused")
+    kubernetes.until(lambda: events(kubernetes, "WaitingForProxy", "other"), "it says why it waits")
+    assert not kubernetes.get("deployment", "web-1", "-n", "other")["status"].get("readyReplicas")
     kubernetes.kubectl("delete", "namespace", "other", "--wait=false")
 
 
@@ -555,6 +557,28 @@ def split(weight: int) -> str:
 
 def condition(kubernetes: ControlPlane, kind: str, name: str) -> Any:
     return kubernetes.get(kind, name)["status"]["conditions"][0]
+
+
+def test_a_policy_that_cannot_be_enforced_closes_its_service_and_says_so(kubernetes: ControlPlane) -> None:
+    definition = ISTIO.replace("PLURAL", "authorizationpolicies").replace("KIND", "AuthorizationPolicy")
+    definition = definition.replace("storage: true", "storage: true\n      subresources: {status: {}}")
+    kubernetes.apply(definition.replace("networking", "security"))
+    kubernetes.kubectl("wait", "--for=condition=established", "crd/authorizationpolicies.security.istio.io")
+    spec = {"selector": {"matchLabels": {"app": "web", "version": "1"}}, "action": "CUSTOM", "rules": [{}]}
+    policy = {"apiVersion": "security.istio.io/v1", "kind": "AuthorizationPolicy", "metadata": {"name": "a"}}
+
+    def is_served() -> bool:
+        with kubernetes.inside(pod_of(kubernetes, "shop")), contextlib.suppress(AssertionError, OSError, HTTPException):
+            return bool(ask(5000))
+        return False
+
+    kubernetes.until(is_served, "shop reaches web")
+    kubernetes.apply(json.dumps({**policy, "spec": spec}))
+    found = kubernetes.until(lambda: condition(kubernetes, "authorizationpolicy", "a"), "it has a status")
+    assert (found["status"], found["reason"]) == ("False", "DeniesMore") and "CUSTOM" in found["message"]
+    kubernetes.until(lambda: not is_served(), "web is closed")
+    kubernetes.kubectl("delete", "crd", "authorizationpolicies.security.istio.io")
+    kubernetes.until(is_served, "web is open again")
 
 
 def test_documents_are_judged_as_entries_are(kubernetes: ControlPlane) -> None:

@@ -56,6 +56,12 @@ class Kubernetes:
             self.tell(path, "ADDED", one)
         self.tell(path, "SYNCED")
 
+    async def merge(self, path: str, body: Any) -> None:
+        """Take a status."""
+
+    async def create(self, path: str, body: Any) -> None:
+        """Take an event."""
+
     async def watch(self, path: str, kind: type[Any], **options: str) -> AsyncIterator[WatchEvent[Any]]:
         queue = self.changes.setdefault(path, asyncio.Queue())
         while True:

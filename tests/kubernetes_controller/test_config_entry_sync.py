@@ -292,7 +292,7 @@ spec:
     found = {one.key: one.entry for one in translate(documents, names).entries}
     assert [key for key in found if key[0] == "service-intentions"] == [("service-intentions", "web")]
     said = found["service-intentions", "web"]
-    assert {one.name for one in said.sources} == {"taken.shop", "api", "*"}
+    assert {one.name for one in said.sources} == {"api", "*"}
     trusted = {
         one.name
         for source in said.sources
@@ -300,7 +300,7 @@ spec:
         if each.jwt
         for one in each.jwt.providers
     }
-    assert trusted == {"own"}
+    assert trusted == {"own.shop"}
 
 
 @pytest.mark.parametrize("kind", ["AuthorizationPolicy", "RequestAuthentication", "PeerAuthentication"])
@@ -317,7 +317,7 @@ def test_a_policy_that_selects_no_service_is_named(kind: str) -> None:
         [one.reason for one in Written().submit(submission(text % labels, names)).problems if "selector" in one.field]
         for labels in ("{app: web}", "{app: web, version: v2}")
     ]
-    assert found == [[], ["has no effect: no Service has all of these labels in its selector"]]
+    assert found == [[], ["has no effect: no Pod in the mesh has all of these labels"]]
 
 
 @pytest.mark.parametrize("conditions", ["x", 1, ["x"], [{"type": "Synced", "status": []}]])

@@ -43,5 +43,5 @@ async def test_the_largest_documents_make_room(monkeypatch: pytest.MonkeyPatch) 
     await submit(cluster, large=long % "a")
     changed, sent = await submit(cluster, first=long % ("a" * 200), large=long % ("a" * 600), last=long % "a")
     assert changed == {"first", "last"} and len(sent.body) < 1100
-    (problem,) = sent.problems([{"Position": 1}])
+    (problem,) = sent.problems([{"Position": 1, "Code": ""}])
     assert problem.document.name == "large" and problem.refused and "among the largest" in problem.reason

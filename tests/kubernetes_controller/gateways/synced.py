@@ -114,7 +114,8 @@ class Synced:
 
     async def get_items(self, path: str) -> Any:
         """List the entries, as the servers do."""
-        return [msgspec.json.encode(to_json(one)) for one in self._written.entries.values()]
+        entries = self._written.entries.values() if path == "/v1/config/" else ()
+        return [msgspec.json.encode(to_json(one)) for one in entries]
 
     async def put(self, path: str, body: Any) -> Any:
         """Take the documents, as the servers do."""
