@@ -14,6 +14,7 @@
     routing         routes and shares of any kind of document → service-router, service-splitter
     access          access rules of any kind of document → service-intentions
     enforcement     composes intentions and TLS modes from the rules of all documents
+    timeouts        lifts Envoy's default timeouts where routes allow requests more time
     policy_scope, policy_conditions, policy_rules    what Istio's policies apply to, and their rules as access rules
     istio, security, smi, gateway_api, consul    the kinds, a module for each family
 

@@ -9,6 +9,7 @@ from mesh.documents.document import Document, DocumentRefused, Problem, Referenc
 from mesh.documents.draft import PARTIAL_KINDS, Draft, Part, SharedState, overlay_part
 from mesh.documents.enforcement import Enforcement
 from mesh.documents.names import Names
+from mesh.documents.timeouts import Timeouts
 from mesh.entry_plan import Key, key_of, write_sort_key
 from mesh.entry_rules import normalize_entry
 from model.errors import RpcError
@@ -107,6 +108,7 @@ def translate_all(
     draft = Draft(shared)
     Enforcement(draft, shared).finish()
     draft.finish()
+    Timeouts(draft, shared).finish()
     parts = sorted(shared.parts.items(), key=lambda item: write_sort_key(item[0]))
     entries = [entry for key, part in parts if (entry := _finish_entry(key, part, is_survey)) is not None]
     return Translation(tuple(entries), tuple(problem for document in result for problem in document.problems))

@@ -2,8 +2,12 @@
 
 import pytest
 
+from mesh.documents.timeouts import LIFTED_TIMEOUT_MS
 from tests.mesh.documents.translated import entries, shown, translated
 
+NO_TIMEOUT = {"RequestTimeout": "-1ns"}
+UNLIMITED = {"Protocol": "http", "LocalRequestTimeoutMs": LIFTED_TIMEOUT_MS}
+OTHER_REQUESTS = {"Destination": NO_TIMEOUT}
 CANARY = """
 apiVersion: networking.istio.io/v1
 kind: VirtualService
@@ -28,7 +32,8 @@ spec:
 
 def test_a_canary_is_a_splitter_between_subsets():
     assert entries(CANARY) == {
-        "service-defaults/web": {"Protocol": "http"},
+        "service-defaults/web": UNLIMITED,
+        "service-router/web": {"Routes": [OTHER_REQUESTS]},
         "service-resolver/web": {
             "Subsets": {
                 "v1": {"Filter": 'Service.Meta["version"] == "v1"'},
@@ -55,8 +60,9 @@ def test_paths_are_rewritten_whatever_a_condition_is_about():
          route: [{destination: {host: web}}]}]""")
     )["service-router/web"]["Routes"]
     assert [{**one["Match"]["HTTP"], **one["Destination"]} for one in found[:2]] == [
-        {"PathPrefix": "/", "Header": [{"Name": "x-beta", "Exact": "yes"}], "Service": "web", "PrefixRewrite": "/v2"},
-        {"PathRegex": "/o.*", "Service": "web", "PathRewrite": "/v2"},
+        {"PathPrefix": "/", "Header": [{"Name": "x-beta", "Exact": "yes"}], "Service": "web", "PrefixRewrite": "/v2"}
+        | NO_TIMEOUT,
+        {"PathRegex": "/o.*", "Service": "web", "PathRewrite": "/v2"} | NO_TIMEOUT,
     ]
 
 
@@ -70,9 +76,9 @@ def test_routes_with_several_destinations_get_a_splitter_each():
          rewrite: {uri: ""}, route: [{destination: {host: old}}]},
         {route: [{destination: {host: web}}]}]""")
     )
-    defaults = {"Protocol": "http"}
     assert {name: one for name, one in found.items() if name.startswith("service-defaults")} == {
-        f"service-defaults/{name}": defaults for name in ("cart", "old", "shop", "web", "web-route-1")
+        f"service-defaults/{name}": UNLIMITED if name in ("old", "web") else {"Protocol": "http"}
+        for name in ("cart", "old", "shop", "web", "web-route-1")
     }
     assert found["service-splitter/web-route-1"] == {
         "Splits": [{"Service": "shop", "Weight": 33.33}, {"Service": "cart", "Weight": 66.67}]
@@ -92,8 +98,10 @@ def test_routes_with_several_destinations_get_a_splitter_each():
                 "PerTryTimeout": "2s",
                 "RetryOn": ["5xx"],
                 "RetryOnStatusCodes": [409],
+                **NO_TIMEOUT,
             },
         },
+        OTHER_REQUESTS,
     ]
     assert "service-splitter/web" not in found
 
@@ -106,8 +114,8 @@ def test_what_cannot_be_said_is_named_and_takes_no_other_requests():
         {match: [{uri: {prefix: /old}}], delegate: {name: x}},
         {retries: {attempts: 0, perTryTimeout: 1s}, route: [{destination: {host: web, port: {number: 80}}}]}]""")
     )
-    kept = {"Match": {"HTTP": {"PathPrefix": "/a"}}, "Destination": {"Service": "web"}}
-    assert shown(found) == {"service-defaults/web": {"Protocol": "http"}, "service-router/web": {"Routes": [kept]}}
+    kept = {"Match": {"HTTP": {"PathPrefix": "/a"}}, "Destination": {"Service": "web", **NO_TIMEOUT}}
+    assert shown(found) == {"service-defaults/web": UNLIMITED, "service-router/web": {"Routes": [kept, OTHER_REQUESTS]}}
     assert {one.field for one in found.problems} == {
         "spec.http[0].match[0].sourceLabels",
         "spec.http[2].delegate",
@@ -153,7 +161,7 @@ spec:
     assert found["service-splitter/shop-gateway-route-1"]["Splits"] == [
         {"Service": "web", "ServiceSubset": "v2", "Weight": 100}
     ]
-    assert "service-router/web" not in found
+    assert found["service-router/web"]["Routes"] == [OTHER_REQUESTS]
 
 
 def test_a_match_may_be_for_some_gateways_only():
@@ -166,7 +174,7 @@ def test_a_match_may_be_for_some_gateways_only():
          route: [{destination: {host: new}}]},
         {route: [{destination: {host: web}}]}]}"""
     )
-    (route,) = found["service-router/web"]["Routes"]
+    route, _ = found["service-router/web"]["Routes"]
     assert (route["Match"]["HTTP"]["PathPrefix"], route["Destination"]["Service"]) == ("/admin", "admin")
 
     def paths(name: str) -> list[list[str]]:
@@ -208,7 +216,7 @@ def test_routes_answer_and_copy_requests():
     )["service-router/web"]["Routes"]
     assert [one["Destination"] for one in found] == [
         {"DirectResponse": {"Status": 200, "Body": "pong"}},
-        {"Service": "web", "HostRewrite": "a.b", "Mirrors": [{"Name": "shadow", "Percent": 50}]},
+        {"Service": "web", "HostRewrite": "a.b", "Mirrors": [{"Name": "shadow", "Percent": 50}], **NO_TIMEOUT},
         {"DirectResponse": {"Status": 404}},
     ]
 
@@ -219,7 +227,7 @@ def test_a_fault_is_for_the_requests_of_its_route():
         fault: {delay: {fixedDelay: 2s, percentage: {value: 10}}, abort: {httpStatus: 503, percentage: {value: 5}}},
         route: [{destination: {host: web}}]}, {route: [{destination: {host: web}}]}]""")
     )
-    (route,) = found["service-router/web"]["Routes"]
+    route, _ = found["service-router/web"]["Routes"]
     assert route["Match"] == {"HTTP": {"PathPrefix": "/slow"}}
     assert route["Destination"]["Fault"] == {"Delay": "2s", "DelayPercent": 10, "Status": 503, "StatusPercent": 5}
 
@@ -385,7 +393,7 @@ spec:
   hosts: [web, web.default.svc.cluster.local]
   http: [{match: [{uri: {prefix: /a}}], route: [{destination: {host: a}}]}, {route: [{destination: {host: web}}]}]
 """)
-    assert len(found["service-router/web"]["Routes"]) == 1
+    assert found["service-router/web"]["Routes"][1:] == [OTHER_REQUESTS]
 
 
 def test_a_gateway_may_be_named_twice() -> None:
