@@ -51,7 +51,11 @@ def _principal(authorization: Authorization, rule: Rule, shadowed: list[str]) ->
     if authorization.plain:
         return _ANY
     domain = dict(authorization.peers).get(rule.source_peer, "") if rule.source_peer else authorization.trust_domain
-    source = _match_service(domain, rule.source_name)
+    if rule.source_name == WILDCARD and authorization.default_allow:
+        # These policies deny. The CA also signs for agents and gateways, which must not get past them.
+        source = _match_identity(f"spiffe://{re.escape(domain)}/.*")
+    else:
+        source = _match_service(domain, rule.source_name)
     if not shadowed:
         return source
     others = [{"not_id": _match_service(domain, name)} for name in shadowed]
@@ -59,8 +63,12 @@ def _principal(authorization: Authorization, rule: Rule, shadowed: list[str]) ->
 
 
 def _match_service(trust_domain: str, name: str) -> dict[str, Any]:
-    uri = _identity_expression(trust_domain, "[^/]+" if name == WILDCARD else re.escape(quote_name(name)))
-    return {"authenticated": {"principal_name": {"safe_regex": {"regex": uri}}}}
+    pattern = "[^/]+" if name == WILDCARD else re.escape(quote_name(name))
+    return _match_identity(_identity_expression(trust_domain, pattern))
+
+
+def _match_identity(expression: str) -> dict[str, Any]:
+    return {"authenticated": {"principal_name": {"safe_regex": {"regex": expression}}}}
 
 
 def _identity_expression(trust_domain: str, name: str) -> str:

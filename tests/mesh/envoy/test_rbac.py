@@ -11,7 +11,7 @@ pytest.importorskip("envoy.config", reason="needs the extra `envoy`")
 from mesh.envoy.rbac import allowed_identities, exclude_names, rbac_rules
 from mesh.intentions import decide
 from mesh.snapshot.requests import Authorization, Permission, RequestMatch, Rule
-from mesh.spiffe import ServiceIdentity
+from mesh.spiffe import AgentIdentity, GatewayIdentity, ServiceIdentity
 
 NAMES = st.sampled_from(["a", "ab", "abc", "b", "a.b", "a b", "*"])
 RULES = st.lists(
@@ -34,7 +34,7 @@ def uri(name: str) -> str:
     return ServiceIdentity("x.consul", "default", "dc9", name).uri
 
 
-def denies(authorization: Authorization, name: str) -> bool:
+def denies(authorization: Authorization, identity: str) -> bool:
     """What Envoy makes of the policies, for a connection."""
     message = rbac_rules(authorization, http=False)
 
@@ -44,7 +44,7 @@ def denies(authorization: Authorization, name: str) -> bool:
         if principal.HasField("not_id"):  # type: ignore[attr-defined]
             return not is_one(principal.not_id)  # type: ignore[attr-defined]
         regex = principal.authenticated.principal_name.safe_regex.regex  # type: ignore[attr-defined]
-        return re.fullmatch(regex, uri(name)) is not None
+        return re.fullmatch(regex, identity) is not None
 
     matches = any(is_one(principal) for policy in message.policies.values() for principal in policy.principals)
     return matches == (message.action == 1)
@@ -56,9 +56,18 @@ def test_envoy_decides_as_intentions_do(rules: list[Rule], default_allow: bool, 
     ordered = tuple(sorted(rules, key=lambda rule: (rule.destination_name == "*", rule.source_name == "*")))
     authorization = Authorization("web", "x.consul", ordered, default_allow)
     allowed = decide(ordered, name, "web", default_allow).allowed
-    assert denies(authorization, name) != allowed
+    assert denies(authorization, uri(name)) != allowed
     patterns = allowed_identities(authorization)
     assert allowed == (not patterns or any(re.fullmatch(pattern, uri(name)) for pattern in patterns))
+
+
+@pytest.mark.parametrize("identity", [AgentIdentity("x.consul", "dc1", "node"), GatewayIdentity("x.consul", "dc1")])
+@pytest.mark.parametrize(("action", "default_allow"), [("deny", True), ("deny", False), ("allow", False)])
+def test_a_wildcard_denies_certificates_that_are_not_of_services_and_never_allows_them(
+    identity: AgentIdentity | GatewayIdentity, action: str, default_allow: bool
+) -> None:
+    rules = (Rule("shop", action="allow"), Rule("*", action=action))
+    assert denies(Authorization("web", "x.consul", rules, default_allow), identity.uri)
 
 
 def test_a_permission_leaves_out_what_earlier_ones_matched() -> None:
