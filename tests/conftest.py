@@ -101,7 +101,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     those that say so, then those that share something.
     """
     for item in items:
-        if item.get_closest_marker("slow") or _is_system_file(item.path):
+        if _is_system_file(item.path):
             item.add_marker(pytest.mark.system)
         if isinstance(item, pytest.Function) and not item.get_closest_marker("xdist_group") and _shares(item):
             item.add_marker(pytest.mark.xdist_group(item.nodeid.partition("::")[0]))

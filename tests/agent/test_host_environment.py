@@ -13,6 +13,8 @@ import pytest
 
 from tests.support.process import Agent
 
+pytestmark = pytest.mark.system
+
 
 @pytest.mark.usefixtures("imports_at_start")
 def test_sighup_during_the_start_reloads_afterwards(tmp_path: Path) -> None:

@@ -3,7 +3,11 @@
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from tests.support.process import denying
+
+pytestmark = pytest.mark.system
 
 ROOT = "10000000-0000-4000-8000-000000000001"
 REGISTRAR = "70000000-0000-4000-8000-000000000007"

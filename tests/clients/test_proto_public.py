@@ -28,7 +28,6 @@ RETIRED = {"Bootstrap": {"kind=1", "node_id=7", "identity=10"}}
 """Fields that only other versions of the module have."""
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(1000)
 def test_field_numbers_are_the_published_ones() -> None:
     go = need_program("go")

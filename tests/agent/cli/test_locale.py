@@ -14,6 +14,8 @@ import pytest
 from agent.config.data_path import locate_data_dir
 from tests.support.process import Agent, dev_agent, free_ports
 
+pytestmark = pytest.mark.system
+
 ROOT = Path(__file__).parents[3]
 
 

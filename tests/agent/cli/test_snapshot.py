@@ -75,6 +75,7 @@ def test_how_much_room_keys_take(agent: Agent, saved: Path, words: list[str], gr
         assert re.search(rf"^ {name} +{count} +\S+B$", table, re.MULTILINE)
 
 
+@pytest.mark.system
 def test_a_key_filter_without_details_only_warns(agent: Agent, saved: Path) -> None:
     done = agent.cli("snapshot", "inspect", "-kvfilter=app", str(saved))
     assert done.returncode == 0 and "Key Name" not in done.stdout and "no effect without -kvdetails" in done.stderr
@@ -88,6 +89,7 @@ def test_a_key_filter_without_details_only_warns(agent: Agent, saved: Path) -> N
         ("node,bogus", "back", "back-node1"),
     ],
 )
+@pytest.mark.system
 def test_the_file_name_can_describe_the_agent(
     agent: Agent, tmp_path: Path, parts: str, name: str, expected: str
 ) -> None:

@@ -8,6 +8,8 @@ import pytest
 
 from tests.support.process import Agent, dev_agent
 
+pytestmark = pytest.mark.system
+
 TEXT = "\x1b]0;x\x07\x9b2J\u202e\nFORGED"
 
 

@@ -8,6 +8,8 @@ import pytest
 
 from tests.support.process import Agent, dev_agent
 
+pytestmark = pytest.mark.system
+
 NODES = {"a": "10.0.0.1", "b": "10.0.0.2", "c": "10.0.0.3"}
 
 

@@ -45,6 +45,7 @@ def tokens(provider: str, **claims: str) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("envoy_version", ["", "1.26.6"])
+@pytest.mark.system
 async def test_listeners_and_routes_require_tokens(stand: Stand, envoy_version: str) -> None:
     stand.envoy_version = envoy_version
     (okta, sign), (other, sign_other), (_, forge) = issuer("okta"), issuer("other"), issuer("okta")
@@ -290,6 +291,7 @@ async def test_datagrams_are_divided_by_weight_beside_tcp_at_the_same_port(stand
     assert not stand.plane.refused
 
 
+@pytest.mark.system
 async def test_cors_without_origins_allows_no_site(stand: Stand) -> None:
     port, public = free_ports(2)
     await stand.write(Kind="api-gateway", Name="edge", Listeners=[{"Name": "open", "Port": port, "Protocol": "http"}])
