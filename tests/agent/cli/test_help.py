@@ -128,6 +128,5 @@ def test_the_document_is_up_to_date() -> None:
 def test_the_description_of_the_http_api_is_up_to_date(tmp_path: Path) -> None:
     made = tmp_path / "openapi.json"
     assert run(["openapi", f"-out={made}"]) == 0
-    assert DOCUMENT.with_name("openapi.json").read_bytes() == made.read_bytes(), (
-        "run: lictor openapi > docs/openapi.json"
-    )
+    is_current = DOCUMENT.with_name("openapi.json").read_bytes() == made.read_bytes()  # A diff would take minutes.
+    assert is_current, "run: lictor openapi > docs/openapi.json"

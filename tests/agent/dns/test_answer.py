@@ -243,7 +243,7 @@ async def test_who_asks_what_fails_is_told_so() -> None:
 
     server = DnsServer(cast(Any, SimpleNamespace(respond=fail)), Config("n"))
     udp = _Socket()
-    await server._answer(udp, DNSRecord.question("web.service.consul").pack(), ("127.0.0.1", 1))  # type: ignore[arg-type]
+    await server._answer(udp, DNSRecord.question("web.service.consul").pack(), ("127.0.0.1", 1), [])
     assert [DNSRecord.parse(data).header.rcode for data in udp.sent] == [RCODE.SERVFAIL]
 
 
