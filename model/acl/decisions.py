@@ -13,6 +13,8 @@ ACCESSES = {
 """The resources, and the accesses to each."""
 _REQUIRED_LEVELS = {"read": Level.READ, "list": Level.LIST, "write": Level.WRITE, "write-prefix": Level.WRITE}
 _IMPLIED_BY_OPERATOR = ("mesh", "peering")
+_CASE_INSENSITIVE = ("service", "intention", "node", "session")
+"""Resources whose names the catalog and the mesh compare without regard to case, while rules spell them exactly."""
 
 
 class RuleEvaluator:
@@ -23,6 +25,7 @@ class RuleEvaluator:
         self._lengths = {
             kind: sorted({len(name) for name in grants.prefix}, reverse=True) for kind, grants in rules.named.items()
         }
+        self._unwritable = {kind: _fold_unwritable(rules.named[kind]) for kind in _CASE_INSENSITIVE}
 
     def decide(self, resource: str, access: str, name: str = "") -> bool | None:
         """Decide about one access (see `ACCESSES`) to one resource, or to the whole cluster's `resource`."""
@@ -34,8 +37,25 @@ class RuleEvaluator:
             return self._decide_for_any(grants, needed) if access == "read" else self._decide_for_all(grants, needed)
         if access == "write-prefix":
             return self.decide_prefix(name, needed)
+        if access == "write" and resource in _CASE_INSENSITIVE and self._evades_by_case(resource, name):
+            return False
         level = self.level(resource, name)
         return None if level is None else level >= needed
+
+    def _evades_by_case(self, resource: str, name: str) -> bool:
+        """Return whether a rule that forbids writes would be the most specific one for another spelling of a name."""
+        grants, unwritable = self._rules.named[resource], self._unwritable[resource]
+        if name in grants.exact:
+            return False
+        folded = name.lower()
+        if folded in unwritable.exact:
+            return True
+        for length in self._lengths[resource]:
+            if name[:length] in grants.prefix:
+                break
+            if folded[:length] in unwritable.prefix:
+                return True
+        return False
 
     def level(self, resource: str, name: str) -> Level | None:
         """Return the level for a name: of its exact rule, or else of the rule with the longest prefix."""
@@ -91,3 +111,12 @@ class RuleEvaluator:
             return True
         level = grants.prefix.get("")
         return None if level is None else level >= needed
+
+
+def _fold_unwritable(grants: Grants) -> Grants:
+    """Return the rules that forbid writes, by their names in lower case."""
+    exact, prefix = (
+        {name.lower(): level for name, level in rules.items() if level < Level.WRITE}
+        for rules in (grants.exact, grants.prefix)
+    )
+    return Grants(exact=exact, prefix=prefix)

@@ -27,6 +27,29 @@ def test_the_rule_for_the_name_or_the_longest_beginning_decides(name: str, acces
     assert decide(PREFIXES, "key", access, name) is outcome
 
 
+@pytest.mark.parametrize("resource", ["service", "node", "session"])
+@pytest.mark.parametrize(
+    ("name", "outcome"),
+    [("DB", False), ("Db", False), ("DB2", True), ("PROD-web", False), ("Prod-Own", True), ("prod-x-1", True)],
+)
+def test_another_case_of_letters_does_not_evade_a_rule_that_forbids_writes(
+    resource: str, name: str, outcome: bool
+) -> None:
+    rules = f"""
+        {resource}_prefix "" {{ policy = "write" }}
+        {resource} "db" {{ policy = "deny" }}
+        {resource}_prefix "prod-" {{ policy = "read" }}
+        {resource} "Prod-Own" {{ policy = "write" }}
+        {resource}_prefix "prod-x" {{ policy = "write" }}
+    """
+    assert decide(rules, resource, "write", name) is outcome
+
+
+def test_a_rule_for_intentions_covers_every_case_of_letters() -> None:
+    rules = 'service_prefix "" { policy = "write" intentions = "write" } service "db" { policy = "write" }'
+    assert [decide(rules, "intention", "write", name) for name in ("db", "DB", "Web")] == [False, False, True]
+
+
 def test_a_longer_allowance_opens_what_a_shorter_denial_closes() -> None:
     rules = 'key_prefix "" { policy = "deny" } key_prefix "a/" { policy = "read" } key "a/k" { policy = "write" }'
     assert [decide(rules, "key", "read", name) for name in ("x", "a/x", "a/k")] == [False, True, True]
