@@ -5,7 +5,7 @@ the ID of a snapshot is the time at which it was taken.
 """
 
 import json
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -21,6 +21,8 @@ class Outcome(NamedTuple):
 class _StoreState:
     last_snapshot: int = 0
     failed_at: int = 0
+    failures: int = 0
+    has_saved: bool = False
     problem: str = ""
     needs_listing: bool = True
 
@@ -35,8 +37,6 @@ class Schedule:
         self._stores = {store: _StoreState() for store in stores}
         self._interval = interval
         self._retry_interval = min(interval, retry_interval)
-        self.failures = 0
-        """The number of snapshots that some store has refused since all stores were last up to date."""
 
     def find_due(self, now: int) -> list[str]:
         """Return the stores that should get a snapshot now."""
@@ -50,9 +50,18 @@ class Schedule:
             if state.needs_listing and not (state.failed_at and self._time_left(state, now))
         ]
 
-    def time_until_due(self, now: int) -> int:
-        """Return the time until the next store is due."""
-        return min(self._time_left(state, now) for state in self._stores.values())
+    def time_until_due(self, now: int, ignored: Container[str] = ()) -> int:
+        """Return the time until the next store is due; the interval if all are ignored."""
+        waits = (self._time_left(state, now) for store, state in self._stores.items() if store not in ignored)
+        return min(waits, default=self._interval)
+
+    def find_working(self) -> set[str]:
+        """Return the stores that have taken their latest snapshot from this holder."""
+        return {store for store, state in self._stores.items() if state.has_saved}
+
+    def find_failing(self) -> set[str]:
+        """Return the stores that have refused their latest snapshot."""
+        return {store for store, state in self._stores.items() if state.failures}
 
     def _time_left(self, state: _StoreState, now: int) -> int:
         waits = [0]
@@ -76,10 +85,13 @@ class Schedule:
             state.problem, state.needs_listing, state.failed_at = problem, not is_saved, 0 if is_saved else now
             if is_saved:
                 state.last_snapshot = snapshot_id
-        if not all(outcome.is_saved for outcome in outcomes.values()):
-            self.failures += 1
-        elif not any(state.failed_at for state in self._stores.values()):
-            self.failures = 0
+            state.has_saved = is_saved
+            state.failures = 0 if is_saved else state.failures + 1
+
+    @property
+    def failures(self) -> int:
+        """The largest number of snapshots that a store has refused in a row."""
+        return max(state.failures for state in self._stores.values())
 
     @property
     def problem(self) -> str:

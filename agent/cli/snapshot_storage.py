@@ -21,7 +21,8 @@ from agent.clouds.s3 import S3Bucket
 from model.durable import sync_directory
 from model.goerrors import go_text
 
-_NAME = re.compile(r"consul-([0-9]+)\.snap")
+_NAME = re.compile(r"consul-([1-9][0-9]{18})\.snap")
+"""The agent's own names have nanoseconds since 1970. Files with other numbers, such as dates, are not its own."""
 _PARTIAL = ".partial"
 MAX_RESERVE = 256 << 20
 RESERVE_SHARE = 0.05
@@ -111,8 +112,9 @@ class DirectoryStore:
     def save(self, snapshot_id: int, source: BinaryIO) -> None:
         """Copy a snapshot; the file gets its name when it is complete."""
         for leftover in self._directory.glob(f"consul-*.snap{_PARTIAL}"):  # Of an agent that was killed.
-            with contextlib.suppress(OSError):  # One that cannot be deleted must not prevent new snapshots.
-                leftover.unlink()
+            if _NAME.fullmatch(leftover.name.removesuffix(_PARTIAL)):
+                with contextlib.suppress(OSError):  # One that cannot be deleted must not prevent new snapshots.
+                    leftover.unlink()
         file = self._directory / _file_name(snapshot_id)
         partial = file.with_name(file.name + _PARTIAL)
         source.seek(0)

@@ -19,6 +19,7 @@ from tests.support.s3 import KEY, REGION, SECRET, S3Store
 
 NO_AWS = {"AWS_EC2_METADATA_DISABLED": "true", "HOME": "/nonexistent", "NO_PROXY": "*"}
 ROOT = "10000000-0000-4000-8000-000000000001"
+OLD = 10**18
 SAVED = re.compile(r"^\d{4}/\d\d/\d\d \d\d:\d\d:\d\d \[INFO\] Saved snapshot (\d+)$", re.MULTILINE)
 
 
@@ -46,7 +47,7 @@ def _write(folder: Path, **settings: Any) -> str:
 @pytest.mark.system
 def test_single_snapshots_are_kept_up_to_a_number_and_can_be_restored(agent: Agent, tmp_path: Path) -> None:
     (tmp_path / "consul-notes.snap").write_text("not a snapshot")
-    (tmp_path / "consul-1.snap.partial").write_text("of an agent that was killed")
+    (tmp_path / f"consul-{OLD}.snap.partial").write_text("of an agent that was killed")
     agent.json("PUT", "/v1/kv/restored", b"before")
     saved = []
     for _ in range(3):
@@ -76,13 +77,13 @@ def test_the_last_snapshot_of_a_bucket_can_be_restored(agent: Agent, tmp_path: P
     }[kind]
     words = [f"-{prefix}-{key.replace('_', '-')}={value}" for key, value in settings.items()]
     others = {"/backups/consul-dc2/consul-1.snap": b"", "/backups/consul-notes": b""}
-    store.objects = {**others, **{f"/backups/consul-{number}.snap": b"" for number in (8, 9, 10)}}
+    store.objects = {**others, **{f"/backups/consul-{OLD + number}.snap": b"" for number in (8, 9, 10)}}
     agent.json("PUT", "/v1/kv/restored", kind.encode())
     with store:
         run = _save(agent, *words, "-retain=2", **({} if kind == "s3" else store.environment(tmp_path)))
     assert run.returncode == 0, run.stderr
     last = f"/backups/consul-{SAVED.findall(run.stdout)[0]}.snap"
-    assert set(store.objects) == {*others, "/backups/consul-10.snap", last}
+    assert set(store.objects) == {*others, f"/backups/consul-{OLD + 10}.snap", last}
     agent.json("PUT", "/v1/kv/restored", b"after")
     agent.json("PUT", "/v1/snapshot", store.objects[last])
     assert agent.request("GET", "/v1/kv/restored?raw") == (200, kind.encode())
@@ -293,7 +294,9 @@ def test_an_agent_logs_in_again_when_its_token_is_gone_and_logs_out_at_the_end(t
         assert tokens() == [] and call("GET", "catalog/service/consul-snapshot") == []
 
 
-def test_the_oldest_snapshots_are_outdated_whatever_their_length() -> None:
-    names = ["consul-100.snap", "consul-20.snap", "consul-3.snap", "consul-a.snap", "consul-1.snap.partial"]
-    assert find_outdated(names, 1) == ["consul-3.snap", "consul-20.snap"]
+def test_only_files_with_the_agents_own_names_are_outdated() -> None:
+    own = [f"consul-{OLD + number}.snap" for number in (3, 20, 100)]
+    others = [f"consul-{middle}.snap" for middle in ("a", "1", "20240101", "1704067200", f"0{OLD}", "0" * 19)]
+    names = [*reversed(own), *others, f"{own[0]}.partial"]
+    assert find_outdated(names, 1) == own[:2]
     assert find_outdated(names, 9) == []

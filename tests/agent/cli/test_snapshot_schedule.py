@@ -4,6 +4,7 @@ import asyncio
 import logging
 import os
 import random
+import threading
 import time
 from collections.abc import Callable
 from itertools import pairwise
@@ -20,6 +21,7 @@ from agent.cli.snapshot_storage import BucketStore, DirectoryStore, SnapshotStor
 from agent.clouds.api_requests import ErrorResponse
 
 HOUR, RETRY, START = 3600, 30, 1_000_000
+OLD = 10**18
 SAVED, REFUSED = Outcome(True), Outcome(False, "refused")
 
 
@@ -80,17 +82,17 @@ def test_snapshots_are_an_interval_apart_whatever_fails_or_restarts(seed: int) -
 
 def test_an_object_that_cannot_be_deleted_blocks_no_other() -> None:
     bucket = Mock()
-    bucket.list.return_value = [f"consul-{number}.snap" for number in range(1, 7)]
+    bucket.list.return_value = [f"consul-{OLD + number}.snap" for number in range(1, 7)]
     bucket.delete.side_effect = [ErrorResponse("locked", 403), ErrorResponse("gone", 404), None, OSError("reset"), None]
-    assert rotate(BucketStore("bucket", bucket), 1, 6) == "locked (and 1 more)"
+    assert rotate(BucketStore("bucket", bucket), 1, OLD + 6) == "locked (and 1 more)"
     assert [call.args[0] for call in bucket.delete.call_args_list] == bucket.list.return_value[:5]
 
 
 def test_files_from_the_future_do_not_displace_the_new_snapshot(tmp_path: Path) -> None:
     for number in (1, 2, 9):
-        (tmp_path / f"consul-{number}.snap").touch()
-    assert rotate(DirectoryStore(str(tmp_path)), 1, 2) == ""
-    assert sorted(file.name for file in tmp_path.iterdir()) == ["consul-2.snap", "consul-9.snap"]
+        (tmp_path / f"consul-{OLD + number}.snap").touch()
+    assert rotate(DirectoryStore(str(tmp_path)), 1, OLD + 2) == ""
+    assert sorted(file.name for file in tmp_path.iterdir()) == [f"consul-{OLD + 2}.snap", f"consul-{OLD + 9}.snap"]
 
 
 @pytest.fixture
@@ -130,21 +132,46 @@ async def test_a_failing_store_costs_the_healthy_one_no_history(
         for _ in range(2):  # It gives up after three failures, and obtains the lock again.
             await daemon._lead(make_lock())
     assert old.exists() and not older.exists() and len(os.listdir(tmp_path)) == 2
-    assert [call.args[0] for call in daemon._registration.report.call_args_list] == ["critical"] * 6
+    assert {call.args[0] for call in daemon._registration.report.call_args_list} == {"critical"}
 
 
 async def test_an_agent_reports_a_failed_rotation_and_keeps_its_lock(
     make_daemon: Callable[..., Any], tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    (tmp_path / "consul-1.snap").mkdir()
-    (tmp_path / "consul-1.snap.partial").mkdir()
+    (tmp_path / f"consul-{OLD + 1}.snap").mkdir()
+    (tmp_path / f"consul-{OLD + 1}.snap.partial").mkdir()
     for number in (2, 3):
-        (tmp_path / f"consul-{number}.snap").touch()
+        (tmp_path / f"consul-{OLD + number}.snap").touch()
     daemon, lock = make_daemon(DirectoryStore(str(tmp_path))), make_lock()
     daemon._registration.report.side_effect = lambda *_: lock.lost.set()
     with caplog.at_level(logging.INFO, "lictor"):
         await daemon._lead(lock)
     status, output = daemon._registration.report.call_args.args
-    assert status == "critical" and "cannot delete old snapshots: " in output and "consul-1.snap" in output
+    assert status == "critical" and "cannot delete old snapshots: " in output and f"consul-{OLD + 1}.snap" in output
     assert "Failed to rotate snapshots: " in caplog.text and "Failed to save" not in caplog.text
-    assert not (tmp_path / "consul-2.snap").exists() and len(os.listdir(tmp_path)) == 4
+    assert not (tmp_path / f"consul-{OLD + 2}.snap").exists() and len(os.listdir(tmp_path)) == 4
+
+
+@pytest.mark.parametrize(("method", "task"), [("save", "saving a snapshot"), ("list_names", "listing its snapshots")])
+async def test_a_silent_store_is_reported_and_delays_no_other(
+    make_daemon: Callable[..., Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, method: str, task: str
+) -> None:
+    monkeypatch.setattr(snapshot_agent, "LISTING_WAIT", 0.01)
+    monkeypatch.setattr(snapshot_agent, "HEARTBEAT_INTERVAL", 0.05)
+    released, silent = threading.Event(), Mock(list_names=Mock(return_value=[]))
+    silent.name = "silent"
+    getattr(silent, method).side_effect = lambda *_: released.wait(60) and None
+    daemon, lock = make_daemon(silent, DirectoryStore(str(tmp_path))), make_lock()
+    daemon._settings.interval, daemon._settings.snapshot.retain = 0.05, 0
+    leading = asyncio.create_task(daemon._lead(lock))
+    async with asyncio.timeout(60):
+        while len(os.listdir(tmp_path)) < 5:
+            await asyncio.sleep(0.01)
+    status, output = daemon._registration.report.call_args.args
+    assert status == "critical" and f"silent: {task} has not finished" in output
+    assert getattr(silent, method).call_count == 1
+    lock.lost.set()
+    await leading
+    released.set()
+    await asyncio.gather(*(job.task for job in daemon._jobs.values()))
+    assert {(tmp_path / name).read_bytes() for name in os.listdir(tmp_path)} == {b"snapshot"}
