@@ -146,8 +146,8 @@ class RegistrationStore:
                 log.error("cannot load a check: file=%s error=%s", path, error)
         return checks
 
-    def load_state(self, check_id: str) -> CheckState | None:
-        """Return the status of a TTL check from before the restart, unless it has expired."""
+    def load_state(self, check_id: str, keep_expired: bool = False) -> CheckState | None:
+        """Return the status of a TTL check from before the restart; one that has expired is critical, or removed."""
         path = self._path("checks/state", check_id)
         if path is None:
             return None
@@ -161,6 +161,8 @@ class RegistrationStore:
         except (OSError, msgspec.DecodeError, KeyError, TypeError, ValueError) as error:
             log.error("cannot load the state of a check: check=%s file=%s error=%s", check_id, path, error)
             return None
+        if ttl <= 0 and keep_expired:
+            return CheckState("critical", state.output, 0)
         if ttl <= 0 or state.status not in ("passing", "warning", "critical"):
             _discard(path)
             return None

@@ -296,18 +296,18 @@ class Registrations:
             if definition is None:
                 self.local.put_check(check, None, token)
             else:
-                self._put_check(check, definition, token)
+                self._put_check(check, definition, token, change.from_files)
         for service_id in change.removed_services:
             self.local.remove_service(service_id)
 
-    def _put_check(self, check: HealthCheck, definition: CheckType, token: str) -> None:
+    def _put_check(self, check: HealthCheck, definition: CheckType, token: str, from_file: bool = False) -> None:
         """Add or replace a check and run it. An existing check keeps its status: the definition's is the first one."""
         old = self.local.checks.get(check.check_id)
         ttl = None
         if old is not None:
             check = msgspec.structs.replace(check, status=old.status, output=old.output)
         elif definition.ttl > 0:
-            state = self._store.load_state(check.check_id)
+            state = self._store.load_state(check.check_id, keep_expired=from_file and self._loading)
             if state is not None:
                 check = msgspec.structs.replace(check, status=state.status, output=state.output)
                 ttl = min(state.ttl, definition.ttl / SECOND)
@@ -319,6 +319,11 @@ class Registrations:
         eager = self._checks_proxy(check, definition)  # Its callers wait for it.
         if is_unchanged and is_active and not eager:
             return  # Restarting it at every registration would postpone its next run, and reset its count of failures.
+        if from_file and definition.ttl > 0:
+            if is_unchanged:
+                return  # Unlike a registration through the API, a reload is no sign of life of the service.
+            if ttl is None and check.status != "critical":  # A restart must not grant the file's status again.
+                self._store.write_state(check.check_id, check.status, check.output, definition.ttl / SECOND)
         self.checks.add(check.check_id, definition, check.status, ttl, self._loading, eager)
 
     def _checks_proxy(self, check: HealthCheck, definition: CheckType) -> bool:

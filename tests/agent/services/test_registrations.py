@@ -549,3 +549,25 @@ async def test_after_a_restart_a_check_keeps_the_catalogs_status_until_it_runs(
     statuses = {name: check.status for name, check in local.checks.items()}
     assert statuses == {"quick": "critical", "slow": "passing", "dead": "critical", "added": "critical"}
     await agent.close()
+
+
+async def test_a_registration_renews_a_ttl_and_a_reload_does_not() -> None:
+    in_file = [{"name": "file", "check": {"id": "file", "ttl": "1h"}}]
+    agent = an_agent(None, services=in_file)
+    await register(agent, Name="api", Check={**TTL, "CheckID": "api"})
+    timers = dict(agent.checks._timers)
+    await agent.reload(Config(node_name="node1", services=in_file))
+    await register(agent, Name="api", Check={**TTL, "CheckID": "api"})
+    assert {check_id: timer.cancelled() for check_id, timer in timers.items()} == {"file": False, "api": True}
+    await agent.close()
+
+
+async def test_restarts_do_not_revive_an_expired_ttl_check_of_a_file(tmp_path: Path) -> None:
+    in_file = [{"name": "file", "check": {"id": "file", "ttl": "1h", "status": "passing"}}]
+    await an_agent(tmp_path, services=in_file).close()
+    (path,) = (tmp_path / "checks" / "state").iterdir()
+    path.write_text(json.dumps({**json.loads(path.read_bytes()), "Expires": time.time() - 1}))
+    for _ in range(2):
+        agent = an_agent(tmp_path, services=in_file)
+        assert agent.local.checks["file"].status == "critical"
+        await agent.close()
