@@ -28,6 +28,19 @@ def find_keys(args: Any) -> Sequence[str]:
     return ()
 
 
+def find_prefixes(method: str, args: Any) -> Sequence[str]:
+    """Return the prefixes below which a call reads or deletes all keys."""
+    if isinstance(args, TxnRequest | TxnReadRequest):
+        operations = (operation.kv for operation in args.ops or () if operation.kv is not None)
+        return [operation.dir_ent.key for operation in operations if operation.verb in ("get-tree", "delete-tree")]
+    is_recursive = (
+        method in ("KVS.List", "KVS.ListKeys")
+        or (isinstance(args, KVSRequest) and args.op == "delete-tree")
+        or (isinstance(args, KeyHistoryRequest) and args.recurse)
+    )
+    return find_keys(args) if is_recursive else ()
+
+
 def find_service(args: Any) -> str:
     """Return the service that a call is about, or the prepared query; "" if it is about something else."""
     if isinstance(args, ServiceSpecificRequest):

@@ -17,7 +17,7 @@ from model.errors import RATE_LIMITED, RETRY_IN, TOO_MANY_READS, TOO_MANY_WRITES
 from model.metrics import METRICS
 from model.structs.config_entries import GlobalRateLimitConfig, GlobalRateLimitConfigEntry, RateLimitMatch
 from model.structs.config_rpc import ConfigEntryQuery, ConfigEntryRequest
-from model.targets import find_keys, find_service
+from model.targets import find_keys, find_prefixes, find_service
 from model.token_bucket import TokenBucket
 
 log = logging.getLogger("lictor.server")
@@ -61,8 +61,14 @@ class EntryLimit:
             (self._reads if is_read else self._writes) is not None
             and method not in self._excluded
             and match.method in ("", method, method.partition(".")[0])
-            and (not match.key or any(key.startswith(match.key) for key in find_keys(args)))
-            and match.service in ("", find_service(args))
+            and (not match.key or self._concerns_keys(method, args))
+            and (not match.service or match.service.lower() == find_service(args).lower())
+        )
+
+    def _concerns_keys(self, method: str, args: Any) -> bool:
+        limited = self.match.key
+        return any(key.startswith(limited) for key in find_keys(args)) or any(
+            limited.startswith(prefix) for prefix in find_prefixes(method, args)
         )
 
     def concerns_caller(self, accessor: str, address: str) -> bool:
