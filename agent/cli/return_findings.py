@@ -38,11 +38,18 @@ _FATAL_ADVICE = "Do not restore this file in Consul. Save a new snapshot with li
 def check_snapshot(state: BinaryIO) -> Iterator[Finding]:
     """Check the records of an archive. Raises ValueError for invalid ones."""
     documents, gates = 0, Store()
+    spellings: dict[tuple[str, str], list[str]] = {}
+    restricting: set[tuple[str, str]] = set()
     for kind, value in read_records(state)[1]:
         if kind not in RECORD_TYPES:
             yield Finding(MUST, f"record of type {kind}", "crashes Consul", _FATAL_ADVICE)
         elif kind == CommandType.CONFIG_ENTRY:
-            yield from _check_entry(from_wire(ConfigEntryRequest, value).entry)
+            entry: Any = from_wire(ConfigEntryRequest, value).entry
+            name = entry_name(entry)
+            spellings.setdefault((kind_of(entry), name.lower()), []).append(name)
+            if _restricts(entry):
+                restricting.add((kind_of(entry), name.lower()))
+            yield from _check_entry(entry)
         elif kind == CommandType.REGISTER:
             yield from _check_registration(from_wire(RegisterRequest, value))
         elif kind == CommandType.SYSTEM_METADATA:
@@ -55,11 +62,31 @@ def check_snapshot(state: BinaryIO) -> Iterator[Finding]:
             cls, name = _ROW_TYPES[kind]
             row = from_wire(cls, value)
             yield from _check_row(name.format(row), row)
+    for key, names in spellings.items():
+        if len(names) > 1:
+            yield _describe_collision(key[0], names, key in restricting)
     if is_enabled(gates, RESTRICT_PROXY_CODE):  # New clusters have it, and Consul has nothing to replace it with.
         text = "Consul accepts Lua, Wasm and raw Envoy configuration from every token that may write the service"
         yield Finding(DIFFERS, f"feature gate {RESTRICT_PROXY_CODE}", text, "Review who has service:write.")
     if documents:
         yield Finding(DIFFERS, "documents", f"Consul keeps the entries made from them, and ignores all {documents}")
+
+
+def _restricts(entry: Any) -> bool:
+    """Return whether Consul may allow more if another entry took the place of this one."""
+    if kind_of(entry) == "service-defaults":
+        # Without its protocol, permissions of intentions have no requests to match; extensions may authorize.
+        return bool(entry.envoy_extensions or entry.mutual_tls_mode or entry.protocol not in ("", "tcp"))
+    return kind_of(entry) not in ("service-resolver", "service-splitter")
+
+
+def _describe_collision(kind: str, names: list[str], restricts: bool) -> Finding:
+    subject = " and ".join(f"{kind}/{name}" for name in sorted(names))
+    text = "differ only in case, so Consul keeps one of them for all these names"
+    advice = "Merge them into one entry, or rename one."
+    if restricts:
+        return Finding(MUST, subject, f"{text}, and may then allow what lictor refuses", advice)
+    return Finding(DIFFERS, subject, f"{text}; they do not restrict access", advice)
 
 
 def _check_row(subject: str, row: Wire) -> Iterator[Finding]:

@@ -91,3 +91,20 @@ def test_an_archive_of_an_earlier_release_that_would_crash_consul_is_rejected(ch
 def test_damaged_records_are_reported_as_not_checked(check: Any) -> None:
     code, [(level, subject, _)] = check(lambda target: target.write(b"\x80\x16\xa1x"))
     assert (code, level, subject) == (1, "unknown", "snapshot")
+
+
+@pytest.mark.parametrize(
+    ("fields", "code", "text"),
+    [
+        (
+            {"Kind": "service-intentions", "Sources": [{"Name": "web", "Action": "deny"}]},
+            2,
+            "allow what lictor refuses",
+        ),
+        ({"Kind": "service-defaults"}, 0, "do not restrict access"),
+    ],
+)
+def test_entries_that_differ_in_case_are_listed(check: Any, fields: dict[str, Any], code: int, text: str) -> None:
+    machine = machine_with(*({**fields, "Name": name} for name in ("db", "DB", "other")))
+    exit_code, [(_, subject, finding)] = check(machine.fsm.export_archive())
+    assert exit_code == code and subject == "{Kind}/DB and {Kind}/db".format(**fields) and finding.endswith(text)
