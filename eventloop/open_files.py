@@ -10,6 +10,8 @@ import asyncio
 import logging
 import resource
 import time
+from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 log = logging.getLogger("lictor.agent")
@@ -38,6 +40,12 @@ def raise_file_limit() -> int:
         return soft
     initial_limits = soft, hard
     return hard
+
+
+def limit_restorer() -> Callable[[], None] | None:
+    """Return the `preexec_fn` that gives a child process the initial limits; None if they are unchanged."""
+    # A single system call, which needs no lock that another thread might have held at the fork.
+    return partial(resource.setrlimit, resource.RLIMIT_NOFILE, initial_limits) if initial_limits is not None else None
 
 
 def is_short(transport: asyncio.BaseTransport, share: float = 1.0) -> bool:

@@ -7,12 +7,10 @@ import asyncio
 import contextlib
 import errno
 import os
-import resource
 import shutil
 import signal
 import subprocess
 from collections.abc import AsyncIterator, Mapping, Sequence
-from functools import partial
 from typing import IO
 
 from eventloop import open_files
@@ -73,10 +71,6 @@ async def run_program(
 
 
 def _start(args: Sequence[str], has_input: bool, environment: Mapping[str, str] | None) -> subprocess.Popen[bytes]:
-    limits = open_files.initial_limits
-    # A single system call, which needs no lock that another thread might have held at the fork.
-    restore_limits = partial(resource.setrlimit, resource.RLIMIT_NOFILE, limits) if limits is not None else None
-
     def start(command: Sequence[str]) -> subprocess.Popen[bytes]:
         return subprocess.Popen(
             command,
@@ -86,7 +80,7 @@ def _start(args: Sequence[str], has_input: bool, environment: Mapping[str, str] 
             stderr=subprocess.STDOUT,
             env=environment,
             start_new_session=True,
-            preexec_fn=restore_limits,
+            preexec_fn=open_files.limit_restorer(),
         )
 
     try:

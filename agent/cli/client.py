@@ -138,7 +138,10 @@ class ApiClient:
     ) -> tuple[int, bytes, Head]:
         """Send a request; returns status, body, headers. Raises ApiError when the agent is unreachable."""
         with self.open(method, path, params, body) as response:
-            return response.status, response.read(), response.head
+            content = response.read()
+            if response.status == 400 and not content and any(letter < " " or letter == "\x7f" for letter in path):
+                content = b"a name in a URL must not contain control characters"  # Consul gives no reason either.
+            return response.status, content, response.head
 
     @contextlib.contextmanager
     def open(

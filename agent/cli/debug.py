@@ -153,7 +153,12 @@ def _follow_log(api: ApiClient, path: Path, finished: threading.Event) -> None:
 def _save_bundle(bundle: Path, result: Path, archive: bool) -> None:
     """Move the bundle to its destination atomically. Raises OSError."""
     if not archive:
-        shutil.copytree(bundle, result)
+        result.mkdir(parents=True)
+        try:
+            shutil.copytree(bundle, result, dirs_exist_ok=True)
+        except BaseException:
+            shutil.rmtree(result, ignore_errors=True)
+            raise
         return
     draft = bundle.with_name("draft.tar.gz")
     with tarfile.open(draft, "w:gz") as file:

@@ -11,7 +11,7 @@ from typing import Any, NoReturn
 
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, check_argument_count, fail, write_bytes
-from model.durable import write_atomically
+from agent.cli.output_files import write_files
 from model.goerrors import format_address, go_text
 from rpc.contexts import trusting_context
 
@@ -42,10 +42,8 @@ def chart(flags: Flags) -> int:
         return fail("Expected one argument: the directory for the chart")
     directory = Path(flags.arguments[0])
     try:
-        for name, text in compose_chart(VERSION).items():
-            file = directory / name
-            file.parent.mkdir(parents=True, exist_ok=True)
-            file.write_text(text)
+        files = {directory / name: text.encode() for name, text in compose_chart(VERSION).items()}
+        write_files(files, make_directories=True)
     except OSError as error:
         raise CommandError(f"Error writing {directory}: {go_text(error)}") from None
     print(f"Wrote the chart lictor {VERSION} to {directory}")
@@ -216,8 +214,7 @@ def server(flags: Flags) -> int:
         "server-key.pem": pair.key,
         "server.json": json.dumps(settings),
     }
-    for name, text in files.items():
-        write_atomically(directory / name, text.encode())
+    write_files({directory / name: text.encode() for name, text in files.items()}, 0o600)
     return _exec_lictor(["agent", "-config-file", str(directory / "server.json"), *flags.arguments])
 
 

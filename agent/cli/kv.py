@@ -4,16 +4,23 @@ import base64
 import json
 import math
 import os
+import re
 import sys
 import time
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
-from agent.cli.client import ApiClient, CommandError, error_from_response
+from agent.cli.client import ApiClient, ApiError, CommandError, error_from_response
 from agent.cli.flags import Flags, check_argument_count, fail, write_bytes
 from agent.cli.terminal import printable
+from model.errors import RETRY_IN, TOO_MANY_WRITES
 from model.goerrors import go_text
 
+T = TypeVar("T")
+MAX_LIMIT_WAIT = 120
+"""Seconds for which one request of many waits for a rate limit."""
 MAX_INPUT = 1 << 29
 """The maximum bytes read from a file or standard input."""
 _EXPORTED_FIELDS = (
@@ -52,9 +59,13 @@ def fits_path(key: str) -> bool:
     return not has_controls and name not in (".", "..") and not {"", ".", ".."}.intersection(folders)
 
 
+def _encode_transaction(operation: dict[str, Any]) -> bytes:
+    return json.dumps([{"KV": operation}]).encode()
+
+
 def transact(api: ApiClient, **operation: Any) -> bool:
     """Change any key by a transaction; return False if its index did not match. Raises ApiError."""
-    status, body, _ = api.request("PUT", "/v1/txn", {}, json.dumps([{"KV": operation}]).encode())
+    status, body, _ = api.request("PUT", "/v1/txn", {}, _encode_transaction(operation))
     if status == 409 and b"index is stale" in body:
         return False
     if status != 200:
@@ -62,7 +73,24 @@ def transact(api: ApiClient, **operation: Any) -> bool:
     return True
 
 
-def _write_listing(*parts: bytes) -> None:
+def retry_while_limited(send: Callable[[], T]) -> T:
+    """Repeat a request that a rate limit refuses, after the time that the server names. Raises ApiError."""
+    waited = 0
+    while True:
+        try:
+            return send()
+        except ApiError as error:
+            advice = re.search(rf"{RETRY_IN}([0-9]{{1,9}})s", str(error))
+            pause = max(1, int(advice[1])) if advice else 1
+            if (error.status != 429 and TOO_MANY_WRITES not in str(error)) or waited + pause > MAX_LIMIT_WAIT:
+                raise
+            if not waited:
+                print(f"Waiting for a rate limit: {error}", file=sys.stderr)
+        time.sleep(pause)
+        waited += pause
+
+
+def _write_values(*parts: bytes) -> None:
     """Write keys and values as they are for a script, and as text for a terminal."""
     if sys.stdout.isatty():
         print(b"".join(parts).decode("utf-8", "surrogateescape"), end="")
@@ -96,14 +124,14 @@ def get(flags: Flags) -> int:
         if flags["at"]:
             return fail("Error! Only one of -at and -keys can be given")
         names = query_keys(api, key, {"keys": True, "separator": flags["separator"]}) or []
-        _write_listing(*(_encode_text(f"{name}\n") for name in names))
+        _write_values(*(_encode_text(f"{name}\n") for name in names))
         return 0
     if flags["recurse"]:
         pairs = query_keys(api, key, {"recurse": True, "at": flags["at"]}) or []
         if flags["detailed"]:
-            _write_listing(b"\n".join(_format_details(pair, flags["base64"]) for pair in pairs))
+            _write_values(b"\n".join(_format_details(pair, flags["base64"]) for pair in pairs))
         else:
-            _write_listing(
+            _write_values(
                 *(_encode_text(f"{pair['Key']}:") + _decode_value(pair, flags["base64"]) + b"\n" for pair in pairs)
             )
         return 0
@@ -113,9 +141,9 @@ def get(flags: Flags) -> int:
     if not rows:
         return fail(f"Error! No key exists at: {key}")
     if flags["detailed"]:
-        _write_listing(_format_details(rows[0], flags["base64"]))
+        _write_values(_format_details(rows[0], flags["base64"]))
     else:
-        write_bytes(_decode_value(rows[0], flags["base64"]), b"\n")
+        _write_values(_decode_value(rows[0], flags["base64"]), b"\n")
     return 0
 
 
@@ -226,17 +254,62 @@ def import_(flags: Flags) -> int:
         return fail(f"Cannot unmarshal data: {error}")
     pairs = [_parse_import_entry(number, row, flags["prefix"]) for number, row in enumerate(_require_list(document))]
     api = ApiClient(flags)
-    for name, number, value, expiration in pairs:
-        ttl = None if expiration is None else math.floor(expiration - time.time())
-        if ttl is not None and ttl < 1:
-            print(f"Skipped, because it has expired: {printable(name)}", file=sys.stderr)
-            continue
-        if fits_path(name) or ttl is not None:  # Transactions have no time to live.
-            api.call("PUT", f"/v1/kv/{name}", {"flags": number or None, "ttl": ttl and f"{ttl}s"}, value)
+    if pairs:
+        _check_import(api, pairs)
+    for done, pair in enumerate(pairs):
+        try:
+            is_written = retry_while_limited(partial(_import_key, api, *pair))
+        except (ApiError, KeyboardInterrupt):
+            progress = f"The import stopped at {printable(pair[0])}, after {done} of {len(pairs)} keys"
+            print(f"{progress}. It is safe to repeat it.", file=sys.stderr)
+            raise
+        if is_written:
+            print(f"Imported: {printable(pair[0])}")
         else:
-            transact(api, Verb="set", Key=name, Flags=number, Value=base64.b64encode(value).decode())
-        print(f"Imported: {printable(name)}")
+            print(f"Skipped, because it has expired: {printable(pair[0])}", file=sys.stderr)
     return 0
+
+
+def _check_import(api: ApiClient, pairs: list[tuple[str, int, bytes, float | None]]) -> None:
+    """Raise CommandError for a key that the agent is known to refuse."""
+    try:
+        settings = api.get("/v1/agent/self").get("DebugConfig") or {}
+    except ApiError as error:
+        if not error.status:
+            raise
+        settings = {}  # The token may write keys without agent:read.
+    max_value = settings.get("KVMaxValueSize") or math.inf
+    max_transaction = max(max_value, settings.get("TxnMaxReqLen") or 0)
+    for name, number, value, expiration in pairs:
+        if expiration is not None and expiration < time.time():
+            continue
+        if len(value) > max_value:
+            problem = f"its value has {len(value)} bytes, and limits.kv_max_value_size allows {max_value}"
+        elif fits_path(name):
+            continue
+        elif expiration is not None:
+            problem = "no URL can name this key, so it cannot have an expiration_time"
+        elif len(_encode_transaction(_set_operation(name, number, value))) > max_transaction:
+            problem = f"this key needs a transaction, and limits.txn_max_req_len allows {max_transaction} bytes"
+        else:
+            continue
+        raise CommandError(f"Error! Nothing was imported: {printable(name)}: {problem}")
+
+
+def _set_operation(name: str, number: int, value: bytes) -> dict[str, Any]:
+    return {"Verb": "set", "Key": name, "Flags": number, "Value": base64.b64encode(value).decode()}
+
+
+def _import_key(api: ApiClient, name: str, number: int, value: bytes, expiration: float | None) -> bool:
+    """Write a key unless it has expired; returns whether it was written. Raises ApiError."""
+    ttl = None if expiration is None else math.floor(expiration - time.time())
+    if ttl is not None and ttl < 1:
+        return False
+    if fits_path(name):
+        api.call("PUT", f"/v1/kv/{name}", {"flags": number or None, "ttl": ttl and f"{ttl}s"}, value)
+    else:
+        transact(api, **_set_operation(name, number, value))
+    return True
 
 
 def _require_list(document: Any) -> list[Any]:

@@ -3,11 +3,12 @@
 import base64
 import json
 import re
+from functools import partial
 from typing import Any
 
 from agent.cli.client import ApiClient, CommandError
 from agent.cli.flags import Flags, check_argument_count, check_format, fail, format_columns
-from agent.cli.kv import fits_path, parse_key, query_keys, transact
+from agent.cli.kv import fits_path, parse_key, query_keys, retry_while_limited, transact
 from agent.cli.terminal import printable, shorten
 from model.durations import format_duration
 
@@ -60,15 +61,7 @@ def rollback(flags: Flags) -> int:
         if flags["dry-run"]:
             print(f"Would {'delete' if old is None else 'restore'}: {printable(name)}")
             continue
-        if not fits_path(name):
-            content = {"Value": old["Value"], "Flags": old["Flags"]} if old is not None else {}
-            succeeded = transact(api, Verb="delete-cas" if old is None else "cas", Key=name, Index=cas, **content)
-        elif old is None:
-            succeeded = api.call("DELETE", f"/v1/kv/{name}", {"cas": str(cas)})
-        else:
-            value = base64.b64decode(old["Value"] or "")
-            succeeded = api.call("PUT", f"/v1/kv/{name}", {"cas": str(cas), "flags": old["Flags"] or None}, value)
-        if not succeeded:
+        if not retry_while_limited(partial(_restore, api, name, old, cas)):
             return fail(f"Error! {printable(name)} was changed meanwhile; run the command again to continue")
         print(f"{'Deleted' if old is None else 'Restored'}: {printable(name)}")
     if not changed:
@@ -76,12 +69,24 @@ def rollback(flags: Flags) -> int:
     return 0
 
 
+def _restore(api: ApiClient, name: str, old: dict[str, Any] | None, cas: int) -> bool:
+    """Give a key its old content, or delete it; returns False if its index is no longer `cas`."""
+    if not fits_path(name):
+        content = {"Value": old["Value"], "Flags": old["Flags"]} if old is not None else {}
+        return transact(api, Verb="delete-cas" if old is None else "cas", Key=name, Index=cas, **content)
+    if old is None:
+        return bool(api.call("DELETE", f"/v1/kv/{name}", {"cas": str(cas)}))
+    value = base64.b64decode(old["Value"] or "")
+    return bool(api.call("PUT", f"/v1/kv/{name}", {"cas": str(cas), "flags": old["Flags"] or None}, value))
+
+
 def _read_keys(api: ApiClient, key: str, recurse: bool, index: int | None) -> dict[str, dict[str, Any]]:
     """Return a key, or those with a prefix, now or at an index. If no path names it, a shorter prefix is read."""
     prefix = key
     while not fits_path(prefix):
         prefix = prefix[:-1]
-    pairs = query_keys(api, prefix, {"recurse": recurse or prefix != key, "at": index}) or []
+    params = {"recurse": recurse or prefix != key, "at": index}
+    pairs = retry_while_limited(partial(query_keys, api, prefix, params)) or []
     return {pair["Key"]: pair for pair in pairs if (pair["Key"].startswith(key) if recurse else pair["Key"] == key)}
 
 

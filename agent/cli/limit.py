@@ -1,6 +1,7 @@
 """`limit`: slows down a caller, a method, keys or a service on all servers, with `rate-limit` entries."""
 
 import json
+import math
 import re
 import time
 from typing import Any
@@ -34,7 +35,9 @@ def _set(flags: Flags, match: dict[str, str]) -> int:
     try:
         rate = float(flags["rate"])
     except ValueError:
-        raise CommandError(f"-rate must be a number of calls per second, not {flags['rate']!r}") from None
+        rate = math.nan
+    if not math.isfinite(rate):
+        raise CommandError(f"-rate must be a number of calls per second, not {flags['rate']!r}")
     name = flags["name"] or re.sub(r"[^A-Za-z0-9.:_-]+", "_", "-".join(match.values()))
     entry: dict[str, Any] = {
         "Kind": "rate-limit",
@@ -93,7 +96,7 @@ def _format_end(end: str | None) -> str:
     if end is None:
         return "never"
     seconds = max(0, round(GoTime.parse(end).unix - time.time()))
-    return f"in {format_duration(seconds * SECOND)}"
+    return f"in {format_duration(seconds * SECOND)}" if seconds else "ended"
 
 
 def _format_rate(rate: float | None) -> str:

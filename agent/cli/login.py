@@ -8,7 +8,7 @@ from typing import Any
 
 from agent.cli.client import ApiClient, ApiError, CommandError
 from agent.cli.flags import FALSE, TRUE, Flags, check_argument_count, fail
-from model.durable import write_atomically
+from agent.cli.output_files import write_files
 from model.goerrors import go_text
 
 MAX_CREDENTIAL = 1 << 20
@@ -30,12 +30,11 @@ def login(flags: Flags) -> int:
             return fail(f"Missing required '-{name}' flag")
     token = _log_in_by_browser(flags) if flags["type"] == "oidc" else _log_in_by_credential(flags)
     sink = flags["token-sink-file"]
+    files: dict[Path, bytes | None] = {Path(sink): token["SecretID"].encode()}
+    if (url := token.get("IDPLogoutURL")) or os.path.exists(sink + LOGOUT_SUFFIX):  # That of an earlier login goes.
+        files[Path(sink + LOGOUT_SUFFIX)] = url.encode() if url else None
     try:
-        write_atomically(Path(sink), token["SecretID"].encode())
-        if url := token.get("IDPLogoutURL"):
-            write_atomically(Path(sink + LOGOUT_SUFFIX), url.encode())
-        elif os.path.exists(sink + LOGOUT_SUFFIX):  # Of an earlier login.
-            os.unlink(sink + LOGOUT_SUFFIX)
+        write_files(files, 0o600)
     except OSError as error:
         return fail(f"Error writing token to file sink: {go_text(error)}")
     return 0

@@ -43,6 +43,11 @@ Durations look like `300ms`, `1.5h` or `2m30s`.
 An interrupted command ends by the signal, which shells show as 130.
 A command whose output is no longer read ends silently.
 
+## Control characters
+
+Commands escape control characters in text that others wrote, also in a pipe.
+`kv get` escapes them only on a terminal: in a pipe or a file, its keys and values are exact.
+
 ## Environment
 
 {environment}

@@ -100,46 +100,45 @@ def _fish_directory(home: Path) -> Path:
 
 
 def _install(home: Path, program: str) -> list[Path] | str:
-    changed, existing = [], []
+    changed: dict[Path, str | None] = {}
+    existing = []
     for path, line in _startup_lines(home, program).items():
         text = path.read_text(errors="surrogateescape")
         if line in text.split("\n"):
             existing.append(path)
             continue
-        with path.open("a", errors="surrogateescape") as file:
-            file.write(("" if text.endswith("\n") or not text else "\n") + line + "\n")
-        changed.append(path)
+        changed[path] = text + ("" if text.endswith("\n") or not text else "\n") + line + "\n"
     if _fish_directory(home).is_dir():
         path = _fish_directory(home) / "completions" / "lictor.fish"
         if path.exists():
             existing.append(path)
         else:
-            path.parent.mkdir(exist_ok=True)
-            path.write_text(SCRIPTS["fish"])
-            changed.append(path)
+            changed[path] = SCRIPTS["fish"]
     if not changed:
         return (
             f"already installed in {existing[0]}"
             if existing
             else f"no .bashrc, .bash_profile, .zshrc or fish in {home}"
         )
-    return changed
+    return _write(changed)
 
 
 def _uninstall(home: Path, program: str) -> list[Path] | str:
-    changed = []
+    changed: dict[Path, str | None] = {}
     for path, line in _startup_lines(home, program).items():
         lines = path.read_text(errors="surrogateescape").split("\n")
         if line in lines:
-            draft = path.with_name(f"{path.name}.lictor")
-            draft.write_text(
-                "\n".join(existing_line for existing_line in lines if existing_line != line), errors="surrogateescape"
-            )
-            shutil.copymode(path, draft)
-            os.replace(draft, os.path.realpath(path))
-            changed.append(path)
+            changed[path] = "\n".join(existing_line for existing_line in lines if existing_line != line)
     path = _fish_directory(home) / "completions" / "lictor.fish"
     if path.exists():
-        path.unlink()
-        changed.append(path)
-    return changed or f"not installed in {home}"
+        changed[path] = None
+    return _write(changed) or f"not installed in {home}"
+
+
+def _write(texts: dict[Path, str | None]) -> list[Path]:
+    """Change all files or none, and return them. Startup files are often links, which stay. Raises OSError."""
+    from agent.cli.output_files import write_files
+
+    files = {path.resolve(): os.fsencode(text) for path, text in texts.items() if text is not None}
+    write_files({**files, **{path: None for path, text in texts.items() if text is None}}, make_directories=True)
+    return list(texts)

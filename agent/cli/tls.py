@@ -1,14 +1,13 @@
 """`tls ca create` and `tls cert create`: certificates for agents and HTTPS."""
 
-import os
 import re
 import time
 from pathlib import Path
 
 from agent.cli.flags import Flags, fail
+from agent.cli.output_files import create_files
 from mesh.agent_ca import CertificateAndKey, CertificateSpec, Role, create_authority, issue_certificate
 from mesh.certificates import CertificateError
-from model.durable import sync_directory
 from model.goerrors import go_text
 
 MAX_FILE = 1 << 20
@@ -104,15 +103,9 @@ def _read_pem(path: Path) -> str:
 
 def _save_pair(pair: CertificateAndKey, certificate: Path, key: Path) -> int:
     """Write both files, the key readable only for its owner; existing files are never overwritten."""
-    for path, text, mode in ((certificate, pair.certificate, 0o644), (key, pair.key, 0o600)):
-        try:
-            handle = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, mode)
-            with os.fdopen(handle, "w") as file:
-                file.write(text)
-                file.flush()
-                os.fsync(handle)
-            sync_directory(path.absolute().parent)
-        except OSError as error:
-            return fail(f"Error writing {path}: {go_text(error)}")
-        print(f"==> Saved {path}")
+    try:
+        create_files({certificate: (pair.certificate.encode(), 0o644), key: (pair.key.encode(), 0o600)})
+    except OSError as error:
+        return fail(f"Error writing {certificate} and {key}: {go_text(error)}")
+    print(f"==> Saved {certificate}\n==> Saved {key}")
     return 0

@@ -13,6 +13,7 @@ from urllib.parse import quote, urlencode, urlsplit
 
 from agent.clouds.api_requests import is_local_url, send_request
 from agent.clouds.errors import CloudError
+from eventloop.open_files import limit_restorer
 from model.aws_regions import is_region
 from model.aws_signature import Credentials, Scope, sign_request
 from model.goerrors import go_text
@@ -157,7 +158,12 @@ def _run_credential_process(command: str) -> Credentials:
     try:
         words = shlex.split(command)
         result = subprocess.run(
-            words, stdin=subprocess.DEVNULL, capture_output=True, timeout=PROCESS_TIMEOUT, check=False
+            words,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            timeout=PROCESS_TIMEOUT,
+            check=False,
+            preexec_fn=limit_restorer(),
         )
     except (OSError, ValueError, subprocess.TimeoutExpired) as error:
         reason = "timeout" if isinstance(error, subprocess.TimeoutExpired) else go_text(error, "run")

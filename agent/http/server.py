@@ -450,7 +450,8 @@ def _parse_query(raw: str) -> dict[str, list[str]]:
         if not pair:
             continue
         if ";" in pair:
-            raise HttpError(500, "")  # As for all that Go's url.ParseQuery refuses: no option is silently ignored.
+            # Consul's status for all that Go's url.ParseQuery refuses: no option is silently ignored.
+            raise HttpError(500, "invalid semicolon separator in query: write it as %3B")
         key, _, value = pair.partition("=")
         params.setdefault(_unescape(key), []).append(_unescape(value))
     return params
@@ -467,7 +468,7 @@ def _find_token(request: Incoming) -> str:
 def _unescape(text: str) -> str:
     for part in text.split("%")[1:]:
         if len(part) < 2 or any(digit not in "0123456789abcdefABCDEF" for digit in part[:2]):
-            raise HttpError(500, "")
+            raise HttpError(500, "invalid URL escape in query: write % as %25")
     return unquote_to_bytes(text.replace("+", " ")).decode("utf-8", "surrogateescape")
 
 

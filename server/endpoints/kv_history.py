@@ -81,6 +81,9 @@ def list_at(context: Context, args: KeyHistoryRequest, watch: Watch | None) -> I
     _require_coverage(history, args.key)
     if args.since < history.oldest_index:
         raise RpcError(f"{HISTORY_UNAVAILABLE}: index {args.since} is before {history.oldest_index}, where it begins")
+    latest = max(context.raft.applied_index + context.fsm.index_offset, store.indexes.highest())
+    if args.since > latest:
+        raise RpcError(f"{HISTORY_UNAVAILABLE}: index {args.since} is in the future")
     present = store.kv.with_prefix(args.key)[0] if args.recurse else [store.kv.get(args.key)[0] or DirEntry()]
     entries = {entry.key: entry for entry in present}
     for _, before, _ in history.changes(args.key, args.recurse, args.since, store.kv.entries.get):

@@ -110,7 +110,8 @@ Enable the history first: lictor operator retention set -key-history=16MB
         (Flag("prefix", "Prefix to add to every key."),),
         """
 Writes the keys in a JSON document from `lictor kv export`. DATA is the document itself, @FILE, or - for standard input.
-Everything is checked before the first key is written.
+The document is checked before the first key is written, and with agent:read also the sizes of the values. Keys are
+written one by one, waiting for rate limits; if the import stops, it says how far it came, and can be repeated.
 
     $ lictor kv import @app.json
     $ lictor kv export app/ | lictor kv import -prefix=copy/ -

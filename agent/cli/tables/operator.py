@@ -261,7 +261,7 @@ Removes a lost server from Raft. If it is still a member of the cluster, use `li
             Flag("dead-nodes", "Remove nodes that are dead for this long; 0 disables it.", "duration", None),
             Flag("dead-services", "Remove services that are critical for this long; 0 disables it.", "duration", None),
             Flag("key-history", "Size of the history of keys, up to 64MB; 0 disables it.", default=None),
-            Flag("key-history-prefix", 'Only keep the history below this prefix, "" for all; can be repeated.', "list"),
+            Flag("key-history-prefix", 'Only keep the history below this prefix, "" for all.', "list"),
         ),
         """
 Changes the given settings in the whole datacenter, and leaves the others.
@@ -361,8 +361,8 @@ An asterisk stands for many small callers or targets together. What a server doe
             Flag("azure-blob-service-principal-id", "Client ID of a service principal, in place of the account's key."),
             Flag("azure-blob-service-principal-secret", "Secret of the service principal."),
             Flag("azure-blob-tenant-id", "Tenant of the service principal."),
-            Flag("config-dir", "Directory with JSON configuration files; can be repeated.", "list", names="file"),
-            Flag("config-file", "JSON configuration file; can be repeated.", "list", names="file"),
+            Flag("config-dir", "Directory with JSON configuration files.", "list", names="file"),
+            Flag("config-file", "JSON configuration file.", "list", names="file"),
             Flag("deregister-after", "Time after which the service of a dead agent is removed; 0: never (72h)."),
             Flag("gcs-bucket", "Bucket of Google Cloud Storage for snapshots; replaces -local-path."),
             Flag("interval", "Time between two snapshots; 0: take a single one and exit (1h)."),

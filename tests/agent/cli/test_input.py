@@ -4,10 +4,11 @@ import base64
 import json
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
-from agent.cli.client import ApiClient
+from agent.cli.client import ApiClient, ApiError
 from agent.cli.run import run
 from gossip.key_answers import decode_key
 from mesh import jwt_rules
@@ -29,6 +30,7 @@ def requests(monkeypatch: pytest.MonkeyPatch) -> Requests:
         return True
 
     monkeypatch.setattr(ApiClient, "call", call)
+    monkeypatch.setattr(ApiClient, "get", lambda *_: {"DebugConfig": {"KVMaxValueSize": len(VALUE)}})
     return recorded
 
 
@@ -95,3 +97,34 @@ def test_a_ca_configuration_may_begin_with_a_byte_order_mark(requests: Requests,
 def test_keys_may_have_line_ends() -> None:
     assert decode_key(WRAPPED) == VALUE
     jwt_rules._check_local(LocalJWKS(jwks=WRAPPED))
+
+
+def test_import_checks_sizes_first(requests: Requests, capsys: pytest.CaptureFixture[str]) -> None:
+    large = base64.b64encode(VALUE + b"!").decode()
+    assert run(["kv", "import", json.dumps([{"key": "a", "value": FLAT}, {"key": "b", "value": large}])]) == 1
+    assert "Nothing was imported: b: its value has 101 bytes" in capsys.readouterr().err and not requests
+
+
+def test_import_waits_for_a_limit_and_says_where_it_stopped(
+    requests: Requests, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    clock = Mock()
+    monkeypatch.setattr("agent.cli.kv.time", clock)
+    monkeypatch.setattr(ApiClient, "call", Mock(side_effect=[ApiError("retry in 3s", 429), True, ApiError("no", 403)]))
+    assert run(["kv", "import", '[{"key": "a"}, {"key": "b"}, {"key": "c"}]']) == 1
+    output = capsys.readouterr()
+    assert output.out == "Imported: a\n" and "stopped at b, after 1 of 3 keys" in output.err
+    clock.sleep.assert_called_once_with(3)
+
+
+@pytest.mark.parametrize(("is_terminal", "expected"), [(True, "\\x1b[2J\n"), (False, "\x1b[2J\n")])
+def test_get_escapes_a_value_only_on_a_terminal(
+    is_terminal: bool, expected: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr("agent.cli.kv.query_keys", lambda *_: [{"Value": base64.b64encode(b"\x1b[2J").decode()}])
+    monkeypatch.setattr("sys.stdout.isatty", lambda: is_terminal)
+    assert run(["kv", "get", "a"]) == 0 and capsys.readouterr().out == expected
+
+
+def test_a_rate_must_be_finite(requests: Requests, capsys: pytest.CaptureFixture[str]) -> None:
+    assert run(["limit", "-key=a", "-rate=nan"]) == 1 and "-rate must be a number" in capsys.readouterr().err

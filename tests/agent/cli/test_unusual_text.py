@@ -105,3 +105,7 @@ def test_a_limit_does_not_apply_to_what_proxies_ask(agent: Agent) -> None:
     finally:
         for method in ("Intention", "ConfigEntry"):
             agent.json("DELETE", f"/v1/config/rate-limit/{method}")
+
+
+def test_the_refusal_of_a_key_with_control_characters_has_a_reason(agent: Agent) -> None:
+    assert "must not contain control characters" in agent.cli("kv", "put", "a\x1b", "b").stderr

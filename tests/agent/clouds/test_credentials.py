@@ -1,6 +1,7 @@
 """Credentials are found where the clouds' own tools find them; local stand-ins answer as the clouds do."""
 
 import json
+import resource
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -215,3 +216,10 @@ def test_unsupported_google_credentials_are_refused_by_name(kind: str, reason: s
 def test_the_endpoint_of_auto_join_needs_no_scheme() -> None:
     settings = {"region": "eu-west-1", "endpoint": "ec2.corp.example", "access_key_id": "a", "secret_access_key": "b"}
     assert aws._AwsClient(settings, {}, "ec2")._url == "https://ec2.corp.example/"
+
+
+def test_a_credential_process_gets_the_initial_limit_on_files(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("eventloop.open_files.initial_limits", (321, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
+    (home / "script").write_text("""printf '{"Version":1,"AccessKeyId":"A%s","SecretAccessKey":"s"}' $(ulimit -n)""")
+    (home / ".aws/config").write_text(f"[default]\ncredential_process = sh {home}/script\n")
+    assert find_credentials({"HOME": str(home), "AWS_EC2_METADATA_DISABLED": "true"}, "").key == "A321"

@@ -252,8 +252,9 @@ def test_tenants_are_refused_where_they_would_mean_something(
 def test_no_option_is_passed_over(agent: Agent) -> None:
     agent.json("PUT", "/v1/kv/option", b"one")
     for query in ("cas=0;x=1", "x=1;cas=0", ";", "cas=0&a=%zz"):
-        assert agent.request("PUT", f"/v1/kv/option?{query}", b"two") == (500, b""), query
-    assert agent.request("GET", "/v1/catalog/nodes?filter=Node==%22a;b%22") == (500, b"")
+        status, reason = agent.request("PUT", f"/v1/kv/option?{query}", b"two")
+        assert status == 500 and b" in query: write " in reason, query
+    assert agent.request("GET", "/v1/catalog/nodes?filter=Node==%22a;b%22")[0] == 500
     assert agent.request("GET", "/v1/catalog/nodes?filter=Node==%22a%3Bb%22") == (200, b"[]")
     assert agent.request("GET", "/v1/kv/option?raw") == (200, b"one")
 

@@ -203,3 +203,9 @@ async def test_the_history_of_a_prefix_says_which_parts_are_recorded() -> None:
         await server.call("KVS.History", key="billing/", recurse=True)
     for prefix, parts in (("", ["app/", "db/"]), ("ap", ["app/"]), ("app/", None), ("app/a", None)):
         assert (await server.call("KVS.History", key=prefix, recurse=True)).only_prefixes == parts
+
+
+async def test_an_index_in_the_future_is_refused() -> None:
+    server = await with_history()
+    with pytest.raises(RpcError, match="is in the future"):
+        await server.call("KVS.ListAt", key="a", since=await write(server, "a") + 1)
