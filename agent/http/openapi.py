@@ -5,6 +5,7 @@ are decoded into. Paths in OpenAPI cannot say that a parameter may contain slash
 `x-holds-slashes`.
 """
 
+import asyncio
 import inspect
 import re
 from functools import cache
@@ -184,12 +185,17 @@ def _success_response(operation: Operation, schemas: Schemas) -> dict[str, Any]:
     return {"description": "The response.", "content": content}
 
 
+@cache
+def _encode_document(pretty: bool) -> bytes:
+    return encode_json(document(), pretty)
+
+
 def render_document() -> bytes:
     """Return the contents of `docs/openapi.json`: the document, indented, with a line break at the end."""
-    return encode_json(document(), pretty=True)
+    return _encode_document(True)
 
 
 @route("GET", "/v1/openapi.json", Operation(answer=dict[str, Any]))
 async def openapi(request: ApiRequest) -> ApiResponse:
     """This description of the HTTP API."""
-    return ApiResponse(encode_json(document(), request.pretty), 200, JSON)
+    return ApiResponse(await asyncio.to_thread(_encode_document, request.pretty), 200, JSON)  # Slow the first time.

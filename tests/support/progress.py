@@ -64,5 +64,5 @@ class Progress:
 def pytest_configure(config: pytest.Config) -> None:
     """Called by pytest; only the process that hands out the tests has a terminal."""
     reporter = config.pluginmanager.get_plugin("terminalreporter")
-    if reporter is not None:
+    if reporter is not None and not hasattr(config, "workerinput"):
         config.pluginmanager.register(Progress(reporter))

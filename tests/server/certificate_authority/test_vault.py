@@ -112,7 +112,7 @@ async def test_no_leaf_is_distrusted_on_the_way_to_vault_and_back(vault: Vault) 
 async def test_a_leaf_carries_what_it_may_and_nothing_that_is_asked_for(vault: Vault) -> None:
     server = await primary()
     await server.ca.configure(configuration(vault, "b", Token=vault.token(managed_by_us("b"))))
-    identity = ServiceIdentity(server.ca.trust_domain, "default", "dc1", "a,spiffe://x.consul/ns/default/dc/dc1/svc/b")
+    identity = ServiceIdentity(server.ca.trust_domain, "default", "dc1", "a,spiffe:b")
     asked = certificates.create_request(certificates.generate_key(), identity, ("evil.example", "localhost"))
     issued = await server.ca.sign(asked, lambda _: None)
     names = chain(issued)[0].extensions.get_extension_for_class(x509.SubjectAlternativeName).value
