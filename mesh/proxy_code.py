@@ -1,11 +1,14 @@
 """Code for proxies: Lua, Wasm and raw Envoy configuration, which can read and use every key that its Envoy holds.
 
+Access logs to files count as code, and so do formats that read the Envoy's environment, files or secrets.
+
 Writing it needs `mesh:write` while the feature gate `restrict-proxy-code` is enabled, and always for gateways with the
 keys of others. Which sidecars share an Envoy is not known when code is written. So code that is accepted without that
 right gets a mark, and no Envoy with the keys of others serves a marked proxy.
 """
 
 import json
+import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
 
@@ -13,7 +16,7 @@ import msgspec
 
 from model.acl.authorizer import Authorizer
 from model.errors import RpcError
-from model.structs.catalog import ConnectProxyConfig, EnvoyExtension, NodeService
+from model.structs.catalog import AccessLogsConfig, ConnectProxyConfig, EnvoyExtension, NodeService
 from model.structs.config_entries import ProxyConfigEntry, ServiceConfigEntry
 
 UNPRIVILEGED = "lictor_unprivileged_code"
@@ -25,6 +28,8 @@ NOT_SERVED = (
     "an Envoy with the keys of others does not serve it"
 )
 _CODE_EXTENSIONS = ("builtin/lua", "builtin/wasm", "builtin/property-override")
+_READING_VARIABLE = re.compile("%(ENVIRONMENT|FILE_CONTENT|SECRET)")
+"""The variables of Envoy's formats that read more than the traffic."""
 
 
 class Code(NamedTuple):
@@ -37,13 +42,14 @@ class Code(NamedTuple):
 def code_of_proxy(proxy: ConnectProxyConfig) -> frozenset[Code]:
     """Return the code in a registration, including that for its upstreams."""
     configs = (proxy.config, *(upstream.config for upstream in proxy.upstreams or ()))
-    return frozenset((*_in_extensions(proxy.envoy_extensions), *_in_configs(configs)))
+    return frozenset((*_in_extensions(proxy.envoy_extensions), *_in_configs(configs), *_in_logs(proxy.access_logs)))
 
 
 def code_of_entry(entry: object) -> frozenset[Code]:
     """Return the code in a configuration entry of any kind."""
     if isinstance(entry, ProxyConfigEntry):
-        return frozenset((*_in_extensions(entry.envoy_extensions), *_in_configs([entry.config])))
+        logs = _in_logs(entry.access_logs)
+        return frozenset((*_in_extensions(entry.envoy_extensions), *_in_configs([entry.config]), *logs))
     if not isinstance(entry, ServiceConfigEntry):
         return frozenset()
     section = entry.upstream_config
@@ -71,8 +77,19 @@ def _in_configs(configs: Iterable[Mapping[str, Any] | None]) -> Iterator[Code]:
 
 def _in_extensions(extensions: Iterable[EnvoyExtension] | None) -> Iterator[Code]:
     for extension in extensions or ():
-        if extension.name.casefold() in _CODE_EXTENSIONS:
-            yield Code(extension.name.casefold(), _encode(extension.arguments))
+        name, arguments = extension.name.casefold(), _encode(extension.arguments)
+        if name in _CODE_EXTENSIONS or _READING_VARIABLE.search(arguments):
+            yield Code(name, arguments)
+
+
+def _in_logs(logs: AccessLogsConfig) -> Iterator[Code]:
+    if logs.enabled and (logs.type == "file" or _READING_VARIABLE.search(_decode_formats(logs))):
+        yield Code("accesslogs", _encode([logs.type, logs.path, logs.text_format, logs.json_format]))
+
+
+def _decode_formats(logs: AccessLogsConfig) -> str:
+    """Return the text of a log's formats, without the escapes by which JSON can spell any ASCII character."""
+    return logs.text_format + re.sub(r"\\u00([0-7][0-9a-fA-F])", lambda match: chr(int(match[1], 16)), logs.json_format)
 
 
 def _encode(value: object) -> str:

@@ -20,6 +20,7 @@ from agent.proxies.envoy_binary import advise_installation, find_envoy
 from mesh import telemetry_socket
 from mesh.envoy.bootstrap import Address, Bootstrap, BootstrapError, bind_address, compose_bootstrap
 from mesh.envoy.versions import MIN_RELEASE, Release, format_release
+from mesh.proxy_code import KEY_HOLDING_KINDS
 from model.anonymous_file import open_anonymous_file
 from model.goerrors import go_text
 
@@ -140,6 +141,7 @@ def _collect_settings(flags: Flags) -> Bootstrap:
         token=api.token,
         source=source,
         node=flags["node-name"],
+        holds_keys=service.get("Kind") in KEY_HOLDING_KINDS,
         agent_ca=authorities,
         admin_log=flags["admin-access-log-path"],
         access_logs=proxy.get("AccessLogs") or {},

@@ -15,6 +15,8 @@ from typing import TYPE_CHECKING, NamedTuple
 import msgspec
 
 from eventloop.offload import BudgetExceeded, run_within_budget
+from mesh.envoy.admin_guard import MAY_BE_ADMIN
+from mesh.envoy.bootstrap import DEFAULT_ADMIN, Address
 from mesh.envoy.resource import Resources
 from mesh.envoy.versions import NETWORK_NAMESPACES, describe_requirement, parse_release
 from mesh.pod_proxies import Network
@@ -52,12 +54,21 @@ class Translation(NamedTuple):
 class Translator:
     """Makes the resources of one Envoy, of a version; `is_shared`: it represents several proxies.
 
-    `changed` is called when a thread has finished a translation.
+    `changed` is called when a thread has finished a translation. `admin` is the Envoy's admin interface.
     """
 
-    __slots__ = ("_envoy_version", "_hosted", "_on_change", "_prepared", "_threads", "_translate", "_translations")
+    __slots__ = (
+        *("_admin", "_envoy_version", "_hosted", "_on_change", "_prepared", "_threads", "_translate", "_translations"),
+    )
 
-    def __init__(self, changed: Callable[[], None], envoy_version: str = "", is_shared: bool = False) -> None:
+    def __init__(
+        self,
+        changed: Callable[[], None],
+        envoy_version: str = "",
+        is_shared: bool = False,
+        admin: Address = DEFAULT_ADMIN,
+    ) -> None:
+        self._admin = admin
         self._on_change = changed
         self._envoy_version = envoy_version
         # Both need protobuf, which an agent without Envoys never loads.
@@ -124,18 +135,22 @@ class Translator:
 
     def _translate_now(self, proxy_id: str, source: _TranslationInput, previous: Translation | None) -> Translation:
         translate, problems = self._translate, list[str]()
+        holds_keys = self._hosted is not None or source.snapshot.kind in KEY_HOLDING_KINDS
+        # A Pod's connections start in its own network, where the loopback of the node's proxy is out of reach.
+        admin = self._admin if holds_keys and source.network is None else None
         if (
             previous is not None
             and previous.source.taps == source.taps
+            and not any(problem.endswith(MAY_BE_ADMIN) for problem in previous.problems)  # It may be solved.
             and translate.differs_only_in_endpoints(previous.source.snapshot, source.snapshot)
         ):
             problems += previous.problems
             resources = translate.update_endpoints(
-                previous.resources, source.snapshot, problems.append, self._envoy_version
+                previous.resources, source.snapshot, problems.append, self._envoy_version, admin
             )
         else:
             snapshot = self._select_parts(source, problems.append)
-            resources = translate.translate_snapshot(snapshot, problems.append, self._envoy_version, source.taps)
+            resources = translate.translate_snapshot(snapshot, problems.append, self._envoy_version, source.taps, admin)
         hosted_part = (
             self._hosted.rename_resources(proxy_id, resources, source.network) if self._hosted is not None else None
         )

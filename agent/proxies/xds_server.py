@@ -23,7 +23,7 @@ from agent.proxies.snapshots import ProxyRegistry, ProxySnapshots
 from agent.proxies.taps import Taps
 from agent.proxies.translator import Translator
 from eventloop.fairness import checkpoint, defer
-from mesh.envoy.bootstrap import PROXY_SEPARATOR, WHOLE_HOST, name_prefix
+from mesh.envoy.bootstrap import ADMIN_ADDRESS, PROXY_SEPARATOR, WHOLE_HOST, name_prefix, parse_admin_address
 from mesh.envoy.delta import DeltaStream, Request
 from mesh.envoy.resource import Resources
 from mesh.envoy.versions import MIN_RELEASE, describe_requirement, parse_release
@@ -260,7 +260,9 @@ class DeltaXdsStream:
                 log.warning("refused an Envoy: proxy=%s address=%s error=%s", node.id, self._call.client, problem)
                 raise CallError(Code.INVALID_ARGUMENT, problem)
             source = self._choose_source(node, token, self._authorizer)
-            self._translator = Translator(self._on_change, number, is_shared=not isinstance(source, SingleProxySource))
+            admin = parse_admin_address(node.metadata.fields[ADMIN_ADDRESS].string_value)
+            is_shared = not isinstance(source, SingleProxySource)
+            self._translator = Translator(self._on_change, number, is_shared=is_shared, admin=admin)
             self._source = source
             self._close_callbacks.append(self._source.close)
             log.debug("Envoy connected: proxy=%s address=%s", self.proxy_id, self._call.client)

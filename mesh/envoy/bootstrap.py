@@ -22,6 +22,8 @@ AGENT_CLUSTER = "local_agent"
 """The cluster that leads to the agent."""
 WHOLE_HOST = "whole_host"
 """The key in `node.metadata` of an Envoy that is the proxy of all services of its host."""
+ADMIN_ADDRESS = "admin_address"
+"""The key in `node.metadata` with `HOST:PORT` of the admin interface, for `mesh.envoy.admin_guard`."""
 PROXY_SEPARATOR = "~"
 """Separates the name of a proxy from those of its resources, where one Envoy is several proxies."""
 
@@ -57,6 +59,16 @@ class Address(NamedTuple):
         return {"socket_address": {"address": self.host, "port_value": self.port}}
 
 
+DEFAULT_ADMIN = Address("127.0.0.1", 19000)
+"""The admin interface of an Envoy that names no other, as with Consul's launchers."""
+
+
+def parse_admin_address(text: str) -> Address:
+    """Return the address in the metadata `ADMIN_ADDRESS`; the default if it has none."""
+    match = re.fullmatch(r"(.+):([0-9]{1,5})", text)
+    return Address(match[1], int(match[2])) if match else DEFAULT_ADMIN
+
+
 class Bootstrap(NamedTuple):
     """The options of a bootstrap configuration. `settings` are those of the proxy, central defaults included."""
 
@@ -76,6 +88,8 @@ class Bootstrap(NamedTuple):
     """The node that a proxy without an agent belongs to."""
     whole_host: bool = False
     """Whether it is the proxy of all services of this host."""
+    holds_keys: bool = False
+    """Whether it is a gateway with the keys of others."""
     agent_ca: str | None = None
     """Authorities (PEM) of an agent with TLS; None without TLS."""
     admin_log: str = "/dev/null"
@@ -202,6 +216,8 @@ def _compose_default(bootstrap: Bootstrap) -> dict[str, Any]:
         metadata["node_name"] = bootstrap.node
     if bootstrap.whole_host:
         metadata[WHOLE_HOST] = "true"
+    if (bootstrap.whole_host or bootstrap.holds_keys) and bootstrap.admin != DEFAULT_ADMIN:
+        metadata[ADMIN_ADDRESS] = f"{bootstrap.admin.host}:{bootstrap.admin.port}"
     document: dict[str, Any] = {
         "admin": _admin_log_settings(bootstrap) | {"address": bootstrap.admin.to_message()},
         "node": {"cluster": bootstrap.service, "id": bootstrap.proxy_id, "metadata": metadata},

@@ -6,6 +6,8 @@ from collections.abc import Callable
 
 import msgspec
 
+from mesh.envoy.admin_guard import guard_cluster, guard_endpoints
+from mesh.envoy.bootstrap import Address
 from mesh.envoy.clusters import assignment_message, cluster_message
 from mesh.envoy.custom import custom_authorization, custom_cluster, custom_listener
 from mesh.envoy.datagrams import udp_listener_message
@@ -54,11 +56,13 @@ def translate_snapshot(
     problem: Callable[[str], None] = log.warning,
     envoy_version: str = "",
     taps: tuple[TapFilter, ...] = (),
+    admin: Address | None = None,
 ) -> Resources:
     """Return all resources of an Envoy for a snapshot, with logs of the live requests in `taps`.
 
     Parts that cannot be translated, such as invalid custom configuration or what the Envoy is too old for, are left
     out, and `problem` is called with the reason. In place of such a route table comes one that refuses all requests.
+    `admin` is the Envoy's admin interface, if it must not connect to that.
     """
     charge(50 * (len(snapshot.clusters) + len(snapshot.listeners) + len(snapshot.routes)))
     charge(sum(len(server.names) for server in snapshot.name_servers))
@@ -91,6 +95,8 @@ def translate_snapshot(
     providers = {item for authorization in authorizations for item in authorization.providers}
     issuers = sorted(providers.union(*(table.providers for table in snapshot.routes)), key=lambda item: item.name)
     clusters = (*snapshot.clusters, *extension_clusters(extensions), *key_clusters(issuers))
+    if admin is not None:
+        clusters = tuple(guard_cluster(cluster, admin, problem) for cluster in clusters)
     # Keys are not cached.
     result[SECRET] = [encode_resource(secret.name, secret) for secret in list_secrets(snapshot, clusters)]
     has_system_roots = any(secret.name == SYSTEM_ROOTS for secret in result[SECRET])
@@ -116,7 +122,7 @@ def translate_snapshot(
         jwt_resource = encode_resource(JWT_FILTER, extension_config(JWT_FILTER, config))
         result[FILTER].append(jwt_resource._replace(comes_last=not issuers))
     by_name = {kind: {item.name: item for item in ones} for kind, ones in result.items()}
-    return update_endpoints(by_name, snapshot, problem, envoy_version)
+    return update_endpoints(by_name, snapshot, problem, envoy_version, admin)
 
 
 def differs_only_in_endpoints(previous: Snapshot, snapshot: Snapshot) -> bool:
@@ -125,10 +131,16 @@ def differs_only_in_endpoints(previous: Snapshot, snapshot: Snapshot) -> bool:
 
 
 def update_endpoints(
-    current: Resources, snapshot: Snapshot, problem: Callable[[str], None] = log.warning, envoy_version: str = ""
+    current: Resources,
+    snapshot: Snapshot,
+    problem: Callable[[str], None] = log.warning,
+    envoy_version: str = "",
+    admin: Address | None = None,
 ) -> Resources:
     """Return the current resources with the endpoints of a snapshot; a cluster that was left out needs none."""
     charge(sum(map(len, snapshot.endpoints.values())))
+    if admin is not None:
+        snapshot = guard_endpoints(snapshot, admin, problem)
     clusters = current[CLUSTER]
     endpoints = {
         name: _translate_endpoints(name, ones) for name, ones in snapshot.endpoints.items() if name in clusters

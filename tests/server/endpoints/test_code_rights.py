@@ -23,10 +23,12 @@ WASM_CODE = {"VmConfig": {"Code": {"Local": {"Filename": "/a.wasm"}}}}
 WASM = {"Name": "builtin/wasm", "Arguments": {"Protocol": "http", "ListenerType": "inbound", "PluginConfig": WASM_CODE}}
 PATCH = {"ResourceFilter": {"ResourceType": "cluster", "TrafficDirection": "inbound"}, "Op": "remove", "Path": "/name"}
 OVERRIDE = {"Name": "builtin/property-override", "Arguments": {"Patches": [PATCH]}}
+OTEL = {"GrpcService": {"Target": {"URI": "127.0.0.1:4317"}}, "Body": "%ENVIRONMENT(HOME)%"}
 ENTRY_CODE: list[dict[str, Any]] = [
     *({"EnvoyExtensions": [extension]} for extension in (LUA, WASM, OVERRIDE)),
     {"UpstreamConfig": {"Defaults": {"EnvoyClusterJSON": "{}"}}},
     {"UpstreamConfig": {"Overrides": [{"Name": "db", "EnvoyListenerJSON": "{}"}]}},
+    {"EnvoyExtensions": [{"Name": "builtin/otel-access-logging", "Arguments": {"Config": OTEL}}]},
 ]
 PROXY_CODE: list[dict[str, Any]] = [
     {"EnvoyExtensions": [LUA]},
@@ -35,6 +37,9 @@ PROXY_CODE: list[dict[str, Any]] = [
     {"Config": {"ENVOY_BOOTSTRAP_JSON_TPL": "{}"}},
     {"Config": {"envoy_tracing_j\N{LATIN SMALL LETTER LONG S}on": "{}"}},  # Go's decoders fold it to an s.
     {"Upstreams": [{"DestinationName": "db", "LocalBindPort": 1, "Config": {"Envoy_Cluster_Json": "{}"}}]},
+    {"AccessLogs": {"Enabled": True, "Type": "file", "Path": "/var/log/web"}},
+    {"AccessLogs": {"Enabled": True, "TextFormat": "%ENVIRONMENT(HOME)%"}},
+    {"AccessLogs": {"Enabled": True, "JSONFormat": r'{"home": "\u0025\u0045NVIRONMENT(HOME)%"}'}},
 ]
 
 
@@ -99,9 +104,19 @@ async def test_code_in_the_catalog_needs_mesh_write_under_the_gate(fields: dict[
     await register(server, token, proxy(fields), by)  # An agent sends the same again with each check.
 
 
+@pytest.mark.parametrize(
+    ("is_restricted", "logs"), [(True, {"TextFormat": "%REQ(:PATH)%"}), (False, {"Type": "file", "Path": "/log"})]
+)
+async def test_sidecars_keep_their_access_logs(is_restricted: bool, logs: dict[str, Any]) -> None:
+    server, token = await server_and_token(is_restricted)
+    await register(server, token, proxy({"AccessLogs": {"Enabled": True, **logs}}))
+    assert server.store.catalog.instance("n", "web-proxy")
+
+
 async def test_agents_sync_proxies_with_central_code_under_the_gate() -> None:
     server, token = await server_and_token(True)
-    common = {"Kind": "proxy-defaults", "Name": "global", "Config": {"envoy_tracing_json": "{}"}}
+    common: dict[str, Any] = {"Kind": "proxy-defaults", "Name": "global", "Config": {"envoy_tracing_json": "{}"}}
+    common |= PROXY_CODE[6]
     await server.call("ConfigEntry.Apply", entry=parse_entry(common), token=ROOT)
     await write_defaults(server, ROOT, {"Mode": "transparent", **ENTRY_CODE[0], **ENTRY_CODE[3]})
     defaults = await server.call("ConfigEntry.ResolveServiceConfig", name="web", token=token)
