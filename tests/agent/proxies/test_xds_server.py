@@ -352,9 +352,10 @@ async def test_the_first_envoys_are_opened_in_several_turns(monkeypatch: pytest.
         return SimpleNamespace(close=lambda: None, version=0)
 
     version = SimpleNamespace(major_number=0, minor_number=0, patch=0)
-    node = SimpleNamespace(id="web", user_agent_build_version=SimpleNamespace(version=version))
+    metadata = SimpleNamespace(fields={"admin_address": SimpleNamespace(string_value="")})
+    node = SimpleNamespace(id="web", metadata=metadata, user_agent_build_version=SimpleNamespace(version=version))
     monkeypatch.setattr(asyncio, "to_thread", load)
-    monkeypatch.setattr(module, "Translator", lambda *_, is_shared: None)
+    monkeypatch.setattr(module, "Translator", lambda *_, is_shared, admin: None)
     monkeypatch.setattr(DeltaXdsStream, "_choose_source", choose)
     monkeypatch.setattr(DeltaXdsStream, "_decode", lambda *_: SimpleNamespace(node=node))
     monkeypatch.setattr(DeltaXdsStream, "_handle_request", lambda *_: None)
