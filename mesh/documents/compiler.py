@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 
 from mesh.documents.access import Baseline, keep_denials
+from mesh.documents.document import UNSAFE
 from mesh.documents.draft import ConflictingFields, merge_parts
 from mesh.documents.generated import GeneratedEntries, age_key, generate_entries
 from mesh.documents.manual_changes import find_conflicts, remove_documented
@@ -430,6 +431,12 @@ class _Compilation:
         if not self._submission.partly:
             self._problems += [
                 item for item in generated.problems if item.refused and item.document not in previous.refused
+            ]
+            earlier = set(previous.problems)
+            self._problems += [
+                item._replace(refused=True)
+                for item in generated.problems
+                if item.code == UNSAFE and (self._is_submitted(item.document) or item not in earlier)
             ]
             self._raise_if_refused()
         changed = [item for item in refused if self._is_submitted(item) and self._restore_document(item)]

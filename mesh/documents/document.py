@@ -4,7 +4,7 @@
 is reported to the user instead of being dropped.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
 from mesh.documents.names import Names
@@ -15,6 +15,9 @@ MAX_PROBLEMS = 50
 UNSUPPORTED = "has no counterpart"
 DENIES_MORE = "DeniesMore"
 """The code of problems for which a document denies more than it asks."""
+UNSAFE = "Unsafe"
+"""The code of problems for which a document is refused when it is written, but not once it is stored."""
+UNKNOWN = "is not a known field"
 
 
 class Reference(NamedTuple):
@@ -72,6 +75,21 @@ class Document:
     def mark_restricting(self) -> None:
         """Record that the document restricts calls."""
         self.is_applied = self.names.is_applied()
+
+    def reject(self, field: str, reason: str) -> None:
+        """Record why a restriction may not hold. Raises DocumentRefused if the document is applied.
+
+        Else the translation goes on, as an earlier release may have stored the document; see `UNSAFE`.
+        """
+        if self.is_applied:
+            raise self.refuse(field, reason)
+        self.note(field, reason, UNSAFE)
+
+    def reject_unknown(self) -> None:
+        """Reject the fields that are still unread: a misspelled one may be meant to restrict calls."""
+        for field in list(self.fields.unread_paths()):
+            self.reject(field, UNKNOWN)
+        self.fields.ignore()
 
     def deny_instead(self, refusal: "DocumentRefused", effect: str) -> None:
         """Turn a refusal into a problem that names its `effect`. Raises the refusal unless the document is applied."""
@@ -237,7 +255,11 @@ class Fields:
 
     def report_unread(self) -> None:
         """Report every unread field."""
-        for name in self._unread:
-            self.document.note(self.path_of(name), UNSUPPORTED)
+        for path in self.unread_paths():
+            self.document.note(path, UNSUPPORTED)
+
+    def unread_paths(self) -> Iterator[str]:
+        """Yield the paths of all unread fields, also of inner objects."""
+        yield from map(self.path_of, self._unread)
         for inner in self._inner:
-            inner.report_unread()
+            yield from inner.unread_paths()

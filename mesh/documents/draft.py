@@ -133,8 +133,10 @@ class Draft:
         self.authentications: list[Authentication] = []
         self.request_groups: dict[tuple[str, str], dict[str, ServiceRouteHTTPMatch]] = {}
         """Conditions that other documents refer to, by namespace, document and their own name."""
-        self.tcp_routes: dict[tuple[str, str], list[str]] = {}
-        """The ports of SMI's TCPRoutes, by namespace and name."""
+        self.tcp_routes: dict[tuple[str, str], list[Any]] = {}
+        """The ports of SMI's TCPRoutes as written, by namespace and name; none stands for all."""
+        self.unknown_fields: dict[tuple[str, str, str], str] = {}
+        """The first field of SMI's routes that is not understood, by their kind, namespace and name."""
         self.grants: set[tuple[tuple[str, str, str], tuple[str, str, str, str]]] = set()
         """Allowed references to other namespaces: (group, kind, namespace) to (group, kind, namespace, name or "")."""
         self.open_listeners: dict[tuple[str, str, str], str] = {}

@@ -157,6 +157,13 @@ class Enforcement:
         matching = dict.fromkeys(item.document for item in listed if item.rule.requests)
         verifying = dict.fromkeys(document for _, document in tokens)
         protocol = self._draft.documented_protocol(service) if is_applied else ""
+        if (matching or verifying) and self._is_tcp_by_hand(service):
+            selecting = [document for _, document in self._state.tokens.get(service, ())]
+            if is_applied or not (matching or selecting):
+                protocol = "tcp"
+            else:
+                for document in (*matching, *selecting):
+                    document.reject("", f"needs HTTP, but service-defaults/{service} has the Protocol tcp")
         if protocol not in ("", *L7_PROTOCOLS):
             for document in verifying:  # As in Istio.
                 document.note("", f"has no effect on {service}, whose protocol is {protocol}")
@@ -176,6 +183,11 @@ class Enforcement:
             self._draft.names = document.names
             self._draft.require_protocol(document, [service], protocol)
         return rules, tokens
+
+    def _is_tcp_by_hand(self, service: str) -> bool:
+        """Return whether a service's manual defaults have the protocol tcp, and no document has given it another."""
+        manual = self._baseline.entries.get(("service-defaults", self._draft.main_service(service)))
+        return manual is not None and manual.protocol == "tcp" and not self._draft.documented_protocol(service)
 
     def _add_intentions(
         self, service: str, documents: list[Document], rules: list[AccessRule], tokens: list[Token], is_applied: bool

@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from mesh.documents.document import Fields
+from mesh.documents.document import UNKNOWN, UNSUPPORTED, Fields
 
 MAX_PERMISSIONS = 1000
 """Maximum number of permissions that one rule may need for each of its sources."""
@@ -14,10 +14,19 @@ _SOURCE = {
     "serviceAccounts": "source.serviceaccount",
     "requestPrincipals": "request.auth.principal",
 }
+_UNSUPPORTED_SOURCE = (
+    "ipBlocks",
+    "notIpBlocks",
+    "remoteIpBlocks",
+    "notRemoteIpBlocks",
+    "trustDomains",
+    "notTrustDomains",
+)
 _OPERATION = {"paths": "path", "methods": "method", "hosts": "host", "ports": "destination.port"}
 _KEYS = {*_SOURCE.values(), "destination.port"}
 """Keys of `when` that are the names of attributes."""
 _CLAIM_KEYS = {"request.auth.audiences": "aud", "request.auth.presenter": "azp"}
+_EMPTY = "must not be empty"
 _HEADER = re.compile(r"request\.headers\[(.+)\]")
 _CLAIM = re.compile(r"request\.auth\.claims((?:\[[^\[\]]+\])+)")
 
@@ -33,14 +42,17 @@ class Condition(NamedTuple):
     values: tuple[str, ...] = ()
     holds: bool = True
     key: tuple[str, ...] = ()
+    reason: str = UNSUPPORTED
+    """What is wrong with a field without an attribute."""
 
 
 def read_conditions(rule: Fields) -> list[list[Condition]]:
     """Return a list of conditions for each pair of a rule's sources and operations. Raises DocumentRefused."""
+    empty = [item for name in ("from", "to") if rule.peek(name) == [] for item in _reject(rule, name, _EMPTY)]
     sources = [_read_part(item, "source", _SOURCE) for item in rule.objects("from")] or [[]]
     operations = [_read_part(item, "operation", _OPERATION) for item in rule.objects("to")] or [[]]
     common = [condition for item in rule.objects("when") for condition in _read_when(item)]
-    common += _read_unknown(rule)
+    common += [*empty, *_read_unknown(rule)]
     if len(sources) * len(operations) > MAX_PERMISSIONS:
         raise rule.refuse("", "has too many combinations of sources and operations")
     return [[*source, *operation, *common] for source in sources for operation in operations]
@@ -56,7 +68,10 @@ def _read_part(item: Fields, name: str, attributes: dict[str, str]) -> list[Cond
         for field, holds in ((positive, True), (f"not{positive[0].upper()}{positive[1:]}", False))
         if (values := fields.strings(field))
     ]
-    return [*conditions, *_read_unknown(fields), *_read_unknown(item)]
+    unsupported = _UNSUPPORTED_SOURCE if name == "source" else ()
+    conditions += [Condition(fields.path_of(field)) for field in unsupported if fields.raw(field) not in (None, [])]
+    conditions += _read_unknown(fields)
+    return [*(conditions or _reject(item, name, _EMPTY)), *_read_unknown(item)]
 
 
 def _read_when(fields: Fields) -> Iterator[Condition]:
@@ -77,4 +92,17 @@ def _read_when(fields: Fields) -> Iterator[Condition]:
 
 
 def _read_unknown(fields: Fields) -> list[Condition]:
-    return [Condition(fields.path_of(name)) for name in fields.names() if fields.raw(name) != []]
+    conditions = []
+    for name in fields.names():
+        _reject(fields, name, UNKNOWN)
+        if fields.raw(name) != []:
+            conditions.append(Condition(fields.path_of(name), reason=UNKNOWN))
+    return conditions
+
+
+def _reject(fields: Fields, name: str, reason: str) -> list[Condition]:
+    """Reject an invalid field. In an applied policy it is a condition instead, so that the other rules hold."""
+    if fields.document.is_applied:
+        return [Condition(fields.path_of(name), reason=reason)]
+    fields.document.reject(fields.path_of(name), reason)
+    return []

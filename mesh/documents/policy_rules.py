@@ -12,7 +12,9 @@ import msgspec
 from mesh.computed_headers import Claim, Computed, Port, compose_header, parse_pattern
 from mesh.documents.access import WILDCARD, AccessRule, compose_permission
 from mesh.documents.document import DENIES_MORE, Document
+from mesh.documents.names import ISTIO_ROOT
 from mesh.documents.policy_conditions import MAX_PERMISSIONS, Condition
+from mesh.documents.policy_paths import normalized_forms
 from mesh.documents.tokens import Issuer
 from mesh.intentions import PLAIN_CALLERS
 from mesh.permission_rules import check_permissions
@@ -123,7 +125,7 @@ class _RuleBuilder:
 
     def _add(self, condition: Condition) -> None:
         if not condition.attribute:
-            raise _Unsupported("has no counterpart")
+            raise _Unsupported(condition.reason)
         if "" in condition.values:
             raise _Unsupported("has no counterpart for an empty value")
         if condition.attribute.startswith("source."):
@@ -155,7 +157,7 @@ class _RuleBuilder:
         if condition.attribute == "destination.port":
             return self._translate_ports(condition)
         if condition.attribute == "path":
-            return _translate_paths(condition)
+            return _translate_paths(self._with_normalized_paths(condition))
         if condition.attribute == "host":
             port = "(:[0-9]+)?" if self._is_wide(condition) else ""
             hosts = "|".join(f"{_expression(host.lower())}{port}" for host in condition.values)
@@ -168,6 +170,16 @@ class _RuleBuilder:
         name = condition.key[0] if condition.key else ":method"
         headers = tuple(_header_matches(name, condition, self._is_wide(condition)))
         return [_Match(headers=(header,)) for header in headers] if condition.holds else [_Match(headers=headers)]
+
+    def _with_normalized_paths(self, condition: Condition) -> Condition:
+        """Return a condition that also has the normalized forms of its paths, where that denies more."""
+        is_wide, values = self._is_wide(condition), list(condition.values)
+        for value in condition.values:
+            if forms := normalized_forms(value):
+                effect = f"{forms[-1]!r} is denied, too" if is_wide else "it matches no request"
+                self._document.note(condition.field, f"has {value!r}: paths are normalized, so {effect}", DENIES_MORE)
+                values += forms if is_wide else ()
+        return condition._replace(values=tuple(values))
 
     # Callers
 
@@ -191,10 +203,24 @@ class _RuleBuilder:
         callers = self._document.names.callers(patterns)
         if callers is None or (WILDCARD in callers.possible and not condition.holds):
             raise _Unsupported("has no counterpart: which services these callers are is not known")
+        if not self._is_wide(condition):
+            self._report_other_namespaces(condition, patterns)
         if uncertain := sorted(set(callers.possible) - set(callers.certain)):
             reason = f"cannot be decided for {', '.join(uncertain[:5])}, which other accounts may be, too"
             self._document.note(condition.field, f"{reason}; in doubt they are denied", DENIES_MORE)
         return list(callers.possible if self._is_wide(condition) else callers.certain)
+
+    def _report_other_namespaces(self, condition: Condition, patterns: Sequence[str]) -> None:
+        """Report callers of other namespaces where services have none.
+
+        Policies in `default` may just lack their namespace, and those in Istio's root are for any.
+        """
+        own = self._document.reference.namespace
+        if self._document.names.in_kubernetes or own in ("default", ISTIO_ROOT):
+            return
+        if any(not pattern.startswith(f"/ns/{own}/") for pattern in patterns):
+            reason = "names another namespace, but namespaces do not distinguish services: it matches callers in any"
+            self._document.note(condition.field, reason)
 
     # Ports and tokens
 

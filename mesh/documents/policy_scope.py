@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from mesh.documents.access import WILDCARD
-from mesh.documents.document import Document, Fields
+from mesh.documents.document import UNSUPPORTED, Document, Fields
 from mesh.documents.draft import Draft
 from mesh.documents.names import GATEWAY_CLASS_LABEL, GATEWAY_LABEL, INGRESS_LABELS, ISTIO_ROOT, Selection
 
@@ -33,6 +33,7 @@ def read_scope(document: Document, draft: Draft, spec: Fields, reaches_others: b
     namespace = document.reference.namespace
     targets = [*spec.objects("targetRefs"), *([target] if (target := spec.object("targetRef")) is not None else [])]
     if targets:
+        spec.report_unsupported("has no effect beside a target", "selector")
         selections = [_read_target(document, draft, target) for target in targets]
         services, partial, gateways = (
             list(dict.fromkeys(name for names in column for name in names)) for column in zip(*selections, strict=True)
@@ -74,6 +75,7 @@ def require_services(document: Document, scope: PolicyScope) -> Sequence[str]:
 def _read_target(document: Document, draft: Draft, target: Fields) -> Selection:
     namespace, kind, name = document.reference.namespace, target.string("kind"), target.required("name")
     target.ignore("group")
+    target.report_unsupported(UNSUPPORTED, "namespace")
     if WILDCARD in name and document.is_applied:
         raise target.refuse("name", "must not be a pattern")
     if kind == "Service":

@@ -8,10 +8,13 @@ import base64
 import itertools
 from collections.abc import Sequence
 
+from jwt import PyJWKSet
+from jwt.exceptions import PyJWTError
+
 from mesh.chains import L7_PROTOCOLS
 from mesh.default_rules import PERMISSIVE
 from mesh.documents.access import ALLOW_NOTHING, DENY_ALL, WILDCARD, AccessRule
-from mesh.documents.document import DENIES_MORE, Document, DocumentRefused, Fields
+from mesh.documents.document import DENIES_MORE, UNKNOWN, UNSUPPORTED, Document, DocumentRefused, Fields
 from mesh.documents.draft import Authentication, Draft, TlsMode
 from mesh.documents.names import ISTIO_ROOT, Selection
 from mesh.documents.policy_conditions import Condition, read_conditions
@@ -79,12 +82,16 @@ def _translate_authorization_policy(document: Document, draft: Draft) -> None:
     try:
         spec = _read_spec(document)
         scope = read_scope(document, draft, spec)
+        if "action" not in spec and (unknown := [name for name in spec.names() if name not in ("rules", "provider")]):
+            document.reject(spec.path_of(unknown[0]), UNKNOWN)  # It may be a misspelled DENY.
         allows = _read_action(document, spec)
         alternatives = []
         for rule in spec.objects("rules"):
             alternatives += read_conditions(rule)
             if len(alternatives) > MAX_POLICY_PERMISSIONS:
                 raise spec.refuse("rules", "make too many permissions")
+        spec.report_unsupported(UNSUPPORTED, "provider")
+        document.reject_unknown()
         _add_policy(document, draft, scope, allows, alternatives)
     except DocumentRefused as refusal:
         document.deny_instead(refusal, "the policy allows nothing" if allows else "the policy denies all calls")
@@ -192,6 +199,7 @@ def _translate_peer_authentication(document: Document, draft: Draft) -> None:
         scope = read_scope(document, draft, spec, reaches_others=False)
         require_services(document, scope)
         mode = _read_mode(document, spec)
+        document.reject_unknown()
     except DocumentRefused as refusal:
         document.deny_instead(refusal, "the mode is STRICT")
         scope, mode = scope or namespace_scope(document, draft), "STRICT"
@@ -223,6 +231,9 @@ def _read_mode(document: Document, spec: Fields) -> str:
     ports = spec.raw("portLevelMtls") or {}
     if not isinstance(ports, dict) or not all(isinstance(item, dict) for item in ports.values()):
         raise spec.refuse("portLevelMtls", "must have an object for each port")
+    for port, item in ports.items():
+        for name in sorted(map(str, item.keys() - {"mode"})):
+            document.reject(f"spec.portLevelMtls.{port}.{name}", UNKNOWN)
     modes = [item.get("mode") or "UNSET" for item in ports.values()]
     if all(item in (mode, "UNSET") for item in modes):
         return mode
@@ -250,6 +261,12 @@ def _translate_request_authentication(document: Document, draft: Draft) -> None:
             providers.append(_read_provider(rule, draft.names.provider(document.reference.namespace, name)))
             split_claims = _SPLIT_CLAIMS.union(rule.strings("spaceDelimitedClaims"))
             issuers.append(Issuer(providers[-1].name, providers[-1].issuer, split_claims))
+        document.reject_unknown()
+        if providers and scope.services is None:
+            field, reason = "spec.selector", f"is required: the services in {document.reference.namespace} are unknown"
+            if scope.selects:
+                field, reason = "spec.selector.matchLabels", "must be one label, app, with the name of a service"
+            document.reject(field, reason)
         draft.add(document, *providers)
     except DocumentRefused as refusal:
         document.deny_instead(refusal, "all calls to its services are denied")
@@ -257,9 +274,6 @@ def _translate_request_authentication(document: Document, draft: Draft) -> None:
         return
     if not providers:
         return
-    if scope.services is None:
-        reason = "is for services that are not known, so only policies that ask for tokens look at them"
-        document.note("spec.selector.matchLabels" if scope.selects else "", reason)
     _report_partial(document, scope)
     draft.add_gateway_rule(document, scope.gateways, DENY_ALL)
     services = dict.fromkeys(map(draft.main_service, scope.services or ()))
@@ -289,6 +303,11 @@ def _read_provider(rule: Fields, name: str) -> JWTProviderConfigEntry:
     if forwards and not locations:
         locations = [JWTLocation(header=JWTLocationHeader(name="Authorization", value_prefix="Bearer ", forward=True))]
     payload = rule.string("outputPayloadToHeader")
+    if rule.raw("outputClaimToHeaders"):
+        rule.document.reject(rule.path_of("outputClaimToHeaders"), "has no counterpart, and callers could forge them")
+    if payload and isinstance(keys := rule.peek("jwks"), str) and keys and not _has_keys(keys):
+        # Proxies leave such a provider out, and so would not remove its header from requests.
+        rule.document.reject(rule.path_of("jwks"), f"has no valid key, and callers could forge the header {payload}")
     provider = JWTProviderConfigEntry(
         kind="jwt-provider",
         name=name,
@@ -305,9 +324,18 @@ def _read_provider(rule: Fields, name: str) -> JWTProviderConfigEntry:
     return provider
 
 
+def _has_keys(text: str) -> bool:
+    try:
+        PyJWKSet.from_json(text)
+    except (PyJWTError, ValueError, TypeError, AttributeError, KeyError, RecursionError):
+        return False
+    return True
+
+
 def _read_keys(rule: Fields) -> JSONWebKeySet:
     local = rule.string("jwks")
     if local:
+        rule.report_unsupported("has no effect beside jwks", "jwksUri", "jwks_uri", "timeout")
         return JSONWebKeySet(local=LocalJWKS(jwks=base64.b64encode(local.encode("utf-8", "replace")).decode()))
     timeout = rule.duration("timeout")
     uri = rule.string("jwksUri")

@@ -2,7 +2,12 @@
 
 import re
 from collections.abc import Iterator, Sequence
+from typing import Any
 
+import msgspec
+
+from mesh.chains import L7_PROTOCOLS
+from mesh.computed_headers import Computed, Port, compose_header
 from mesh.documents.access import ALLOW_NOTHING, AccessRule, compose_permission
 from mesh.documents.document import DENIES_MORE, Document, DocumentRefused, Fields
 from mesh.documents.draft import Draft
@@ -33,6 +38,7 @@ def _translate_route_group(document: Document, draft: Draft) -> None:
             header=list(_read_headers(item)) or None,
         )
     draft.request_groups[document.reference.namespace, document.reference.name] = group
+    draft.unknown_fields[document.reference[1:]] = next(document.fields.unread_paths(), "")
 
 
 def _read_headers(fields: Fields) -> Iterator[ServiceRouteHTTPMatchHeader]:
@@ -45,10 +51,19 @@ def _read_headers(fields: Fields) -> Iterator[ServiceRouteHTTPMatchHeader]:
 
 def _translate_tcp_route(document: Document, draft: Draft) -> None:
     """Store the ports, which have an effect where a TrafficTarget refers to them."""
-    matches = _read_spec(document).raw("matches")
-    ports = matches.get("ports") if isinstance(matches, dict) else None
-    draft.tcp_routes[document.reference[2:]] = [str(port) for port in ports] if isinstance(ports, list) else []
-    document.fields.ignore()
+    spec, ports = _read_spec(document), []
+    value = spec.peek("matches")  # Values of other types stay unread.
+    if isinstance(value, dict):
+        matches = list(filter(None, [spec.object("matches")]))
+    else:
+        is_list = isinstance(value, list) and all(isinstance(item, dict) for item in value)
+        matches = spec.objects("matches") if is_list else []
+    for item in matches:
+        item.ignore("name")
+        if isinstance(item.peek("ports"), list):
+            ports += item.raw("ports")
+    draft.tcp_routes[document.reference[2:]] = ports
+    draft.unknown_fields[document.reference[1:]] = next(document.fields.unread_paths(), "")
 
 
 def _resolve_matches(draft: Draft, reference: Fields, namespace: str) -> list[ServiceRouteHTTPMatch]:
@@ -115,28 +130,34 @@ def _translate_traffic_target(document: Document, draft: Draft) -> None:
     try:
         rule, ports = _read_target_rule(document, draft, spec)
         if (port := destination.raw("port")) is not None:
-            ports = [str(port)]
-        open_services = [name for name in account.certain if _has_only_ports(document, draft, name, ports)]
+            own = _read_ports(destination, "port", [port])
+            ports = ports if own is None else own if ports is None else own & ports
+        document.reject_unknown()
+        rules = {name: _limit_to_ports(document, draft, name, rule, ports) for name in account.certain}
     except DocumentRefused as refusal:
         document.deny_instead(refusal, "it allows nothing")
-        rule, open_services = ALLOW_NOTHING, []
+        rules = {}
     for service in services:
         if service not in account.certain:
             document.note("", f"allows nothing at {service}, which other accounts may be, too", DENIES_MORE)
-        draft.add_rules(document, [service], [rule if service in open_services else ALLOW_NOTHING])
+        draft.add_rules(document, [service], [rules.get(service, ALLOW_NOTHING)])
 
 
-def _read_target_rule(document: Document, draft: Draft, spec: Fields) -> tuple[AccessRule, list[str]]:
-    """Return the rule of a TrafficTarget, and the ports that it is limited to, if any."""
+def _read_target_rule(document: Document, draft: Draft, spec: Fields) -> tuple[AccessRule, set[int] | None]:
+    """Return the rule of a TrafficTarget, and the ports that it is limited to; None for all."""
     namespace = document.reference.namespace
     callers = [name for item in spec.objects("sources") for name in _read_account(document, item).certain]
-    requests, ports = [], list[str]()
-    allows_connections = False
+    requests, port_sets = [], []
     for item in spec.objects("rules") or spec.objects("specs"):
-        if item.peek("kind") == "TCPRoute":
-            ports += draft.tcp_routes.get((namespace, item.string("name")), ())
-            item.ignore()
-            allows_connections = True
+        kind = "TCPRoute" if item.peek("kind") == "TCPRoute" else "HTTPRouteGroup"
+        name = str(item.peek("name") or "")
+        if unknown := draft.unknown_fields.get((kind, namespace, name)):
+            document.reject(item.path_of("name"), f"is {name!r}, and {unknown} of this {kind} is not understood")
+        if kind == "TCPRoute":
+            if (namespace, name) not in draft.tcp_routes:
+                document.reject(item.path_of("name"), f"is {name!r}, and there is no such TCPRoute")
+            port_sets.append(_read_ports(item, "name", draft.tcp_routes.get((namespace, name), ())))
+            item.ignore("kind", "name", "apiGroup", "matches")
             continue
         requests += [
             compose_permission(True, _to_permission(match))
@@ -146,18 +167,39 @@ def _read_target_rule(document: Document, draft: Draft, spec: Fields) -> tuple[A
         check_permissions("", "", requests)
     except RpcError as error:
         raise spec.refuse("rules", f"make an invalid permission: {error.text.partition('].')[2]}") from None
-    return AccessRule(True, tuple(callers), () if allows_connections else tuple(requests)), ports
+    ports = {port for item in port_sets for port in item or ()} if port_sets and all(port_sets) else None
+    return AccessRule(True, tuple(callers), tuple(requests)), ports
 
 
-def _has_only_ports(document: Document, draft: Draft, service: str, ports: Sequence[str]) -> bool:
-    """Return whether a rule for some ports can be one for the whole service; reports it where that is in doubt."""
-    known = draft.names.listening_ports(service) if ports else None
-    if ports and not known:
-        document.note("", f"is for all ports of {service}: a rule for some of them has no counterpart")
-    elif known and not set(map(str, known)) <= set(ports):
+def _read_ports(fields: Fields, name: str, values: Sequence[Any]) -> set[int] | None:
+    """Return the numbers of the ports that a field stands for; None for all ports."""
+    if not all(re.fullmatch("[0-9]{1,5}", str(value)) for value in values):
+        fields.document.reject(fields.path_of(name), "has a port that is not a number")
+        return None
+    return set(map(int, values)) or None
+
+
+def _limit_to_ports(
+    document: Document, draft: Draft, service: str, rule: AccessRule, ports: set[int] | None
+) -> AccessRule:
+    """Return a rule that holds only at some ports of a service. Raises DocumentRefused."""
+    if ports is None:
+        return rule
+    known = draft.names.listening_ports(service)
+    if known and set(known) <= ports:
+        return rule
+    if not ports:
+        return ALLOW_NOTHING
+    if rule.requests or draft.names.protocol(service) in L7_PROTOCOLS:
+        header = compose_header(Computed(Port(tuple(sorted(ports))), True), assumed=False)
+        matches = [item.http for item in rule.requests or [compose_permission(True)] if item.http is not None]
+        limited = (msgspec.structs.replace(http, header=[*(http.header or ()), header]) for http in matches)
+        return rule._replace(requests=tuple(compose_permission(True, http) for http in limited))
+    if known:
         document.note("", f"allows nothing at {service}, which has other ports, too", DENIES_MORE)
-        return False
-    return True
+        return ALLOW_NOTHING
+    document.reject("", f"has no counterpart for some of the ports of {service}, whose protocol is tcp")
+    return rule
 
 
 def _read_account(document: Document, fields: Fields) -> Callers:

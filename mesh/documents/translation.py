@@ -5,7 +5,7 @@ from typing import Any, NamedTuple
 
 from mesh.documents import consul, gateway_api, istio, kubernetes, security, smi
 from mesh.documents.access import Baseline
-from mesh.documents.document import Document, DocumentRefused, Problem, Reference
+from mesh.documents.document import UNSAFE, Document, DocumentRefused, Problem, Reference
 from mesh.documents.draft import PARTIAL_KINDS, Draft, Part, SharedState, overlay_part
 from mesh.documents.enforcement import Enforcement
 from mesh.documents.names import Names
@@ -79,7 +79,12 @@ def translate(documents: Iterable[Any], names: Names | None = None) -> Translati
     DestinationRule, a route to its gateway), so pass all of them at once. Never raises for their content.
     """
     resolver = names or Names()
-    return translate_all([SourceDocument(item, resolver) for item in documents])
+    entries, problems = translate_all([SourceDocument(item, resolver) for item in documents])
+    unsafe = {problem.position for problem in problems if problem.code == UNSAFE}
+    return Translation(
+        tuple(entry for entry in entries if unsafe.isdisjoint(entry.positions)),
+        tuple(problem._replace(refused=True) if problem.code == UNSAFE else problem for problem in problems),
+    )
 
 
 def translate_all(

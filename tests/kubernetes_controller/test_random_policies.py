@@ -91,11 +91,12 @@ def random_rule(random: Random) -> dict[str, Any]:
         return range(random.choice((0, 0, 0, 1, 1, 2)))
 
     keys = [random.choice(list(CONDITIONS)) for _ in count()]
-    return {
+    rule = {
         "from": [{"source": random_fields(random, SOURCES)} for _ in count()],
         "to": [{"operation": random_fields(random, OPERATIONS)} for _ in count()],
         "when": [{"key": key, random.choice(("values", "notValues")): some(random, CONDITIONS[key])} for key in keys],
     }
+    return {name: items for name, items in rule.items() if items}
 
 
 def random_policies(random: Random) -> list[Policy]:

@@ -1,0 +1,141 @@
+"""A restriction that would not hold is refused when it is written, and blocks nothing once it is stored."""
+
+import pytest
+
+from mesh.computed_headers import Computed, Port, parse_header
+from mesh.documents.policy_paths import normalized_forms
+from mesh.documents.state import FILES, Rejected
+from tests.mesh.documents.translated import translated
+from tests.mesh.documents.written import Written, read
+
+WEB = "selector: {matchLabels: {app: web}}"
+ISSUER = "issuer: login, jwksUri: 'https://login.example/keys'"
+
+
+def document(kind: str, spec: str, name: str = "a", namespace: str = "default") -> str:
+    group = {"TrafficTarget": "access.smi-spec.io", "TCPRoute": "specs.smi-spec.io"}.get(kind, "security.istio.io")
+    group = "specs.smi-spec.io" if kind == "HTTPRouteGroup" else group
+    metadata = f"{{name: {name}, namespace: {namespace}}}"
+    return f"---\napiVersion: {group}/v1\nkind: {kind}\nmetadata: {metadata}\nspec: {{{spec}}}\n"
+
+
+def policy(spec: str, name: str = "a", namespace: str = "default") -> str:
+    return document("AuthorizationPolicy", f"{WEB}, {spec}", name, namespace)
+
+
+def paths(action: str, field: str, path: str) -> str:
+    return policy(f"action: {action}, rules: [{{to: [{{operation: {{{field}: ['{path}']}}}}]}}]")
+
+
+def target(rules: str = "", destination: str = "") -> str:
+    return document("TrafficTarget", f"destination: {{name: web, {destination}}}, sources: [{{name: shop}}], {rules}")
+
+
+TCP_RULE = "rules: [{kind: TCPRoute, name: a}]"
+TCP_ROUTE = document("TCPRoute", "matches: {ports: [8080]}")
+
+
+@pytest.mark.parametrize(
+    ("value", "forms"),
+    [
+        ("/g%2fx%5Cy\\z", ["/g/x/y/z"]),
+        ("/a//b/*", ["/a/b/*"]),
+        ("/a/./b/%2E%2e/c/..", ["/a/"]),
+        ("/%61%7E%20", ["/a~%20"]),
+        ("*/../x", ["*/x"]),
+        ("/a%2*", ["/a*"]),
+        ("/é/{*}", ["/%C3%A9/{*}"]),
+        *((value, []) for value in ("*", "/", "/a/.*", "*.css", "/a/{**}", "/a%252F", "/a%2A")),
+    ],
+)
+def test_paths_are_normalized_as_requests_are(value: str, forms: list[str]) -> None:
+    assert normalized_forms(value) == forms
+
+
+@pytest.mark.parametrize(
+    ("action", "field", "others"),
+    [("DENY", "paths", True), ("ALLOW", "notPaths", True), ("ALLOW", "paths", False), ("DENY", "notPaths", False)],
+)
+def test_a_path_that_normalization_changes_only_denies_more(action: str, field: str, others: bool) -> None:
+    cluster = Written()
+    (problem,) = cluster.write(paths(action, field, "/g%2Fsecret")).problems
+    assert "normalized" in problem.reason
+    assert (cluster.may("shop", "GET /g/secret"), cluster.may("shop", "GET /other")) == (False, others)
+
+
+UNSAFE = [
+    (policy("Action: DENY, rules: [{}]"), "spec.Action"),
+    (policy("action: DENY, rule: [{}]"), "spec.rule"),
+    (policy("action: DENY") + "rules: [{}]\n", "rules"),
+    (policy("rules: [{to: [{operation: {path: [/a]}}]}]"), "operation.path"),
+    (policy("rules: [{from: []}]"), "from must not be empty"),
+    (policy("action: DENY, rules: [{to: []}]"), "to must not be empty"),
+    (policy("rules: [{from: [{source: {principals: []}}]}]"), "source must not be empty"),
+    (policy("rules: [{to: [{operation: {}}]}]"), "operation must not be empty"),
+    (document("AuthorizationPolicy", "selectors: {matchLabels: {app: web}}, rules: [{}]"), "selectors"),
+    (document("PeerAuthentication", f"{WEB}, mtls: {{Mode: STRICT}}"), "mtls.Mode"),
+    (document("PeerAuthentication", f"{WEB}, portLevelMtls: {{80: {{Mode: STRICT}}}}"), "80.Mode"),
+    (document("RequestAuthentication", f"{WEB}, jwtRules: [{{{ISSUER}, audience: [a]}}]"), "audience"),
+    (document("RequestAuthentication", f"{WEB}, jwtRules: [{{{ISSUER}, outputClaimToHeaders: [{{}}]}}]"), "forge"),
+    (
+        document("RequestAuthentication", f"{WEB}, jwtRules: [{{issuer: a, jwks: x, outputPayloadToHeader: b}}]"),
+        "forge",
+    ),
+    (document("RequestAuthentication", f"jwtRules: [{{{ISSUER}}}]", namespace="prod"), "unknown"),
+    (target("rule: []"), "spec.rule"),
+    (target(destination="port: 8080"), "ports of web"),
+    (target(TCP_RULE) + TCP_ROUTE, "ports of web"),
+    (target(TCP_RULE), "no such TCPRoute"),
+    (target(TCP_RULE) + document("TCPRoute", "matches: {port: 1}"), "matches.port"),
+    (target("rules: [{name: a}]") + document("HTTPRouteGroup", "matches: [{path: /a}]"), "matches[0].path"),
+]
+
+
+@pytest.mark.parametrize(("text", "reason"), UNSAFE, ids=[reason for _, reason in UNSAFE])
+def test_an_unsafe_document_is_refused_unless_it_is_stored_already(text: str, reason: str) -> None:
+    cluster = Written()
+    with pytest.raises(Rejected) as rejected:
+        cluster.write(text)
+    assert any(reason in f"{item.field} {item.reason}" for item in rejected.value.problems)
+    assert any(item.refused for item in translated(text).problems)
+
+    cluster.documents = {(FILES, reference): stored for reference, stored in read(text).items()}
+    cluster.write(policy("action: DENY, rules: [{from: [{source: {principals: [td/ns/default/sa/shop]}}]}]", "b"))
+    assert not cluster.may("shop")
+    cluster.delete(text)
+
+
+def test_a_target_for_a_port_of_an_http_service_keeps_its_port_and_its_routes() -> None:
+    cluster = Written()
+    group = document("HTTPRouteGroup", "matches: [{pathRegex: /metrics}]")
+    rules = "rules: [{kind: TCPRoute, name: a}, {kind: HTTPRouteGroup, name: a}]"
+    assert not cluster.write(target(rules) + TCP_ROUTE + group).problems
+    allowed, _ = cluster.entries["service-intentions", "web"].sources[0].permissions
+    assert allowed.http.path_regex == "/metrics"
+    assert list(map(parse_header, allowed.http.header)) == [Computed(Port((8080,)), True)]
+    with pytest.raises(Rejected):
+        cluster.delete(TCP_ROUTE)
+
+
+@pytest.mark.parametrize(
+    "text", [paths("DENY", "paths", "/a"), document("RequestAuthentication", f"{WEB}, jwtRules: [{{{ISSUER}}}]")]
+)
+def test_a_policy_does_not_replace_a_manual_tcp(text: str) -> None:
+    cluster = Written()
+    cluster.put(Kind="service-defaults", Name="web", Protocol="tcp")
+    with pytest.raises(Rejected) as rejected:
+        cluster.write(text)
+    assert "service-defaults/web has the Protocol tcp" in rejected.value.problems[0].reason
+
+
+def test_tokens_for_all_services_leave_a_manual_tcp_alone() -> None:
+    cluster = Written()
+    cluster.put(Kind="service-defaults", Name="web", Protocol="tcp")
+    cluster.write(policy("rules: [{}]") + document("RequestAuthentication", f"jwtRules: [{{{ISSUER}}}]"))
+    assert cluster.entries["service-defaults", "web"].protocol == "tcp"
+
+
+@pytest.mark.parametrize(("namespace", "count"), [("prod", 0), ("default", 0), ("team", 1)])
+def test_a_caller_of_another_namespace_is_reported(namespace: str, count: int) -> None:
+    text = policy("rules: [{from: [{source: {principals: [td/ns/prod/sa/shop]}}]}]", namespace=namespace)
+    assert len(translated(text).problems) == count
