@@ -15,7 +15,7 @@
     access          access rules of any kind of document → service-intentions
     enforcement     composes intentions and TLS modes from the rules of all documents
     timeouts        lifts Envoy's default timeouts where routes allow requests more time
-    policy_scope, policy_conditions, policy_rules    what Istio's policies apply to, and their rules as access rules
+    policy_scope, policy_conditions, policy_paths, policy_rules    the scope of Istio's policies, and their rules
     istio, security, smi, gateway_api, consul    the kinds, a module for each family
 
 `lictor config` reads them from files, `lictor kubernetes` watches them, and the servers compile them. Nothing is left

@@ -303,6 +303,8 @@ def _read_provider(rule: Fields, name: str) -> JWTProviderConfigEntry:
     if forwards and not locations:
         locations = [JWTLocation(header=JWTLocationHeader(name="Authorization", value_prefix="Bearer ", forward=True))]
     payload = rule.string("outputPayloadToHeader")
+    if payload and not forwards:  # Proxies verify twice; the second time removes the header, and finds no token.
+        rule.document.note(rule.path_of("outputPayloadToHeader"), "is set only with forwardOriginalToken")
     if rule.raw("outputClaimToHeaders"):
         rule.document.reject(rule.path_of("outputClaimToHeaders"), "has no counterpart, and callers could forge them")
     if payload and isinstance(keys := rule.peek("jwks"), str) and keys and not _has_keys(keys):

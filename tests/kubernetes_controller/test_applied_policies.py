@@ -274,3 +274,11 @@ async def test_no_malformed_policy_is_refused_or_stops_the_controller(cluster: S
         cluster.apply(kind, "prod/a", json.dumps(spec))
         await cluster.sync()
         assert "Refused" not in {item["reason"] for item in cluster.conditions.values()}, (spec, cluster.conditions)
+
+
+async def test_a_manual_tcp_stays_and_whole_connections_are_denied(cluster: SimulatedCluster) -> None:
+    cluster.servers.put(Kind="service-defaults", Name="web", Protocol="tcp")
+    cluster.apply("AuthorizationPolicy", "prod/a", f"{{{WEB}, {NO_POSTS}}}")
+    await cluster.sync()
+    assert cluster.servers.entries["service-defaults", "web"].protocol == "tcp"
+    assert not allowed(cluster) and cluster.conditions["prod/a"]["reason"] == "DeniesMore"

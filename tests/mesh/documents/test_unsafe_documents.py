@@ -128,6 +128,11 @@ def test_a_policy_does_not_replace_a_manual_tcp(text: str) -> None:
     assert "service-defaults/web has the Protocol tcp" in rejected.value.problems[0].reason
 
 
+def test_a_payload_header_that_is_never_set_is_reported() -> None:
+    text = document("RequestAuthentication", f"{WEB}, jwtRules: [{{{ISSUER}, outputPayloadToHeader: x-user}}]")
+    assert [item.reason for item in translated(text).problems] == ["is set only with forwardOriginalToken"]
+
+
 def test_tokens_for_all_services_leave_a_manual_tcp_alone() -> None:
     cluster = Written()
     cluster.put(Kind="service-defaults", Name="web", Protocol="tcp")

@@ -131,3 +131,25 @@ async def test_istios_denials_by_patterns_negations_and_ports_hold(stand: Stand)
     tokens = [sign(sub="ann", scope="guests"), sign(sub="guest-7"), sign(sub="ann", scope="read guest"), sign()]
     assert [ask(port, Authorization=token).status for token in tokens] == [200, 403, 403, 403]
     assert not stand.plane.refused
+
+
+async def test_escaped_paths_are_denied_and_the_payload_header_cannot_be_forged(stand: Stand) -> None:
+    provider, sign = issuer("login")
+    keys = base64.b64decode(provider["JSONWebKeySet"]["Local"]["JWKS"]).decode()  # type: ignore[index]
+    rule = {"issuer": "login", "jwks": keys, "outputPayloadToHeader": "x-user", "forwardOriginalToken": True}
+    paths = ["/g%2Fsecret", "/a//b", "/c%5Cd", "/%65%2Ef", "/x%2F..%2Fy", "/p|q"]
+    specs = {
+        "RequestAuthentication": {"jwtRules": [rule]},
+        "AuthorizationPolicy": {"action": "DENY", "rules": [{"to": [{"operation": {"paths": paths}}]}]},
+    }
+    head, web = {"apiVersion": "security.istio.io/v1", "metadata": {"name": "web"}}, {"matchLabels": {"app": "web"}}
+    for item in translate({**head, "kind": kind, "spec": {"selector": web, **x}} for kind, x in specs.items()).entries:
+        await stand.write(**format_entry(item.entry))
+    (port,) = free_ports(1)
+    await stand.add("web", HttpApp("web"))
+    await stand.add("shop", Upstreams=[{"DestinationName": "web", "LocalBindPort": port}])
+    await stand.until(lambda: ask(port, Authorization=sign()).status, lambda status: status == 200)
+    assert [ask(port, path).status for path in paths] == [403] * len(paths)
+    anonymous = ask(port, x_user="forged")
+    assert anonymous.status == 200 and "x-user" not in anonymous.headers
+    assert "forged" not in ask(port, x_user="forged", Authorization=sign()).headers["x-user"]
