@@ -15,20 +15,19 @@ from agent.lifecycle import StartError, run_until_closed
 from agent.shutdown_signal import ShutdownSignal
 from model.structs.catalog import NodeService
 from model.structs.catalog_rpc import ServiceSpecificRequest
+from tests.support.process import free_ports
 
 
 def _config(folder: Path, **ports: int) -> Config:
     file = folder / "agent.hcl"
-    lines = [f"{name} = {port}" for name, port in {"grpc": -1, "serf_wan": -1, "dns": -1, **ports}.items()]
+    unused = dict.fromkeys(("grpc", "grpc_tls", "serf_wan", "dns"), -1)
+    lines = [f"{name} = {port}" for name, port in {**unused, **ports}.items()]
     file.write_text("ports {\n" + "\n".join(lines) + "\n}\n")
     return load_config(["-dev", f"-config-file={file}"])[0]
 
 
 def _free_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        port: int = probe.getsockname()[1]
-        return port
+    return free_ports(1)[0]
 
 
 @contextlib.contextmanager
