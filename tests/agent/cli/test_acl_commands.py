@@ -30,6 +30,8 @@ spec: {service: web, backends: [{service: web, weight: 1}]}
 ---
 {apiVersion: access.smi-spec.io/v1alpha3, kind: TrafficTarget, metadata: {name: web},
  spec: {destination: {name: web}, sources: [{name: a}], rules: [{kind: TCPRoute, name: x}]}}
+---
+{apiVersion: specs.smi-spec.io/v1alpha4, kind: TCPRoute, metadata: {name: x}, spec: {}}
 """,
     "ca.json": '{"Provider": "consul", "Config": {"LeafCertTTL": "24h"}}',
     "rules.hcl": 'key_prefix "x/" {\n  policy = "write"\n}\n',
