@@ -1,7 +1,7 @@
 # -*- mode: ruby -*-
 # The demo's cluster on machines of its own: three servers and a client.
 #   vagrant up && vagrant ssh client -c "lictor members"
-# All the work is in deploy/provision.sh, which the tests run as well (tests/deploy).
+# All the work is in deploy/provision.sh, which the tests run as well (tests/system/deploy).
 
 SERVERS = { "server1" => "192.168.56.11", "server2" => "192.168.56.12", "server3" => "192.168.56.13" }
 CLIENTS = { "client" => "192.168.56.21" }

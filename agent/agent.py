@@ -13,18 +13,19 @@ from agent import config_reload, remote_exec
 from agent.cluster.cache import Cache
 from agent.cluster.client import Client
 from agent.cluster.events import Event, Events
-from agent.cluster.unavailability import Outlook, explain_unavailability
-from agent.config.acl import check_policies
 from agent.config.settings import Config
+from agent.config.stanzas.acl import check_policies
 from agent.config.version import CONSUL_VERSION
-from agent.data_dir import DataDir
 from agent.delegates import create_client
+from agent.diagnostics.unavailability import Outlook, explain_unavailability
 from agent.dns.packet_cache import PacketCache
 from agent.dns.recursors import split_address
 from agent.dns.server import DnsServer
 from agent.gauges import count_gossip_event, update_agent_gauges
-from agent.http.early_ports import Ports
+from agent.host.data_dir import DataDir
+from agent.host.shutdown_signal import ShutdownSignal
 from agent.http.server import HttpServer
+from agent.http.transport.early_ports import Ports
 from agent.proxies.grpc_ports import GrpcPorts
 from agent.proxies.pod_proxies import PodProxiesStream
 from agent.proxies.reports import ProxyInspector
@@ -42,7 +43,6 @@ from agent.security.tokens import AgentTokens, TokenCaller
 from agent.services.central_defaults import CentralDefaults
 from agent.services.local_state import LocalState
 from agent.services.registrations import Registrations
-from agent.shutdown_signal import ShutdownSignal
 from agent.telemetry.driver import TelemetryDriver
 from agent.watches.runner import WatchRunner
 from eventloop.tasks import Tasks

@@ -5,11 +5,11 @@ import logging
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from model.config_entry_input import parse_entry
 from model.errors import RpcError
+from model.go.weak_decode import WeakError
+from model.parsers.config_entry_input import parse_entry
 from model.structs.config_rpc import ConfigEntryQuery, ConfigEntryRequest, kind_of
 from model.structs.operator import FeatureGateQuery, FeatureGateSetRequest
-from model.weak_decode import WeakError
 from server.server import Server
 
 log = logging.getLogger("lictor.agent")

@@ -17,8 +17,8 @@ from agent.security.auto_encrypt import TlsManager
 from agent.security.tls_contexts import check_tls_for_checks, https_context, rpc_rules
 from agent.services.registrations import Registrations
 from agent.telemetry.logs import LEVELS, set_level
-from model.durable import StorageError
-from model.gojson import JsonError
+from model.durable_files import StorageError
+from model.go.json import JsonError
 from rpc.security import TlsRules
 
 log = logging.getLogger("lictor.agent")

@@ -3,7 +3,7 @@
 from agent.cluster.client import Client, ClientConfig
 from agent.config.settings import Config
 from agent.config.version import CONSUL_VERSION, VERSION
-from agent.data_dir import DataDir
+from agent.host.data_dir import DataDir
 from gossip.consul import RELEASE_PREFIX
 from rpc.security import Security
 

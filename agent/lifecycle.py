@@ -10,29 +10,30 @@ import signal
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from pathlib import Path
 
-from agent import config_reload, data_dir
+from agent import config_reload
 from agent.agent import Agent
 from agent.cluster.coordinates import report_coordinates
 from agent.cluster.join import Join, Plan, has_servers, join_pool, plans_of, stay_joined
 from agent.config.definitions.services import DefinitionError
 from agent.config.load import list_config_paths, load_config
 from agent.config.settings import Config, ConfigError
-from agent.data_dir import DataDir
 from agent.gauges import count_initial_members
-from agent.http.early_ports import Ports
-from agent.process import remove_pid_file, write_pid_file
+from agent.host import data_dir
+from agent.host.data_dir import DataDir
+from agent.host.process import remove_pid_file, write_pid_file
+from agent.host.systemd import SystemdNotifier
+from agent.http.transport.early_ports import Ports
 from agent.security.auto_config import obtain_auto_config
 from agent.security.auto_encrypt import follow_roots
 from agent.security.tls_contexts import https_context
-from agent.systemd import SystemdNotifier
 from agent.telemetry.logs import flush_logs
 from eventloop import early_signals, memory
+from eventloop.bind_errors import CannotOpen
 from eventloop.open_files import raise_file_limit
-from eventloop.opening import CannotOpen
 from eventloop.watchdog import WATCHDOG
 from gossip.keyring import KeyringError
-from model.goerrors import go_text, system_text
-from model.gojson import JsonError
+from model.go.errors import go_text, system_text
+from model.go.json import JsonError
 from server.raft.errors import CorruptLog, RaftError
 
 log = logging.getLogger("lictor.agent")

@@ -4,14 +4,14 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from agent.config.acl import check_policies
 from agent.config.definitions.services import DefinitionError
 from agent.config.load import read_files
 from agent.config.settings import Config, ConfigError
+from agent.config.stanzas.acl import check_policies
 from agent.config.validation import check_start, parse_definitions
 from agent.security.tls_contexts import check_tls_for_checks, grpc_context, https_context, rpc_rules
 from agent.services.registration_store import RegistrationStore
-from model.gojson import JsonError
+from model.go.json import JsonError
 
 
 class StartCheckResult(NamedTuple):

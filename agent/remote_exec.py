@@ -15,7 +15,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, NamedTuple
 
 from eventloop.programs import run_program
-from model.codec import Wire
+from model.codec.wire import Wire
 from model.errors import RpcError
 from model.structs.kv import DirEntry, KeyRequest, KVSRequest
 

@@ -7,9 +7,9 @@ import msgspec
 from agent.bootstrap_entries import set_feature_gates, write_entries
 from agent.cluster.join import find_primary_gateways
 from agent.config.settings import Config, RaftLimits
-from agent.data_dir import DataDir
 from agent.delegates import BUILD
 from agent.dns.grpc import dns_calls
+from agent.host.data_dir import DataDir
 from agent.security.access import server_acl_settings
 from agent.security.offers import auto_config_offer, signing_offer
 from agent.security.tokens import AgentTokens
@@ -18,9 +18,9 @@ from eventloop.tasks import Tasks
 from model.metrics import Metrics
 from rpc.grpc.server import Method
 from rpc.security import Security
-from server.endpoints.context import Limits
-from server.endpoints.dataplane_grpc import fair_share
-from server.endpoints.public_calls import public_calls
+from server.endpoints.grpc.dataplane import fair_share
+from server.endpoints.grpc.public_calls import public_calls
+from server.query.context import Limits
 from server.server import Server
 from server.server_config import ServerConfig, SnapshotTiming
 

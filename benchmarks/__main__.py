@@ -8,7 +8,7 @@ import time
 
 import uvloop
 
-from benchmarks.measure import LOST, print_table
+from benchmarks.support.measure import LOST, print_table
 
 NAMES = (
     *("consensus", "datacenter", "dns", "envoys", "failover", "gossip", "growth", "http", "overhead", "pages"),

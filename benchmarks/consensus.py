@@ -12,10 +12,10 @@ import statistics
 from collections.abc import Callable
 from typing import NamedTuple
 
-from benchmarks.clusters import Cluster, EtcdCluster, LictorCluster, running, value_of
-from benchmarks.grpc_load import PutClient, put_request
-from benchmarks.http_load import Client, load
-from benchmarks.measure import Figure, alternate, percentile, precise_cpu_seconds
+from benchmarks.support.clusters import Cluster, EtcdCluster, LictorCluster, running, value_of
+from benchmarks.support.grpc_load import PutClient, put_request
+from benchmarks.support.http_load import Client, load
+from benchmarks.support.measure import Figure, alternate, percentile, precise_cpu_seconds
 
 KEYS = 10_000
 MANY = 64

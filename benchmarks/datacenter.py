@@ -1,7 +1,7 @@
 """Three servers with thousands of agents: what each costs them, how soon all know of a change, and a total outage.
 
-Some are real client agents; `benchmarks.many_clients` speaks for the others. `python -m benchmarks.datacenter REAL
-OTHERS` runs one size.
+Some are real client agents; `benchmarks.support.many_clients` speaks for the others. `python -m benchmarks.datacenter
+REAL OTHERS` runs one size.
 """
 
 import contextlib
@@ -12,8 +12,8 @@ import sys
 import time
 from collections.abc import Iterator
 
-from benchmarks.clusters import LictorCluster, eventually, request
-from benchmarks.measure import Figure, memory_together, precise_cpu_seconds, print_table, resident_bytes
+from benchmarks.support.clusters import LictorCluster, eventually, request
+from benchmarks.support.measure import Figure, memory_together, precise_cpu_seconds, print_table, resident_bytes
 
 SERVERS = 3
 STEADY_SECONDS = 60.0
@@ -55,7 +55,7 @@ class Datacenter(LictorCluster):
 @contextlib.contextmanager
 def many_clients(count: int, seeds: list[str]) -> Iterator["subprocess.Popen[str]"]:
     """The process that speaks for so many agents."""
-    words = [sys.executable, "-m", "benchmarks.many_clients", str(count), *seeds]
+    words = [sys.executable, "-m", "benchmarks.support.many_clients", str(count), *seeds]
     with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
         try:
             yield process

@@ -22,9 +22,9 @@ from typing import NamedTuple
 
 from dnslib import EDNS0, DNSRecord, EDNSOption
 
-from benchmarks.clusters import ConsulCluster, LictorCluster, eventually, running, version_of
 from benchmarks.http import register
-from benchmarks.measure import Figure, alternate, free_ports, precise_cpu_seconds
+from benchmarks.support.clusters import ConsulCluster, LictorCluster, eventually, running, version_of
+from benchmarks.support.measure import Figure, alternate, free_ports, precise_cpu_seconds
 
 SOCKETS = 16
 SERVICES = {"api": 10, "web": 100}
@@ -169,7 +169,7 @@ async def table(turns: int, total: int) -> list[Figure]:
     with contextlib.ExitStack() as stack:
         folder, (port,) = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="lictor-bench-"))), free_ports(1)
         server, client = _agents(stack.enter_context(running(LictorCluster(1, 1))))
-        command = sys.executable, "-m", "benchmarks.counterparts", "echo", str(port)
+        command = sys.executable, "-m", "benchmarks.support.counterparts", "echo", str(port)
         echo = stack.enter_context(_serve("echo", port, *command))
         pairs = [(server, echo)]
         for name, start in (("dnsmasq", _dnsmasq), ("coredns", _coredns)):

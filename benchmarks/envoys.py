@@ -14,8 +14,8 @@ from typing import cast
 from h2.config import H2Configuration
 from h2.connection import H2Connection
 
-from benchmarks.clusters import LictorCluster, request, running
-from benchmarks.measure import Figure, precise_cpu_seconds, resident_bytes
+from benchmarks.support.clusters import LictorCluster, request, running
+from benchmarks.support.measure import Figure, precise_cpu_seconds, resident_bytes
 from mesh.envoy.resource import CLUSTER, ENDPOINTS, LISTENER, SECRET
 from mesh.envoy.tls import LEAF, ROOTS
 from rpc.grpc.connection import Connection

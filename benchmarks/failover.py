@@ -7,8 +7,8 @@ loses its leader several times; the killed member comes back before the next rou
 import asyncio
 import time
 
-from benchmarks.clusters import Cluster, EtcdCluster, LictorCluster, running, value_of, version_of
-from benchmarks.measure import Figure, percentile
+from benchmarks.support.clusters import Cluster, EtcdCluster, LictorCluster, running, value_of, version_of
+from benchmarks.support.measure import Figure, percentile
 
 RETRY_SECONDS = 0.01
 ANSWER_SECONDS = 0.25

@@ -7,7 +7,7 @@ alternate.
 import asyncio
 import time
 
-from benchmarks.measure import Figure, percentile
+from benchmarks.support.measure import Figure, percentile
 from gossip.consul import client_tags
 from gossip.core import LAN, Settings
 from gossip.driver import Gossip

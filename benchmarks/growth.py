@@ -17,9 +17,9 @@ import uvloop
 
 from agent.proxies.envoy_binary import find_envoy
 from benchmarks import sidecars, watchers
-from benchmarks.clusters import LictorCluster, eventually, request, running
 from benchmarks.http import LIMITS, put, register
-from benchmarks.measure import Figure, free_ports, precise_cpu_seconds, print_table
+from benchmarks.support.clusters import LictorCluster, eventually, request, running
+from benchmarks.support.measure import Figure, free_ports, precise_cpu_seconds, print_table
 
 FACTORS = (1, 10, 100)
 SAME, LINEAR = "the same", "in proportion"

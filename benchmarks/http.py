@@ -13,9 +13,9 @@ import sys
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from benchmarks.clusters import Cluster, ConsulCluster, LictorCluster, eventually, request, running
-from benchmarks.measure import Figure, alternate, free_ports, precise_cpu_seconds, resident_bytes
-from benchmarks.workload import Workload, drive, has_wrk
+from benchmarks.support.clusters import Cluster, ConsulCluster, LictorCluster, eventually, request, running
+from benchmarks.support.measure import Figure, alternate, free_ports, precise_cpu_seconds, resident_bytes
+from benchmarks.support.workload import Workload, drive, has_wrk
 
 HALF = "half of Consul's"
 TENTH = "a tenth of Consul's"
@@ -66,9 +66,9 @@ REGISTER = Row(
 
 @contextlib.contextmanager
 def counterpart(kind: str) -> Iterator[tuple[int, int]]:
-    """A server of `benchmarks.counterparts`: its process ID and port."""
+    """A server of `benchmarks.support.counterparts`: its process ID and port."""
     (port,) = free_ports(1)
-    process = subprocess.Popen([sys.executable, "-m", "benchmarks.counterparts", kind, str(port)])
+    process = subprocess.Popen([sys.executable, "-m", "benchmarks.support.counterparts", kind, str(port)])
     try:
         eventually(lambda: request(port, "GET", "/1")[0] == 200, f"the counterpart {kind}")
         yield process.pid, port

@@ -14,11 +14,11 @@ import time
 from typing import NamedTuple
 
 from agent.proxies.envoy_binary import find_envoy
-from benchmarks.clusters import LictorCluster, eventually, running
 from benchmarks.http import counterpart, put
-from benchmarks.http_load import answer_end
-from benchmarks.measure import Figure, alternate, free_ports, memory_together, percentile, precise_cpu_seconds
 from benchmarks.sidecars import CLIENTS, Processes, Way, answers, builtin, mesh, register
+from benchmarks.support.clusters import LictorCluster, eventually, running
+from benchmarks.support.http_load import answer_end
+from benchmarks.support.measure import Figure, alternate, free_ports, memory_together, percentile, precise_cpu_seconds
 
 RATE = 1000
 _GET = b"GET /1000 HTTP/1.1\r\nHost: web\r\n\r\n"

@@ -14,8 +14,8 @@ from typing import Any
 
 from aiohttp import ClientSession, ClientTimeout, web
 
-from benchmarks.clusters import Cluster, LictorCluster, eventually, request, running
-from benchmarks.measure import Figure, free_ports, precise_cpu_seconds
+from benchmarks.support.clusters import Cluster, LictorCluster, eventually, request, running
+from benchmarks.support.measure import Figure, free_ports, precise_cpu_seconds
 
 SERVICES, INSTANCES = 200, 5
 CHANGES = 20

@@ -17,12 +17,12 @@ from typing import Any, NamedTuple
 import pytest
 from dnslib import DNSRecord
 
-from benchmarks.measure import Figure, percentile, precise_cpu_seconds, resident_bytes
-from kubernetes_controller.annotations import STATUS
-from kubernetes_controller.api import KubernetesApi
+from benchmarks.support.measure import Figure, percentile, precise_cpu_seconds, resident_bytes
+from kubernetes_controller.client.api import KubernetesApi
+from kubernetes_controller.client.kubeconfig import find_access
+from kubernetes_controller.client.objects import EndpointSlice
 from kubernetes_controller.controller import NAME
-from kubernetes_controller.kubeconfig import find_access
-from kubernetes_controller.objects import EndpointSlice
+from kubernetes_controller.pods.annotations import STATUS
 from tests.support.kubernetes.control_plane import ControlPlane, need_kubernetes
 from tests.support.kubernetes.gateway_api import define
 

@@ -16,12 +16,12 @@ from functools import partial
 from dnslib import DNSRecord
 
 from benchmarks import http, rest, watchers
-from benchmarks.clusters import LictorCluster, eventually, running
 from benchmarks.consensus import MANY, Writer
-from benchmarks.http_load import load
-from benchmarks.measure import LOST, Figure, alternate, precise_cpu_seconds
-from benchmarks.workload import Workload
-from tests.upgrade.releases import RELEASES, checkout, program
+from benchmarks.support.clusters import LictorCluster, eventually, running
+from benchmarks.support.http_load import load
+from benchmarks.support.measure import LOST, Figure, alternate, precise_cpu_seconds
+from benchmarks.support.workload import Workload
+from tests.system.upgrade.releases import RELEASES, checkout, program
 
 MAX_RATIO = 1.1
 Measure = Callable[[], Awaitable[float]]

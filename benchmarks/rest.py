@@ -8,9 +8,9 @@ import asyncio
 import contextlib
 import time
 
-from benchmarks.clusters import ConsulCluster, LictorCluster, eventually, running
 from benchmarks.http import counterpart, put
-from benchmarks.measure import Figure, precise_cpu_seconds, resident_bytes
+from benchmarks.support.clusters import ConsulCluster, LictorCluster, eventually, running
+from benchmarks.support.measure import Figure, precise_cpu_seconds, resident_bytes
 
 SERVICES = 5
 RETRY_INTERVAL = "30s"

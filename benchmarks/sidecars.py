@@ -17,10 +17,10 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from agent.proxies.envoy_binary import find_envoy
-from benchmarks.clusters import ConsulCluster, LictorCluster, eventually, request, running
 from benchmarks.http import counterpart, put
-from benchmarks.measure import Figure, free_ports, memory_together, percentile, precise_cpu_seconds
-from benchmarks.workload import Workload, drive
+from benchmarks.support.clusters import ConsulCluster, LictorCluster, eventually, request, running
+from benchmarks.support.measure import Figure, free_ports, memory_together, percentile, precise_cpu_seconds
+from benchmarks.support.workload import Workload, drive
 
 CLIENTS = 16
 DIALLERS = 4

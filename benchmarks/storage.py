@@ -14,11 +14,11 @@ from collections.abc import Coroutine
 from pathlib import Path
 from typing import Any
 
-from benchmarks.clusters import Cluster, EtcdCluster, LictorCluster, eventually, request, running, value_of
-from benchmarks.data_folder import add_log_entries, make_snapshot, puts
-from benchmarks.grpc_load import PutClient, put_request
-from benchmarks.http_load import load
-from benchmarks.measure import Figure, percentile, resident_bytes
+from benchmarks.support.clusters import Cluster, EtcdCluster, LictorCluster, eventually, request, running, value_of
+from benchmarks.support.data_folder import add_log_entries, make_snapshot, puts
+from benchmarks.support.grpc_load import PutClient, put_request
+from benchmarks.support.http_load import load
+from benchmarks.support.measure import Figure, percentile, resident_bytes
 from server.fsm import Fsm
 from server.raft.driver import RaftNode
 from server.raft.engine_host import EmbeddedEngine

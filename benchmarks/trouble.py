@@ -17,8 +17,8 @@ from unittest import mock
 
 import uvloop
 
-from benchmarks.clusters import LictorCluster, running, value_of
-from benchmarks.measure import Figure, percentile, stolen_seconds
+from benchmarks.support.clusters import LictorCluster, running, value_of
+from benchmarks.support.measure import Figure, percentile, stolen_seconds
 
 PREFIXES, KEYS = 50, 20
 QUIET_RATE, CHURN_RATE = 20, 200

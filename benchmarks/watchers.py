@@ -18,9 +18,9 @@ import time
 from collections.abc import AsyncIterator, Sequence
 from typing import NamedTuple, cast
 
-from benchmarks.clusters import Cluster, ConsulCluster, LictorCluster, request, running, value_of
 from benchmarks.http import BELOW, LIMITS, PUT, cost, counterpart, put, single_servers
-from benchmarks.measure import Figure, precise_cpu_seconds, resident_bytes
+from benchmarks.support.clusters import Cluster, ConsulCluster, LictorCluster, request, running, value_of
+from benchmarks.support.measure import Figure, precise_cpu_seconds, resident_bytes
 from eventloop.open_files import RESERVED
 
 KEY = "/v1/kv/watched"
@@ -228,7 +228,7 @@ class Probe:
     def __init__(self, port: int) -> None:
         put(port, "/v1/kv/probe", b"x")
         self._process = subprocess.Popen(
-            [sys.executable, "-m", "benchmarks.probe", str(port)], stdin=subprocess.PIPE, stdout=subprocess.PIPE
+            [sys.executable, "-m", "benchmarks.support.probe", str(port)], stdin=subprocess.PIPE, stdout=subprocess.PIPE
         )
 
     async def result(self) -> dict[str, float]:

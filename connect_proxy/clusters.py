@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from connect_proxy import identity
 from connect_proxy.balance import RoundRobin
 from connect_proxy.channels import SocketChannel
-from connect_proxy.dialing import connect
+from connect_proxy.dial import connect
 from connect_proxy.inbound_tls import InboundTlsContexts
 from connect_proxy.relay import Side
 from connect_proxy.session import Session, alpn_offers, negotiated_alpn

@@ -5,9 +5,9 @@ import ssl
 from collections.abc import Sequence
 from typing import Any
 
+from mesh.entries.tls import HYBRID, SUITES
+from mesh.identity.spiffe import ServiceIdentity, SpiffeError, parse
 from mesh.snapshot.parts import Leaf, TlsVersions
-from mesh.spiffe import ServiceIdentity, SpiffeError, parse
-from mesh.tls_rules import HYBRID, SUITES
 from model.anonymous_file import open_anonymous_file
 from rpc import contexts
 

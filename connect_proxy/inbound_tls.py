@@ -15,8 +15,8 @@ import ssl
 from collections.abc import Sequence
 
 from connect_proxy import identity
+from mesh.identity.spiffe import peered_sni
 from mesh.snapshot.parts import Leaf, Snapshot, TlsVersions, TrustBundle
-from mesh.spiffe import peered_sni
 from rpc.tls import Tls
 
 log = logging.getLogger("lictor.connect.proxy")

@@ -63,12 +63,12 @@ def _check(directory: Path) -> int:
     """Build the site beside the packages, and run the tests of packages; returns their exit code."""
     print("the documentation's site, with new pictures of the UI ...", flush=True)
     with tempfile.TemporaryDirectory() as pictures:
-        code = run_interruptible([sys.executable, "-m", "tests.ui.screenshots", pictures])
+        code = run_interruptible([sys.executable, "-m", "tests.system.ui.screenshots", pictures])
         if code:
             return code
         site.build(directory / "site", Path(pictures))
     print("installing and using what was built ...", flush=True)
-    tests = [sys.executable, "-m", "pytest", "-q", "tests/deploy", "tests/upgrade"]
+    tests = [sys.executable, "-m", "pytest", "-q", "tests/system/deploy", "tests/system/upgrade"]
     return run_interruptible(tests, {"LICTOR_RELEASE": str(directory)})
 
 

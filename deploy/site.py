@@ -21,12 +21,12 @@ _RENAMED_PAGES = {
     "CHANGELOG.md": "changelog.md",
     "CONTRIBUTING.md": "contributing.md",
     "SECURITY.md": "security.md",
-    "tests/conformance/differences.md": "differences.md",
-    "tests/conformance/dataplane/differences.md": "dataplane-differences.md",
+    "tests/system/conformance/differences.md": "differences.md",
+    "tests/system/conformance/dataplane/differences.md": "dataplane-differences.md",
 }
 """Pages that are not in docs/."""
 _PICTURES = {"ui-overview": "overview", "ui-topology": "topology", "ui-map": "map"}
-"""Pictures that docs/ has, too, and what `tests.ui.screenshots` calls their pages."""
+"""Pictures that docs/ has, too, and what `tests.system.ui.screenshots` calls their pages."""
 
 
 def build(directory: Path, pictures: Path | None = None) -> None:
@@ -173,7 +173,7 @@ def main() -> None:
     arguments = parser.parse_args()
     with tempfile.TemporaryDirectory() as temporary:
         if arguments.pictures:
-            subprocess.run([sys.executable, "-m", "tests.ui.screenshots", temporary], cwd=ROOT, check=True)
+            subprocess.run([sys.executable, "-m", "tests.system.ui.screenshots", temporary], cwd=ROOT, check=True)
         build(arguments.folder, Path(temporary) if arguments.pictures else None)
 
 

@@ -4,7 +4,7 @@ import asyncio
 import socket
 
 from eventloop.resolver import resolve_host
-from model.goerrors import dial_text, format_address, lookup_text
+from model.go.errors import dial_text, format_address, lookup_text
 
 MAX_READ = 65536
 

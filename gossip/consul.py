@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from gossip.core import Member, Status
 from gossip.interface import SERVER_ROLE as SERVER_ROLE
-from gossip.serf import RECONNECT_TIMEOUT_TAG
+from gossip.serf.intents import RECONNECT_TIMEOUT_TAG
 
 CLIENT_ROLE = "node"
 TEMPLATED_POLICIES_TAG = "ft_tp"
@@ -16,7 +16,7 @@ LOG_FORMAT, _LOG_FORMAT_TAG = 6, "ft_log"
 """What this release may write to the log. Whatever older servers would drop from it raises the number:
 
 - 2 (0.2.0): templated policies, binding rules for policies, the kind `file-system-certificate`;
-- 3 (0.3.0): the fields of that number in `model/log_formats.py`, feature gates;
+- 3 (0.3.0): the fields of that number in `model/compat/log_formats.py`, feature gates;
 - 4 (0.4.0): those of the number 4 there, checks of the type `session`, the kind `rate-limit`;
 - 5 (0.5.0): those of the number 5 there, keys with a time to live, the history of keys, `JudgedAt` of locks;
 - 6 (0.7.0): documents with denials that an older leader would compile again, and weaker.

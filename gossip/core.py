@@ -22,6 +22,7 @@ from gossip import wire
 from gossip.coordinates import Coordinate
 from gossip.envelope import UndecipherableError
 from gossip.exchange import Exchange
+from gossip.failure_detector import Prober
 from gossip.interface import LAN as LAN
 from gossip.interface import LOCAL as LOCAL
 from gossip.interface import WAN as WAN
@@ -41,12 +42,11 @@ from gossip.interface import decode_tags as decode_tags
 from gossip.interface import encode_tags as encode_tags
 from gossip.members import AliveClaim, State
 from gossip.pool import Pool
-from gossip.probing import Prober
-from gossip.queries import Queries, Query
 from gossip.rate_limiter import PacketRateLimiter
-from gossip.serf import Serf
+from gossip.serf.intents import Serf
+from gossip.serf.queries import Queries, Query
+from gossip.serf.user_events import UserEvents
 from gossip.table import MemberTable
-from gossip.user_events import UserEvents
 from gossip.wire import GossipError
 
 JOIN_SYNC_INTERVALS = 5

@@ -14,10 +14,10 @@ from collections.abc import Callable, Collection, Iterable
 from itertools import islice
 from pathlib import Path
 
+from eventloop.bind_errors import opening
 from eventloop.offload import Unanswered, run_or_offload
-from eventloop.opening import opening
 from eventloop.tasks import Tasks
-from gossip import key_answers, remembered, wire
+from gossip import wire
 from gossip.addresses import MAX_READ, describe_error, member_name, resolve
 from gossip.core import Core
 from gossip.interface import (
@@ -35,15 +35,17 @@ from gossip.interface import (
     StreamPing,
     UserEvent,
 )
-from gossip.key_answers import KeyReport
 from gossip.notices import NoticeThrottle
-from gossip.queries import Query
-from gossip.remembered import PoolSnapshot
+from gossip.serf import key_queries
+from gossip.serf import snapshot as remembered
+from gossip.serf.key_queries import KeyReport
+from gossip.serf.queries import Query
+from gossip.serf.snapshot import PoolSnapshot
 from gossip.streams import EnvelopeError, StreamMessage, StreamReader, error_message
 from gossip.transport import GatewayTransport, Transport
 from gossip.wire import GossipError
-from model.durable import write_atomically
-from model.goerrors import format_address
+from model.durable_files import write_atomically
+from model.go.errors import format_address
 from rpc.addresses import listen_hosts
 from rpc.streams import send
 
@@ -307,10 +309,10 @@ class Gossip:
         """
         core = self.core
         members = core.live_members
-        payload = key_answers.encode_request(key) if operation != key_answers.LIST else b""
+        payload = key_queries.encode_request(key) if operation != key_queries.LIST else b""
         query = core.start_query(operation, payload, relay_factor, time.monotonic())
         await self._wait_for_responses(query, members)
-        return key_answers.build_report(members, query.responses)
+        return key_queries.build_report(members, query.responses)
 
     async def query(self, name: str, payload: bytes, members: Collection[str] | None = None) -> dict[str, bytes]:
         """Send a query to all members or straight to some; return the responses that arrive in time, by member.

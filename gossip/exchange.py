@@ -10,13 +10,13 @@ from gossip import wire
 from gossip.interface import Status, UserEvent
 from gossip.members import AliveClaim, Node, State
 from gossip.pool import SMALL_POOL, Pool
-from gossip.queries import Queries
-from gossip.serf import Serf
+from gossip.serf.intents import Serf
+from gossip.serf.queries import Queries
+from gossip.serf.user_events import UserEvents
 from gossip.table import MemberTable
-from gossip.user_events import UserEvents
 from gossip.versions import MemberVersions, find_incompatibility
 from gossip.wire import GossipError
-from model.codec import decoded_size
+from model.codec.wire import decoded_size
 
 BATCH_SIZE = 200
 """Nodes that are merged between two pauses."""

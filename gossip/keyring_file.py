@@ -3,10 +3,10 @@
 import json
 from pathlib import Path
 
-from gossip.key_answers import decode_key, encode_key
 from gossip.keyring import KeyringError, check_key
-from model.durable import write_atomically
-from model.goerrors import go_text
+from gossip.serf.key_queries import decode_key, encode_key
+from model.durable_files import write_atomically
+from model.go.errors import go_text
 
 MAX_BYTES = 1 << 20
 

@@ -10,7 +10,7 @@ from gossip import keyring_file
 from gossip.envelope import Envelope
 from gossip.interface import LAN, Member, Settings, Timing
 from gossip.keyring import Keyring, KeyringError
-from model.goerrors import go_text
+from model.go.errors import go_text
 
 log = logging.getLogger("lictor.gossip")
 

@@ -10,7 +10,7 @@ from gossip import wire
 from gossip.interface import EventKind, Member, MemberEvent, Notice, Status, decode_tags, encode_tags
 from gossip.members import AliveClaim, Node, State, Suspicion, make_suspicion
 from gossip.pool import Pool, format_address
-from gossip.serf import Serf
+from gossip.serf.intents import Serf
 from gossip.versions import MemberVersions, find_incompatibility
 
 MAX_HEALTH_SCORE = 7

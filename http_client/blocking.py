@@ -17,7 +17,7 @@ from http_client.keepalive import enable_keepalive
 from http_client.request import Request, Route, Tls, accepts_gzip, follow_redirect, make_route
 from http_client.response import Decoder, ExchangeError, Head, ResponseReader
 from http_client.tunnels import Steps, open_tunnel
-from model.goerrors import dial_text, format_address, lookup_text, system_text
+from model.go.errors import dial_text, format_address, lookup_text, system_text
 
 READ_SIZE = 64 << 10
 
@@ -226,7 +226,7 @@ def _wrap_tls(connection: socket.socket, host: str, tls: Tls | None) -> socket.s
     """Start TLS on a connection. Raises ExchangeError."""
     import ssl
 
-    from model.goerrors import tls_text
+    from model.go.errors import tls_text
     from rpc.contexts import tls_name, trusting_context
 
     context, name = tls if tls is not None else (trusting_context(), "")

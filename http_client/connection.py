@@ -13,7 +13,7 @@ from http_client.proxies import is_address
 from http_client.request import Route, Tls
 from http_client.response import ExchangeError
 from http_client.tunnels import Steps, open_tunnel
-from model.goerrors import dial_text, format_address, system_text, tls_text
+from model.go.errors import dial_text, format_address, system_text, tls_text
 from rpc.contexts import tls_name, trusting_context
 
 MAX_BUFFERED = 256 << 10

@@ -7,7 +7,7 @@ from typing import TypeVar
 
 from http_client.proxies import Proxy
 from http_client.response import ExchangeError, ResponseReader
-from model.goerrors import format_address
+from model.go.errors import format_address
 
 T = TypeVar("T")
 Steps = Generator[bytes, bytes, T]

@@ -15,5 +15,5 @@
     manifests                     everything as YAML (pure)
     controller                    puts it all together
 
-`agent.cli.kubernetes` has the commands.
+`agent.cli.commands.kubernetes.controller` has the commands.
 """

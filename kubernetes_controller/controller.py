@@ -15,29 +15,29 @@ import msgspec
 from eventloop import memory
 from eventloop.tasks import Tasks
 from eventloop.watchdog import WATCHDOG
-from kubernetes_controller.access_control import Reviewer, allow_logins, is_acl_enabled
-from kubernetes_controller.api import KubernetesApi, KubernetesError
+from kubernetes_controller.client.api import KubernetesApi, KubernetesError
+from kubernetes_controller.client.events import EventRecorder
+from kubernetes_controller.client.informer import Informer
+from kubernetes_controller.client.leader_election import LeaderElector
+from kubernetes_controller.client.objects import EndpointSlice, Namespace, Pod, Service, ServiceAccount
 from kubernetes_controller.cluster import ClusterApi, ClusterError
-from kubernetes_controller.config_entry_sync import ConfigEntrySync
-from kubernetes_controller.documents import Documents
-from kubernetes_controller.events import EventRecorder
+from kubernetes_controller.documents.sync import ConfigEntrySync
+from kubernetes_controller.documents.watches import Documents
 from kubernetes_controller.gateways.access import allow_gateways
 from kubernetes_controller.gateways.gateways import GatewayController
-from kubernetes_controller.identities import ServiceOwners
-from kubernetes_controller.informer import Informer
-from kubernetes_controller.injection import NATIVE_SIDECARS, Injection
 from kubernetes_controller.installed_gateways import InstalledGateways
-from kubernetes_controller.leader_election import LeaderElector
-from kubernetes_controller.mesh_services import MeshServices
-from kubernetes_controller.objects import EndpointSlice, Namespace, Pod, Service, ServiceAccount
 from kubernetes_controller.ownership import Ownership, owned_by
 from kubernetes_controller.peering.sync import PeeringSync
-from kubernetes_controller.registrations import Options
+from kubernetes_controller.pods.access_control import Reviewer, allow_logins, is_acl_enabled
+from kubernetes_controller.pods.identities import ServiceOwners
+from kubernetes_controller.pods.injection import NATIVE_SIDECARS, Injection
+from kubernetes_controller.pods.startup_monitor import StartupMonitor
+from kubernetes_controller.pods.transparency import suits_installation
 from kubernetes_controller.secrets import ensure_secret
-from kubernetes_controller.service_importer import ServiceImporter
-from kubernetes_controller.service_sync import Informers, ServiceSync
-from kubernetes_controller.startup_monitor import StartupMonitor
-from kubernetes_controller.transparency import suits_installation
+from kubernetes_controller.services.importer import ServiceImporter
+from kubernetes_controller.services.mesh_services import MeshServices
+from kubernetes_controller.services.registrations import Options
+from kubernetes_controller.services.sync import Informers, ServiceSync
 from kubernetes_controller.webhook import (
     AUTHORITY,
     KEY,

@@ -10,13 +10,19 @@ import logging
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple
 
-from kubernetes_controller.access_control import grant_role
-from kubernetes_controller.annotations import PREFIX
+from kubernetes_controller.client.informer import Key
+from kubernetes_controller.client.objects import Endpoint, EndpointSlice, Pod, Service
 from kubernetes_controller.cluster import ClusterApi, ClusterError
-from kubernetes_controller.identities import ServiceOwners
-from kubernetes_controller.informer import Key
-from kubernetes_controller.objects import Endpoint, EndpointSlice, Pod, Service
-from kubernetes_controller.registrations import Problem, Registrations, node_registrations, origin_metadata, pod_address
+from kubernetes_controller.pods.access_control import grant_role
+from kubernetes_controller.pods.annotations import PREFIX
+from kubernetes_controller.pods.identities import ServiceOwners
+from kubernetes_controller.services.registrations import (
+    Problem,
+    Registrations,
+    node_registrations,
+    origin_metadata,
+    pod_address,
+)
 
 log = logging.getLogger("lictor.kubernetes")
 

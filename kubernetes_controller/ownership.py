@@ -5,12 +5,12 @@ Helm leaves the namespace when it uninstalls, and nobody deletes manifests with 
 
 import logging
 
-from kubernetes_controller.api import KubernetesApi, KubernetesError
-from kubernetes_controller.gateways import serving
-from kubernetes_controller.informer import Informer, Key
-from kubernetes_controller.objects import Service, ServiceAccount
-from kubernetes_controller.service_importer import LABEL, ROLE
-from kubernetes_controller.work_queue import WorkQueue
+from kubernetes_controller.client.api import KubernetesApi, KubernetesError
+from kubernetes_controller.client.informer import Informer, Key
+from kubernetes_controller.client.objects import Service, ServiceAccount
+from kubernetes_controller.client.work_queue import WorkQueue
+from kubernetes_controller.gateways import deployments
+from kubernetes_controller.services.importer import LABEL, ROLE
 
 log = logging.getLogger("lictor.kubernetes")
 
@@ -63,7 +63,7 @@ class Ownership:
 
     def _is_gateway(self, service: Service) -> bool:
         """Return whether a Service is that of a Gateway whose Deployment is there, too."""
-        return service.metadata.namespace == self._home and serving.APPLIED in service.metadata.annotations
+        return service.metadata.namespace == self._home and deployments.APPLIED in service.metadata.annotations
 
     def _is_alias(self, service: Service) -> bool:
         return service.metadata.namespace == self._show_in and service.metadata.labels.get(LABEL) == "true"
@@ -74,8 +74,8 @@ class Ownership:
                 base = f"/apis/{_RBAC}/namespaces/{self._show_in}"
                 await self._set(await self._owned_by_role(), f"{base}/roles/{ROLE}", f"{base}/rolebindings/{ROLE}")
             elif (service := self._services.get(key)) is not None and self._is_gateway(service):
-                owners = owned_by(self._accounts.get((self._home, serving.ACCOUNT)))
-                await self._set(owners, *serving.object_paths(service))
+                owners = owned_by(self._accounts.get((self._home, deployments.ACCOUNT)))
+                await self._set(owners, *deployments.object_paths(service))
             elif service is not None and self._is_alias(service):
                 await self._set(await self._owned_by_role(), f"/api/v1/namespaces/{key[0]}/services/{key[1]}")
         except KubernetesError as error:

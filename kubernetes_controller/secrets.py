@@ -6,7 +6,7 @@ They are part of what is applied, so they are deleted with it, and no secret is 
 import base64
 from collections.abc import Callable
 
-from kubernetes_controller.api import KubernetesApi, KubernetesError
+from kubernetes_controller.client.api import KubernetesApi, KubernetesError
 
 MAX_ATTEMPTS = 20
 

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 from kubernetes_controller.manifests.servers import HEADLESS_SERVICE
 from kubernetes_controller.manifests.values import DATA_PORT, SERVER, XDS_PORT
-from mesh.agent_ca import CertificateAndKey, CertificateSpec, create_authority, issue_certificate
+from mesh.identity.agent_ca import CertificateAndKey, CertificateSpec, create_authority, issue_certificate
 
 VALIDITY_DAYS = 3650
 CA, CA_KEY, GOSSIP, TOKEN = "ca.crt", "ca.key", "gossip", "token"

@@ -16,13 +16,13 @@ from typing import Any
 import msgspec
 from aiohttp import web
 
-from kubernetes_controller.api import KubernetesApi, KubernetesError
-from kubernetes_controller.definitions import PEERING_KINDS
-from kubernetes_controller.injection import Injection, inject, json_patch, read_pod_settings
-from kubernetes_controller.objects import Resource
+from kubernetes_controller.client.api import KubernetesApi, KubernetesError
+from kubernetes_controller.client.objects import Resource
+from kubernetes_controller.documents.definitions import PEERING_KINDS
 from kubernetes_controller.peering.plan import Refused, parse_request
-from mesh.agent_ca import CertificateAndKey, CertificateSpec, create_authority, issue_certificate
+from kubernetes_controller.pods.injection import Injection, inject, json_patch, read_pod_settings
 from mesh.documents.translation import translate
+from mesh.identity.agent_ca import CertificateAndKey, CertificateSpec, create_authority, issue_certificate
 from rpc.contexts import server_context, use_certificate
 
 log = logging.getLogger("lictor.kubernetes")

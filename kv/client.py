@@ -12,7 +12,7 @@ import logging
 from collections.abc import AsyncIterator
 from typing import NamedTuple, Protocol
 
-from model.durations import SECOND, parse_duration
+from model.go.durations import SECOND, parse_duration
 from model.structs.kv import DirEntry
 
 log = logging.getLogger("lictor.lock")

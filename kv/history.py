@@ -12,9 +12,9 @@ from operator import attrgetter
 
 from model.budget import charge
 from model.commands import CommandType, Record
+from model.store.tables import Journal, Topic
 from model.structs.kv import Author, DirEntry, HistoryRecord
 from model.structs.operator import Retention
-from model.tables import Journal, Topic
 
 HISTORY: Topic = ("kv-history",)
 ROW_BYTES = 400

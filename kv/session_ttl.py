@@ -7,7 +7,7 @@ A new leader gives every session its full time again, because it does not know w
 import heapq
 from collections.abc import Callable, Iterable
 
-from model.durations import SECOND, DurationError, parse_duration
+from model.go.durations import SECOND, DurationError, parse_duration
 from model.structs.session import Session
 
 MAX_TTL = 24 * 3600 * SECOND

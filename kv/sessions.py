@@ -8,9 +8,9 @@ import msgspec
 from kv.keys import KvTable
 from model.commands import Command, CommandType, Record
 from model.errors import RpcError
+from model.store.tables import Indexes, Journal, Table, Watch
 from model.structs.catalog import HealthCheck
 from model.structs.session import Session, SessionRequest
-from model.tables import Indexes, Journal, Table, Watch
 
 SESSIONS = "sessions"
 RELEASE = "release"

@@ -11,9 +11,10 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from mesh.localities import NEAR_FIRST
-from model.durations import SECOND
+from mesh.services.localities import NEAR_FIRST
 from model.errors import RpcError
+from model.go.durations import SECOND
+from model.go.structure_hash import hash_int, hash_string, struct_hasher
 from model.structs.catalog import MeshGatewayConfig, TransparentProxyConfig
 from model.structs.config_entries import ProxyConfigEntry, ServiceConfigEntry
 from model.structs.discovery_chain import (
@@ -40,7 +41,6 @@ from model.structs.routing import (
     ServiceSplit,
     ServiceSplitterConfigEntry,
 )
-from model.structure_hash import hash_int, hash_string, struct_hasher
 
 Lookup = Callable[[str, str], Any]
 """Finds an entry by kind and name; None when there is none."""

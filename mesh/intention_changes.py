@@ -9,9 +9,9 @@ from collections.abc import Callable, Iterable
 
 import msgspec
 
+from mesh.entries.jwt_providers import check_requirements
+from mesh.entries.permissions import check_permissions
 from mesh.intentions import normalize_intentions, with_source
-from mesh.jwt_rules import check_requirements
-from mesh.permission_rules import check_permissions
 from model.errors import RpcError
 from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.intentions import IntentionMutation, SourceIntention

@@ -5,7 +5,7 @@ Bodies, headers and the query string are never reported: they may hold tokens.
 
 from collections.abc import Mapping
 
-from model.codec import Wire
+from model.codec.wire import Wire
 
 MAX_LENGTH = 256
 """Maximum length of each part of a filter."""

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Sequence
 from enum import IntEnum
 from typing import Any, NamedTuple, Protocol
 
-from model.codec import Wire, from_wire, pack_builtins, to_wire
+from model.codec.wire import Wire, from_wire, pack_builtins, to_wire
 
 IGNORE_IF_UNKNOWN = 128
 """Set in a command's type byte: a server that does not know the type ignores the command."""

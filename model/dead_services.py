@@ -3,7 +3,7 @@
 from collections.abc import Callable, Container
 from typing import NamedTuple
 
-from model.durations import SECOND
+from model.go.durations import SECOND
 from model.structs.catalog import CheckType, HealthCheckDefinition, NodeService
 
 MIN_TIMEOUT = 60 * SECOND

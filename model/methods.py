@@ -5,7 +5,7 @@ The legacy ACL calls and the protobuf ones (AutoConfig) are not here.
 
 from typing import Any, NamedTuple
 
-from model.codec import Wire
+from model.codec.wire import Wire
 from model.structs.acl import (
     ACLAuthMethod,
     ACLAuthMethodDeleteRequest,

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import Any, Protocol
 
-from model.codec import Wire
+from model.codec.wire import Wire
 
 Finish = Callable[[Any], Any]
 """Makes something of a reply where that does not hold up others: it changes nothing, and pickle knows its result."""

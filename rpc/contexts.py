@@ -13,7 +13,7 @@ import ssl
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from model.goerrors import file_text
+from model.go.errors import file_text
 
 MAX_FILE = 4 << 20
 _CLIENT_CIPHERS = (

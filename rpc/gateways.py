@@ -7,7 +7,7 @@ import random
 import time
 from collections.abc import Callable
 
-from rpc.dialing import StreamPair, dial_tls
+from rpc.dial import StreamPair, dial_tls
 from rpc.security import Security
 
 GATEWAY_TIMEOUT = 5.0

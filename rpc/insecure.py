@@ -5,10 +5,10 @@ import itertools
 import ssl
 from typing import Any
 
-from model.codec import Wire, WireError
+from model.codec.wire import Wire, WireError
 from model.errors import RpcError
 from model.methods import METHODS
-from rpc.dialing import Dialer
+from rpc.dial import Dialer
 from rpc.messages import OutOfData, ValueReader, decode_reply, encode_request
 from rpc.streams import send
 

@@ -15,11 +15,11 @@ from contextlib import AbstractContextManager
 from functools import partial
 from typing import Any
 
-from eventloop.metering import account_for
+from eventloop.bind_errors import opening
+from eventloop.cpu_time import account_for
 from eventloop.open_files import is_short
-from eventloop.opening import opening
 from eventloop.watchdog import WORK
-from model.codec import WireError, from_wire
+from model.codec.wire import WireError, from_wire
 from model.errors import NO_LEADER, UNKNOWN_METHOD, RpcError
 from model.load import Usage
 from model.methods import METHODS

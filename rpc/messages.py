@@ -12,7 +12,7 @@ import msgpack
 import msgspec
 
 from model.budget import charge
-from model.codec import Wire, WireError, decoded_size, from_wire, pack_builtins, to_wire
+from model.codec.wire import Wire, WireError, decoded_size, from_wire, pack_builtins, to_wire
 from model.methods import METHODS
 from model.structs.catalog import CheckServiceNode
 from model.structs.catalog_rpc import IndexedCheckServiceNodes

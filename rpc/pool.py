@@ -7,13 +7,13 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from eventloop.offload import Unanswered, run_or_offload
-from model.codec import Wire, WireError
+from model.codec.wire import Wire, WireError
 from model.errors import RpcError
 from model.load import USAGE
 from model.methods import METHODS
 from model.structs.base import Query
 from rpc import yamux
-from rpc.dialing import MULTIPLEXED, Dialer
+from rpc.dial import MULTIPLEXED, Dialer
 from rpc.messages import (
     NOT_FORWARDED,
     OWN_CALL,

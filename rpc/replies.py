@@ -1,6 +1,6 @@
 """The interface of cached replies, the same on servers and on client agents.
 
-A server caches what it reads from its own state (`server.endpoints.state_cache`), a client agent what it follows on its
+A server caches what it reads from its own state (`server.query.state_cache`), a client agent what it follows on its
 servers (`agent.cluster.cache`). Both detect by themselves when a reply is no longer valid.
 """
 
@@ -10,7 +10,7 @@ from typing import Any, Protocol, TypeVar
 
 import msgspec
 
-from model.codec import pack
+from model.codec.wire import pack
 from model.metrics import METRICS
 from model.structs.base import Meta, Query
 from model.structs.kv import DirEntry

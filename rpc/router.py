@@ -10,7 +10,7 @@ from typing import TypeVar
 
 import msgspec
 
-from model.codec import Wire
+from model.codec.wire import Wire
 from model.errors import NO_LEADER, RpcError
 from model.structs.base import Query
 

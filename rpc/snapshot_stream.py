@@ -15,11 +15,11 @@ from typing import IO, Any
 
 import msgpack
 
-from model.codec import WireError, from_wire
+from model.codec.wire import WireError, from_wire
 from model.errors import RpcError
-from model.goerrors import dial_text
+from model.go.errors import dial_text
 from model.structs.operator import SnapshotRequest, SnapshotResponse
-from rpc.dialing import SNAPSHOT, Dialer
+from rpc.dial import SNAPSHOT, Dialer
 from rpc.messages import OutOfData, encode_body
 from rpc.streams import send
 

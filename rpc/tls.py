@@ -15,7 +15,7 @@ from functools import partial
 from typing import Any, cast
 
 from eventloop.fairness import defer, is_time_left
-from model.goerrors import accept_text, format_address
+from model.go.errors import accept_text, format_address
 
 log = logging.getLogger("lictor.tls")
 

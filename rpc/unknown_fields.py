@@ -3,9 +3,9 @@
 import logging
 from typing import Any
 
-from model.codec import WireError
+from model.codec.unknown_fields import unknown_fields, unknown_names
+from model.codec.wire import WireError
 from model.methods import Method
-from model.unknown_fields import unknown_fields, unknown_names
 
 log = logging.getLogger("lictor.rpc")
 

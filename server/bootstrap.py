@@ -13,7 +13,7 @@ from typing import NamedTuple, Protocol
 from eventloop.supervisor import supervise
 from gossip.consul import ServerInfo
 from gossip.core import Status
-from model.codec import Wire
+from model.codec.wire import Wire
 from model.errors import RpcError
 from model.structs.base import Empty
 from model.structs.catalog_rpc import DCSpecificRequest

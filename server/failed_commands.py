@@ -10,7 +10,7 @@ import json
 import logging
 from pathlib import Path
 
-from model.durable import write_atomically
+from model.durable_files import write_atomically
 
 log = logging.getLogger("lictor.fsm")
 

@@ -17,9 +17,9 @@ from typing import Any, BinaryIO
 import msgpack
 
 from eventloop import memory
-from model.codec import WireError, from_wire, pack_builtins, raw_bytes, unpack, unpack_builtins
+from model.codec.wire import WireError, from_wire, pack_builtins, raw_bytes, unpack, unpack_builtins
 from model.commands import IGNORE_IF_UNKNOWN, SNAPSHOT_ORDER, Command, CommandType, Record, encode_command
-from model.consul_support import RECORD_TYPES
+from model.compat.consul_support import RECORD_TYPES
 from model.errors import RpcError, StaleCommand, UnreadableCommand
 from model.metrics import METRICS
 from model.structs.coordinate import Coordinate
@@ -61,7 +61,7 @@ _TIMES = {
 }
 """The durations of commands, by their types."""
 _ENTRY_COMMANDS = frozenset((CommandType.CONFIG_ENTRY, CommandType.INTENTION))
-"""Commands that the leader validates against all configuration entries (`server.endpoints.entry_changes`)."""
+"""Commands that the leader validates against all configuration entries (`server.endpoints.mesh.entry_changes`)."""
 _NO_CHUNKS: dict[str, Any] = {"ChunkMap": {}}
 _HEADER_FIELDS = ("LastIndex", "IndexOffset", "EntriesSince")
 """The fields of a snapshot's header."""

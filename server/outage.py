@@ -2,7 +2,8 @@
 
 A voter is alive with its data, came back without it, or is gone; the cluster recovers by itself as soon as a
 majority is alive. Where the lost disks can't be recovered, the survivor with the most recent log may go on alone: what
-only lost servers had is lost either way. Pure functions; `server.endpoints.recovery` calls the servers and acts.
+only lost servers had is lost either way. Pure functions; `server.endpoints.operator.recovery` calls the servers and
+acts.
 """
 
 import enum

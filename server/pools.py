@@ -4,7 +4,7 @@ from gossip.consul import parse_server
 from gossip.coordinates import Coordinate
 from gossip.core import Member, Status
 from gossip.driver import Gossip, JoinError
-from gossip.key_answers import KeyReport
+from gossip.serf.key_queries import KeyReport
 from model.structs.coordinate import CoordinateVector
 from server.wan import WanPool
 

@@ -11,9 +11,9 @@ import time
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from mesh.rate_limit_rules import VITAL_METHODS
-from model.durations import SECOND
+from mesh.entries.rate_limits import VITAL_METHODS
 from model.errors import RATE_LIMITED, RETRY_IN, TOO_MANY_READS, TOO_MANY_WRITES, RpcError
+from model.go.durations import SECOND
 from model.metrics import METRICS
 from model.structs.config_entries import GlobalRateLimitConfig, GlobalRateLimitConfigEntry, RateLimitMatch
 from model.structs.config_rpc import ConfigEntryQuery, ConfigEntryRequest

@@ -20,19 +20,19 @@ from gossip.core import LAN, LOCAL, WAN, EventKind, Member, MemberEvent, Status
 from gossip.driver import Event, Gossip
 from gossip.options import PoolOptions
 from kv.session_ttl import SessionTimers
-from model.codec import Wire
+from model.codec.wire import Wire
 from model.commands import CommandType, encode_command
-from model.durable import sync_directory
+from model.compat.log_formats import check_receiver
+from model.durable_files import sync_directory
 from model.errors import NO_LEADER, NO_PATH_TO_DATACENTER, RpcError
 from model.load import USAGE
-from model.log_formats import check_receiver
 from model.metrics import METRICS
 from model.structs.coordinate import Coordinate
 from model.structs.operator import SnapshotRequest, SnapshotResponse
 from model.structs.peering import StreamStatus
 from rpc import snapshot_stream
 from rpc.caller import Finish
-from rpc.dialing import Dialer
+from rpc.dial import Dialer
 from rpc.grpc.server import GrpcServer
 from rpc.listener import MAX_REQUEST, Listener
 from rpc.messages import NOT_FORWARDED, ForwardingInfo
@@ -42,30 +42,33 @@ from server.acl.resolver import MANAGEMENT_SECRET_KEY, Resolver
 from server.autopilot.health import Autopilot
 from server.bootstrap import Bootstrap
 from server.certificate_authority.authority import CertificateAuthority
-from server.endpoints import snapshot
-from server.endpoints.context import AutoConfigOffer, AutoEncryptOffer, PeerPort, ServerMember
-from server.endpoints.dispatch import MAX_DATACENTERS, dispatch
-from server.endpoints.peer_port import serve_peers
-from server.endpoints.peering_grpc import peering_calls
-from server.endpoints.rate_limits import EntryWatch
-from server.endpoints.recovery import log_outages
-from server.endpoints.state_cache import StateCache
-from server.endpoints.subscribe import MAX_CALLS, subscription_methods
+from server.endpoints.grpc.peering import peering_calls
+from server.endpoints.grpc.subscribe import MAX_CALLS, subscription_methods
+from server.endpoints.operator import snapshot
+from server.endpoints.operator.rate_limits import EntryWatch
+from server.endpoints.operator.recovery import log_outages
+from server.endpoints.peering.peer_port import serve_peers
+from server.endpoints.registry import load_endpoints
 from server.failed_commands import FailedCommands
 from server.fsm import Fsm
 from server.leader.loop import LeaderLoop
 from server.pools import GossipPools
-from server.raft import recovery
-from server.raft.directory import raft_directory
+from server.query.context import AutoConfigOffer, AutoEncryptOffer, PeerPort, ServerMember
+from server.query.dispatch import MAX_DATACENTERS, dispatch
+from server.query.state_cache import StateCache
 from server.raft.driver import RaftNode
 from server.raft.engine_host import EmbeddedEngine, SubprocessEngine
 from server.raft.errors import CannotBootstrap, ConfigurationError, RaftError
 from server.raft.hashicorp.state_import import prepare_directory
 from server.raft.node_config import Server as RaftServer
+from server.raft.storage import recovery
+from server.raft.storage.directory import raft_directory
 from server.request_limits import RequestLimits
 from server.server_config import ServerConfig, SnapshotTiming, raft_timing
 from server.wan import WanConfig, WanPool
 from server.wan_gateways import MeshGatewayTransport, gossip_handlers
+
+load_endpoints()
 
 if TYPE_CHECKING:
     from server.acl.login.verifier import Verifier
@@ -439,7 +442,7 @@ class Server(GossipPools):
             await snapshot.require_snapshot_right(self, request.token)
 
     async def snapshot(self, request: SnapshotRequest, archive: IO[bytes]) -> tuple[SnapshotResponse, IO[bytes]]:
-        """Save or restore the whole state, here or on the leader; see `server.endpoints.snapshot`. Raises RpcError."""
+        """Save or restore the whole state, here or on the leader. Raises RpcError."""
         if request.datacenter.lower() != self.datacenter.lower():
             return await self._forward_snapshot(request, archive)
         await self._wait_until_serving()

@@ -9,7 +9,7 @@ from gossip.options import PoolOptions
 from model.structs.operator import DEFAULT_AUTOPILOT, AutopilotConfig
 from rpc.security import Security
 from server.acl.settings import AclSettings
-from server.endpoints.context import Limits
+from server.query.context import Limits
 from server.raft.node_config import RaftConfig
 
 MAX_HEARTBEAT = 0.1

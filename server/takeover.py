@@ -1,7 +1,7 @@
 """Decides whether lictor's servers can take over from Consul's, and which may lead.
 
 While a cluster migrates, a Consul server leads and lictor's servers follow. They take over once they have a quorum of
-the votes, and only the leader is left of Consul's servers. Pure functions; `server.endpoints.takeover` acts.
+the votes, and only the leader is left of Consul's servers. Pure functions; `server.endpoints.operator.takeover` acts.
 """
 
 import enum

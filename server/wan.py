@@ -18,7 +18,7 @@ from gossip.coordinates import Coordinate
 from gossip.core import EventKind, Member, MemberEvent, Status
 from gossip.driver import Event, Gossip, JoinError
 from gossip.options import PoolOptions
-from gossip.queries import format_host_port
+from gossip.serf.queries import format_host_port
 from gossip.transport import GatewayTransport
 
 log = logging.getLogger("lictor.server")
@@ -117,7 +117,7 @@ class WanPool:
         ]
 
     def route(self, datacenter: str) -> list[str]:
-        """Return the live servers of a datacenter, in the order in which to try them, as `rpc.dialing.Dialer` takes
+        """Return the live servers of a datacenter, in the order in which to try them, as `rpc.dial.Dialer` takes
         them: `ip:port`, behind the server's name if there is a detour to it.
         """
         gateway_transport = self._config.gateway_transport

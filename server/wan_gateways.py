@@ -15,7 +15,7 @@ from eventloop.tasks import Tasks
 from gossip.driver import Gossip
 from gossip.transport import StreamPair
 from mesh.snapshot.endpoints import endpoint_of, exposes_servers
-from model.goerrors import format_address
+from model.go.errors import format_address
 from model.structs.catalog import CheckServiceNode
 from rpc.gateways import GatewayDialer
 from rpc.incoming_connection import GOSSIP_PACKETS, GOSSIP_STREAM

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import functools
 import gc
 import os
 import random
@@ -19,12 +18,8 @@ from tests.support.process import Agent
 
 QUICK = "smoke or not system"
 """The tests of plain `./dev test`."""
-SYSTEM_FOLDERS = tuple(
-    tools.ROOT / "tests" / name
-    for name in ("benchmarks", "clients", "cluster", "deploy", "docs", "mesh/running", "simulation", "ui")
-)
-"""All tests in these have the marker `system`, but for the files with unit tests of their tools and helpers."""
-UNIT_FILES = ("test_evidence.py", "test_static.py")
+SYSTEM_TESTS = tools.ROOT / "tests" / "system"
+"""All tests in this folder have the marker `system`."""
 
 # Agents answer long questions in forked children (`eventloop.child`). Where another test of the same process has used
 # gRPC's own library, that would start threads in those, too, and end them.
@@ -76,9 +71,7 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     """Save `./dev test` the time to import files of which it would run nothing."""
     if config.option.markexpr != QUICK or not collection_path.match("test_*.py"):
         return None
-    text = collection_path.read_text()
-    is_system = _is_system_file(collection_path) or "\npytestmark = pytest.mark.system" in text
-    return (is_system and "mark.smoke" not in text) or None
+    return (collection_path.is_relative_to(SYSTEM_TESTS) and "mark.smoke" not in collection_path.read_text()) or None
 
 
 @pytest.hookimpl(wrapper=True)
@@ -101,7 +94,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     those that say so, then those that share something.
     """
     for item in items:
-        if _is_system_file(item.path):
+        if item.path.is_relative_to(SYSTEM_TESTS):
             item.add_marker(pytest.mark.system)
         if isinstance(item, pytest.Function) and not item.get_closest_marker("xdist_group") and _shares(item):
             item.add_marker(pytest.mark.xdist_group(item.nodeid.partition("::")[0]))
@@ -110,11 +103,6 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         for item in items:
             limits[item.path] = max(limits.get(item.path, 0), _limit(item))
         items.sort(key=lambda item: -limits[item.path])
-
-
-@functools.cache
-def _is_system_file(path: Path) -> bool:
-    return path.name not in UNIT_FILES and any(map(path.is_relative_to, SYSTEM_FOLDERS))
 
 
 def _limit(item: pytest.Item) -> float:

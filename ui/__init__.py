@@ -4,5 +4,5 @@ In `app/`, `app.js` has the routes. A page is a function `(main, parts, signal)`
 with `signal`. `api.js` makes requests and follows their results through `hub.js`, which all tabs share; `dom.js`
 creates elements and inserts data only as text; `listing.js` and `record.js` are the list and the editor that most pages
 consist of; `rights.js` disables what the token may not do. TypeScript checks the types in comments
-(`tests/ui/test_types.py`).
+(`tests/system/ui/test_types.py`).
 """

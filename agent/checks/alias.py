@@ -8,7 +8,7 @@ from agent.checks.thresholds import CRITICAL, PASSING, WARNING
 from model.structs.catalog import CheckType, HealthCheck, NodeService, NodeServiceList
 from model.structs.catalog_rpc import IndexedHealthChecks, NodeSpecificRequest
 from rpc.caller import Caller
-from rpc.follower import Follower, Pace
+from rpc.long_poll import Follower, Pace
 
 DEBOUNCE = 0.05
 """Seconds between two evaluations of this agent's checks."""

@@ -6,7 +6,7 @@ from typing import Any
 
 from eventloop.resolver import connection_target
 from http_client.connection import Connection, describe_address
-from model.goerrors import dial_text, parse_endpoint
+from model.go.errors import dial_text, parse_endpoint
 from rpc.contexts import tls_name
 
 

@@ -16,8 +16,8 @@ from agent.checks.thresholds import CRITICAL
 from http_client.client import Response, send
 from http_client.request import Request, Tls
 from http_client.response import ExchangeError
-from model.durations import SECOND
-from model.goerrors import system_text
+from model.go.durations import SECOND
+from model.go.errors import system_text
 from model.structs.catalog import CheckType
 from rpc.contexts import skip_verification, trusting_context, use_certificate
 

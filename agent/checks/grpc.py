@@ -22,9 +22,9 @@ from agent.checks.http import USER_AGENT
 from agent.checks.http2 import run_exchange
 from agent.checks.probe import DEFAULT_TIMEOUT, ProbeContext, Result
 from agent.checks.thresholds import CRITICAL, PASSING
-from model.durations import SECOND
-from model.goerrors import split_address
-from model.protobuf import ProtobufError, decode_fields, string_field
+from model.codec.protobuf import ProtobufError, decode_fields, string_field
+from model.go.durations import SECOND
+from model.go.errors import split_address
 from model.structs.catalog import CheckType
 from rpc.grpc.frames import GracefulGoAwayFilter
 

@@ -5,7 +5,7 @@ import asyncio
 from agent.checks.probe import ProbeContext, Result, probe_timeout
 from agent.checks.thresholds import CRITICAL, PASSING, WARNING
 from eventloop.programs import run_program
-from model.goerrors import system_text
+from model.go.errors import system_text
 from model.structs.catalog import CheckType
 
 

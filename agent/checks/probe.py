@@ -4,7 +4,7 @@ import ssl
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 
-from model.durations import SECOND
+from model.go.durations import SECOND
 from model.structs.catalog import CheckType
 from rpc.contexts import AuthorityError, skip_verification, trusting_context, use_certificate
 

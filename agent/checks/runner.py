@@ -20,7 +20,7 @@ from agent.checks.thresholds import CRITICAL, PASSING, Thresholds
 from agent.checks.udp import probe_udp
 from agent.config.definitions.checks import MIN_INTERVAL, check_kind, is_alias
 from eventloop.fairness import checkpoint
-from model.durations import SECOND
+from model.go.durations import SECOND
 from model.structs.catalog import CheckType
 
 log = logging.getLogger("lictor.agent.checks")

@@ -5,7 +5,7 @@ import asyncio
 from agent.checks.dial import DialError, dial
 from agent.checks.probe import ProbeContext, Result, probe_timeout
 from agent.checks.thresholds import CRITICAL, PASSING
-from model.goerrors import split_address
+from model.go.errors import split_address
 from model.structs.catalog import CheckType
 
 

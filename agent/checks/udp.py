@@ -6,7 +6,7 @@ import socket
 from agent.checks.probe import ProbeContext, Result, probe_timeout
 from agent.checks.thresholds import CRITICAL, PASSING
 from eventloop.resolver import resolve_host
-from model.goerrors import dial_text, io_text, parse_endpoint
+from model.go.errors import dial_text, io_text, parse_endpoint
 from model.structs.catalog import CheckType
 
 PAYLOAD = b"consul health check"

@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 
 from agent.cli.client import ApiClient, ApiError
 from kv.client import LockError
-from model.gojson import from_json
+from model.go.json import from_json
 from model.structs.kv import DirEntry
 
 T = TypeVar("T")

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 
 from agent.cli.errors import ApiError, CommandError
 from agent.cli.flags import TRUE, Flags
-from model.goerrors import go_text
+from model.go.errors import go_text
 
 if TYPE_CHECKING:
     from http_client.blocking import Response
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from http_client.response import Head
 
 REASON_HEADER = "X-Lictor-Reason"
-"""The header in which an agent says why its cluster does not respond; see `agent.cluster.unavailability`."""
+"""The header in which an agent says why its cluster does not respond; see `agent.diagnostics.unavailability`."""
 TIMEOUT = 660.0
 """Seconds without data after which a request fails; longer than the longest blocking query."""
 _SCHEMES = ("http", "https", "unix")

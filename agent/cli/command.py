@@ -21,8 +21,9 @@ class Flag(NamedTuple):
 class Command(NamedTuple):
     """A command.
 
-    `module` and `function` say where its code is (below `agent.cli`), `summary` and `about` what it does, in one line
-    and at length, `arguments` what follows the flags. `http` lists the groups of shared flags that it takes; a command
+    `module` and `function` say where its code is; a module that begins with a dot is beside the command's table.
+    `summary` and `about` say what it does, in one line and at length, and `arguments` what follows the flags.
+    `http` lists the groups of shared flags that it takes; a command
     without any does not ask an agent. `failed` begins the message when the agent cannot be reached or refuses.
     `names` says what completion may offer for each argument, the last of them for all that follow.
     A `raw` command parses its words itself; the arguments of one with a `child` are another command, flags and all;

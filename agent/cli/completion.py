@@ -13,9 +13,9 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from agent.cli.command import Command, Flag
+from agent.cli.commands import COMMANDS, GROUPS, list_subcommands
 from agent.cli.flags import FALSE, TRUE, Flags, default_values
 from agent.cli.run import HELP_FLAGS, find_command
-from agent.cli.tables import COMMANDS, GROUPS, list_subcommands
 
 REQUEST_TIMEOUT = 0.5
 """Seconds for a request to the agent."""

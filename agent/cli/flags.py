@@ -102,7 +102,7 @@ def _set_value(flag: Flag, value: str, values: dict[str, Any]) -> None:
         else:
             values[flag.name] = _PARSERS[flag.kind](value)
     except ValueError as error:
-        from model.durations import add_duration_hint
+        from model.go.durations import add_duration_hint
 
         problem = add_duration_hint(str(error))
         raise UsageError(f'invalid value "{value}" for flag -{flag.name}: {problem}') from None
@@ -135,7 +135,7 @@ def _parse_count(text: str) -> int:
 
 
 def _parse_duration(text: str) -> int:
-    from model.durations import parse_duration
+    from model.go.durations import parse_duration
 
     return parse_duration(text)
 

@@ -50,7 +50,7 @@ def describe_flag(flag: Flag) -> str:
     elif flag.kind == "bool" and flag.default is not None:
         text += f" The default is {'true' if flag.default else 'false'}."
     elif flag.kind == "duration" and flag.default is not None:
-        from model.durations import format_duration
+        from model.go.durations import format_duration
 
         text += f" The default is {format_duration(flag.default)}."
     elif flag.default not in ("", None):

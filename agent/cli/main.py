@@ -5,7 +5,7 @@ import signal
 import sys
 
 from eventloop import early_signals
-from model.goerrors import go_text
+from model.go.errors import go_text
 
 
 def main() -> int:

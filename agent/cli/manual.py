@@ -9,10 +9,10 @@ import sys
 from pathlib import Path
 
 from agent.cli.command import CLIENT, HTTP_FLAGS, Flag
+from agent.cli.commands import COMMANDS, GROUPS, list_subcommands
+from agent.cli.commands.agent.start import AGENT
 from agent.cli.help import describe_flag, format_flag
 from agent.cli.reference import ENVIRONMENT, EXIT_CODES
-from agent.cli.server import AGENT
-from agent.cli.tables import COMMANDS, GROUPS, list_subcommands
 from agent.config.version import CONSUL_VERSION, VERSION
 
 _ABOUT = f"""

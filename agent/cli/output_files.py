@@ -7,7 +7,7 @@ import stat
 from collections.abc import Mapping
 from pathlib import Path
 
-from model.durable import sync_directory, write_atomically
+from model.durable_files import sync_directory, write_atomically
 
 
 def write_files(files: Mapping[Path, bytes | None], mode: int | None = None, make_directories: bool = False) -> None:

@@ -1,9 +1,9 @@
 """Generates docs/cli.md from the table of commands: `python -m agent.cli.reference > docs/cli.md`. See `manual`."""
 
 from agent.cli.command import CLIENT, HTTP_FLAGS, Command, Flag
+from agent.cli.commands import COMMANDS, GROUPS
+from agent.cli.commands.agent.start import AGENT
 from agent.cli.help import describe_flag, format_flag
-from agent.cli.server import AGENT
-from agent.cli.tables import COMMANDS, GROUPS
 
 EXIT_CODES = {
     "0": "success",

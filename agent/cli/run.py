@@ -8,10 +8,10 @@ from collections.abc import Callable
 
 from agent.cli import help as texts
 from agent.cli.command import Command
+from agent.cli.commands import COMMANDS, GROUPS, list_subcommands
 from agent.cli.flags import HELP, Flags, UsageError, parse
-from agent.cli.tables import COMMANDS, GROUPS, list_subcommands
 from agent.cli.terminal import escape_output
-from model.goerrors import go_text
+from model.go.errors import go_text
 
 VERSION_FLAGS = ("-v", "-version", "--version")
 HELP_FLAGS = tuple(dashes + name for name in HELP for dashes in ("-", "--"))
@@ -85,7 +85,7 @@ def _run_command(name: str, command: Command, words: list[str]) -> int:
             print(f"{usage}\n\n{texts.format_command_help(name, command)}", file=sys.stderr, end="")
             return 1
     try:
-        module = importlib.import_module(f"agent.cli.{command.module}")
+        module = importlib.import_module(command.module)
         function: Callable[[Flags], int] = getattr(module, command.function)
         return function(parsed)
     except (BrokenPipeError, KeyboardInterrupt):

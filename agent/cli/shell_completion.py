@@ -10,7 +10,7 @@ import sys
 from pathlib import Path
 
 from agent.cli.flags import fail
-from model.goerrors import go_text
+from model.go.errors import go_text
 
 SCRIPTS = {
     "bash": r"""# Completion of lictor for bash: source <(lictor completion bash)

@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from http_client.request import Tls
-from model.goerrors import go_text
+from model.go.errors import go_text
 from rpc.contexts import AuthorityError, skip_verification, trusting_context, use_certificate
 
 _FALSE_VALUES = ("0", "f", "F", "false", "FALSE", "False")

@@ -104,3 +104,16 @@ def is_local_url(url: str) -> bool:
         return proxies.is_local(urlsplit(url).hostname or "")
     except ValueError:
         return False
+
+
+def check_endpoint(store: str, endpoint: str) -> str:
+    """Return an endpoint as a URL without a final slash; https is the default. Raises CloudError."""
+    url = endpoint if "://" in endpoint else f"https://{endpoint}"
+    try:
+        parts = urlsplit(url)
+        is_valid = parts.scheme in ("http", "https") and bool(parts.hostname) and parts.port != 0
+    except ValueError:
+        is_valid = False
+    if not is_valid:
+        raise CloudError(f"the {store} endpoint {url!r} is not a URL of http or https")
+    return url.rstrip("/")

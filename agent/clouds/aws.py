@@ -7,12 +7,11 @@ from typing import Any
 from urllib.parse import urlencode
 from xml.etree import ElementTree
 
-from agent.clouds.api_requests import send_request
+from agent.clouds.api_requests import check_endpoint, send_request
 from agent.clouds.aws_account import FORM, fetch_instance_metadata, find_credentials, find_region, validate_credentials
-from agent.clouds.buckets import check_endpoint
 from agent.clouds.errors import CloudError
-from model.aws_regions import is_region, region_domain
-from model.aws_signature import Credentials, Scope, sign_request
+from model.aws.regions import is_region, region_domain
+from model.aws.signature import Credentials, Scope, sign_request
 
 ADDRESSES = {
     "private_v4": "privateIpAddress",

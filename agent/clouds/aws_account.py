@@ -14,9 +14,9 @@ from urllib.parse import quote, urlencode, urlsplit
 from agent.clouds.api_requests import is_local_url, send_request
 from agent.clouds.errors import CloudError
 from eventloop.open_files import limit_restorer
-from model.aws_regions import is_region
-from model.aws_signature import Credentials, Scope, sign_request
-from model.goerrors import go_text
+from model.aws.regions import is_region
+from model.aws.signature import Credentials, Scope, sign_request
+from model.go.errors import go_text
 
 FORM = "application/x-www-form-urlencoded"
 PRINTABLE = re.compile(r"[!-~]+")

@@ -8,7 +8,7 @@ from urllib.parse import quote, urlencode
 
 from agent.clouds.api_requests import request_json
 from agent.clouds.errors import CloudError
-from model.goerrors import go_text
+from model.go.errors import go_text
 
 _INSTANCE_METADATA_URL = "http://169.254.169.254/metadata/identity/oauth2/token"
 

@@ -7,7 +7,7 @@ from urllib.parse import quote, urlencode
 from agent.clouds.api_requests import request_json
 from agent.clouds.errors import CloudError
 from agent.clouds.google_account import find_project, request_token
-from model.goregexp import RegexpError, compile_regexp
+from model.go.regexp import RegexpError, compile_regexp
 
 API = "https://compute.googleapis.com/compute/v1/"
 """The environment variable CLOUDSDK_API_ENDPOINT_OVERRIDES_COMPUTE overrides it, as for gcloud."""

@@ -9,7 +9,7 @@ from urllib.parse import urlencode
 
 from agent.clouds.api_requests import request_json, send_request
 from agent.clouds.errors import CloudError
-from model.goerrors import go_text
+from model.go.errors import go_text
 
 PLATFORM_SCOPE = "https://www.googleapis.com/auth/cloud-platform"
 _FORM_HEADERS = {"Content-Type": "application/x-www-form-urlencoded"}

@@ -11,7 +11,7 @@ from urllib.parse import quote, urlencode
 
 from agent.clouds.api_requests import request_json
 from agent.clouds.errors import CloudError
-from model.goerrors import go_text
+from model.go.errors import go_text
 from rpc.contexts import skip_verification, trusting_context, use_certificate
 
 PORT_ANNOTATION = "consul.hashicorp.com/auto-join-port"

@@ -1,7 +1,7 @@
 """The agent's cache of replies from the servers.
 
 There are two kinds of entries: a *plain* one is a reply as it was received once, and callers say how old it may be; a
-*followed* one is kept fresh by a blocking read in the background for as long as it is used (`rpc.follower`).
+*followed* one is kept fresh by a blocking read in the background for as long as it is used (`rpc.long_poll`).
 Both serve `?cached`. On a client agent, followed ones also answer DNS: a follower costs the servers a blocking query,
 so only what exists is followed, once it has been read some times within a minute. Names that strangers invent are
 read from the servers each time, and cannot displace what is followed already.
@@ -18,12 +18,12 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, NamedTuple
 
 from agent.config.settings import RateLimit
-from model.codec import Wire
+from model.codec.wire import Wire
 from model.errors import ACL_NOT_FOUND, PERMISSION_DENIED, RpcError
 from model.metrics import METRICS
 from model.structs.base import Query, index_of
 from model.token_bucket import TokenBucket
-from rpc.follower import Done, Follower, Pace
+from rpc.long_poll import Done, Follower, Pace
 from rpc.replies import bare_query, key_of, size_of
 
 log = logging.getLogger("lictor.agent.cache")

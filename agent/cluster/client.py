@@ -17,9 +17,9 @@ from gossip.consul import check_admission, client_tags, find_log_format, parse_s
 from gossip.core import LAN, LOCAL, EventKind, Member, MemberEvent, Status
 from gossip.driver import Event, Gossip, JoinError
 from gossip.options import PoolOptions
-from model.codec import Wire
+from model.codec.wire import Wire
+from model.compat.log_formats import check_receiver
 from model.errors import NO_SERVERS, RATE_LIMITED, RpcError
-from model.log_formats import check_receiver
 from model.metrics import METRICS
 from model.structs.base import Query
 from model.structs.coordinate import CoordinateVector
@@ -27,7 +27,7 @@ from model.structs.operator import SnapshotRequest, SnapshotResponse
 from model.token_bucket import TokenBucket
 from rpc import snapshot_stream
 from rpc.caller import Finish
-from rpc.dialing import Dialer
+from rpc.dial import Dialer
 from rpc.pool import Pool
 from rpc.router import Router, is_retryable, reset_index
 from rpc.security import Security

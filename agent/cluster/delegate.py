@@ -4,7 +4,7 @@ from typing import IO, Any, Protocol
 
 from gossip.core import Member
 from gossip.driver import Gossip
-from model.codec import Wire
+from model.codec.wire import Wire
 from model.structs.coordinate import CoordinateVector
 from model.structs.operator import SnapshotRequest, SnapshotResponse
 from rpc.caller import Caller, Finish

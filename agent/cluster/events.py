@@ -11,7 +11,7 @@ import msgpack
 import msgspec
 
 from gossip.core import UserEvent as Gossiped
-from model.goregexp import RegexpError, compile_regexp
+from model.go.regexp import RegexpError, compile_regexp
 
 PREFIX = "consul:event:"
 KEEP = 256

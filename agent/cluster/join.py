@@ -17,7 +17,7 @@ from gossip.addresses import split_target
 from gossip.consul import parse_server
 from gossip.core import Member, Status
 from gossip.driver import JoinError
-from model.goerrors import format_address
+from model.go.errors import format_address
 from rpc.gateways import ANY_SERVER
 
 GATEWAY_PORT = 8443

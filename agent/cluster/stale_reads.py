@@ -14,9 +14,9 @@ from typing import Any
 
 import msgspec
 
-from model.clock_cache import ClockCache
-from model.durations import SECOND
 from model.errors import NO_SERVERS, RpcError
+from model.go.durations import SECOND
+from model.store.clock_cache import ClockCache
 from model.structs.base import Meta, Query, index_of
 from rpc.pool import DEFAULT_QUERY_TIME
 from rpc.replies import bare_query, key_of, size_of

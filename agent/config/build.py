@@ -5,8 +5,6 @@ import os
 import re
 import socket
 
-from agent.config import sections
-from agent.config.acl import read_acl_config
 from agent.config.addresses import (
     ANY,
     find_advertise_address,
@@ -16,20 +14,22 @@ from agent.config.addresses import (
     parse_optional_address,
     render_template,
 )
-from agent.config.auto_config import merge_certificate_settings, read_auto_config
-from agent.config.ca import read_ca_config, read_ca_provider
 from agent.config.data_path import locate_data_dir
-from agent.config.gossip import read_gossip_config
-from agent.config.limits import read_limits as connection_limits
-from agent.config.limits import read_unix_sockets
-from agent.config.metrics_proxy import read_metrics_proxy
 from agent.config.settings import NO_DATA_DIR, Config, ConfigError, DnsConfig, HttpConfig, Ports, Soa
 from agent.config.settings_reader import SettingsReader
+from agent.config.stanzas import sections
+from agent.config.stanzas.acl import read_acl_config
+from agent.config.stanzas.auto_config import merge_certificate_settings, read_auto_config
+from agent.config.stanzas.ca import read_ca_config, read_ca_provider
+from agent.config.stanzas.gossip import read_gossip_config
+from agent.config.stanzas.limits import read_limits as connection_limits
+from agent.config.stanzas.limits import read_unix_sockets
+from agent.config.stanzas.metrics_proxy import read_metrics_proxy
+from agent.config.stanzas.tls import read_auto_encrypt, read_tls_settings
 from agent.config.template import is_template
-from agent.config.tls import read_auto_encrypt, read_tls_settings
 from agent.config.validation import check_config
-from model.durations import SECOND
 from model.feature_gates import FEATURES
+from model.go.durations import SECOND
 from model.structs.catalog import Locality
 from model.structs.operator import DEFAULT_AUTOPILOT, AutopilotConfig
 from model.suggestion import suggest

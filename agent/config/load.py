@@ -5,10 +5,10 @@ from typing import Any
 from agent.config.build import build_config
 from agent.config.definitions.files import to_api_format
 from agent.config.flags import parse_flags
-from agent.config.gossip import find_gossip_warnings
 from agent.config.settings import Config
 from agent.config.settings_reader import SettingsReader
 from agent.config.sources import MergedSettings, merge_sources, read_sources
+from agent.config.stanzas.gossip import find_gossip_warnings
 from agent.config.validation import check_service, check_start
 from agent.config.warnings import collect_warnings
 

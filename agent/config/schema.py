@@ -11,7 +11,7 @@ from typing import Any
 
 from agent.config.keys import KNOWN, NESTED
 from agent.config.settings import ConfigError
-from model.codec import Wire, fields_of
+from model.codec.wire import Wire, fields_of
 from model.structs.catalog import CheckType, ServiceDefinition
 from model.suggestion import suggest
 

@@ -7,7 +7,7 @@ from typing import Any
 
 from agent.config.schema import to_stanza
 from agent.config.settings import ConfigError
-from model.durations import SECOND, DurationError, add_duration_hint, parse_duration
+from model.go.durations import SECOND, DurationError, add_duration_hint, parse_duration
 
 
 class SettingsReader:

@@ -5,12 +5,12 @@ import stat
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from agent.config.deprecated import find_implied, translate_deprecated
+from agent.config.deprecations import find_implied, translate_deprecated
 from agent.config.schema import SCHEMA, find_unknown_keys, merge_values, normalize_keys
 from agent.config.settings import ConfigError
-from model.config_json import MAX_JSON, HclError, decode_text, parse_json_text
-from model.goerrors import go_text
-from model.hcl import parse_hcl
+from model.go.errors import go_text
+from model.parsers.config_json import MAX_JSON, HclError, decode_text, parse_json_text
+from model.parsers.hcl import parse_hcl
 
 MAX_FILES = 10_000
 """The maximum number of files in a configuration directory."""

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 from agent.config.interfaces import InterfaceAddress
 from agent.config.reserved_networks import RFCS, is_in_networks
-from model.goregexp import RegexpError, compile_regexp
+from model.go.regexp import RegexpError, compile_regexp
 
 MAX_TEMPLATE = 4096
 """The maximum length of a string with templates."""

@@ -16,12 +16,12 @@ from agent.config.definitions.files import StandaloneCheck
 from agent.config.definitions.services import DefinitionError, expand, validate_check
 from agent.config.schema import to_snake_case
 from agent.config.settings import Config, ConfigError
-from mesh.metadata import metadata_problem
-from model.durations import add_duration_hint
+from mesh.services.metadata import metadata_problem
 from model.errors import RpcError
-from model.gojson import JsonError
+from model.go.durations import add_duration_hint
+from model.go.json import JsonError
+from model.go.weak_decode import WeakError
 from model.structs.catalog import ServiceDefinition
-from model.weak_decode import WeakError
 
 _PROTOCOLS = (2, 3)
 _RAFT_PROTOCOL = 3
@@ -118,10 +118,10 @@ def parse_definitions(config: Config, is_registered: Callable[[str], bool]) -> L
 
 
 def _check_entry(prefix: str, raw: dict[str, Any]) -> None:
-    from mesh.entry_rules import (
-        normalize_entry,
-    )  # Imported here as few configurations have entries, and the imports are slow.
-    from model.config_entry_input import parse_entry
+    from mesh.entries.validation import (
+        normalize_entry,  # Imported here as few configurations have entries, and the imports are slow.
+    )
+    from model.parsers.config_entry_input import parse_entry
 
     try:
         normalize_entry(parse_entry(raw))

@@ -5,11 +5,11 @@ import ssl
 from typing import Any
 
 from agent.config.addresses import ANY, parse_optional_address
-from agent.config.deprecated import value_at
+from agent.config.deprecations import value_at
 from agent.config.keys import SUPPORTED
 from agent.config.schema import CIRCONUS
 from agent.config.settings import Config
-from mesh.tls_rules import HYBRID
+from mesh.entries.tls import HYBRID
 from rpc.contexts import can_choose_groups
 
 _ENTERPRISE = "it belongs to Consul Enterprise"

@@ -17,9 +17,9 @@ from agent.config.settings import Config, DnsConfig
 from agent.dns import names, records, recursors, wire
 from agent.dns.records import Rotation, valid_ttl
 from agent.dns.wire import AAAA, ANY, CNAME, SRV, TXT, A, Labels, Question, Record, Reply, labels_of, text_of
-from model.durations import SECOND, DurationError, parse_duration
 from model.errors import NO_PATH_TO_DATACENTER, PERMISSION_DENIED, QUERY_NOT_FOUND, RpcError
-from model.ip import is_same_ip
+from model.go.durations import SECOND, DurationError, parse_duration
+from model.go.ip import is_same_ip
 from model.structs.base import Query
 from model.structs.catalog import CheckServiceNode
 from model.structs.catalog_rpc import DCSpecificRequest, NodeSpecificRequest, QuerySource, ServiceSpecificRequest

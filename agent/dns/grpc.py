@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 from agent.config.settings import Config
 from agent.dns.answer import Resolver
-from model.protobuf import bytes_field
+from model.codec.protobuf import bytes_field
 from rpc.caller import Caller
 from rpc.grpc.server import Method
 from rpc.grpc.status import CallError, Code

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from agent.cluster.cache import Cache
 from agent.config.settings import Config
 from agent.dns.answer import Resolver
-from model.clock_cache import ClockCache
+from model.store.clock_cache import ClockCache
 from rpc.caller import Caller
 from rpc.replies import ReplyCache
 

@@ -9,8 +9,8 @@ from typing import NamedTuple
 import msgspec
 
 from agent.dns.wire import AAAA, ANY, CNAME, SOA, SRV, TXT, A, Labels, Record, fits, labels_of
-from mesh.service_ports import find_port_number
-from model.ip import parse_ip
+from mesh.services.ports import find_port_number
+from model.go.ip import parse_ip
 from model.structs.catalog import CheckServiceNode, Node
 
 MAX_TTL = (1 << 31) - 1

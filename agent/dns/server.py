@@ -13,7 +13,7 @@ from agent.dns.packet_cache import PacketCache
 from agent.dns.recursors import MAX_FORWARDED
 from agent.dns.udp import ANCILLARY_SIZE, Ancillary, report_destinations, send_response
 from agent.dns.wire import SERVFAIL, echo_error
-from eventloop.metering import account_for
+from eventloop.cpu_time import account_for
 from eventloop.resolver import resolve_host
 from model.load import LOAD, Usage
 from model.metrics import METRICS

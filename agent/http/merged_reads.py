@@ -12,12 +12,12 @@ from typing import Any
 
 import msgspec
 
-from agent.http.described import Param
+from agent.http.descriptions import Param
 from agent.http.routing import ApiRequest, ApiResponse, HttpError
 from eventloop.offload import run_or_offload
 from model.budget import charge
-from model.durations import SECOND
 from model.errors import RpcError
+from model.go.durations import SECOND
 from model.structs.base import Query
 from model.structs.catalog_rpc import DatacentersRequest
 

@@ -1,6 +1,6 @@
 """/v1/openapi.json: the HTTP API described by its own route table, as OpenAPI 3.1.
 
-The description of a route is beside its handler (`agent.http.described`); schemas come from the structs that bodies
+The description of a route is beside its handler (`agent.http.descriptions`); schemas come from the structs that bodies
 are decoded into. Paths in OpenAPI cannot say that a parameter may contain slashes; those that may are marked
 `x-holds-slashes`.
 """
@@ -12,10 +12,11 @@ from functools import cache
 from typing import Any
 
 from agent.config.version import VERSION
-from agent.http.described import NoBody, Operation, Param, Raw
+from agent.http.api import TAGS
+from agent.http.descriptions import NoBody, Operation, Param, Raw
 from agent.http.routing import JSON, ROUTES, ApiRequest, ApiResponse, Handler, Route, route
 from agent.http.schemas import DURATION_TEXT, Schema, Schemas
-from model.gojson import encode_json
+from model.go.json import encode_json
 
 OPENAPI = "3.1.0"
 METHODS_WITHOUT_BODY = ("GET",)
@@ -88,15 +89,13 @@ def _path(entry: Route, operation: Operation) -> str:
 
 
 def _tag(handler: Handler) -> str:
-    return handler.__module__.rpartition(".")[2]
+    return TAGS[handler.__module__]
 
 
 def _tags() -> dict[str, str]:
-    """Return each module that has handlers, with the first line of its docstring."""
+    """Return each tag, with the first line of its module's docstring."""
     modules = {inspect.getmodule(handler) for entry in ROUTES.routes() for handler in entry.handlers.values()}
-    return {
-        module.__name__.rpartition(".")[2]: (module.__doc__ or "").partition("\n")[0] for module in modules if module
-    }
+    return {TAGS[module.__name__]: (module.__doc__ or "").partition("\n")[0] for module in modules if module}
 
 
 def _operation(method: str, path: str, handler: Handler, operation: Operation, schemas: Schemas) -> dict[str, Any]:

@@ -1,15 +1,15 @@
 """Handlers of reads in two halves: the query to the cluster, and the response that is made of its reply.
 
 Both halves are plain functions. So code that has the reply already, or gets it within one iteration of the event loop,
-needs no task: see `agent.http.response_cache`. A response may depend only on the request that was passed in, the
-agent's configuration and the reply.
+needs no task: see `agent.http.transport.response_cache`. A response may depend only on the request that was passed in,
+the agent's configuration and the reply.
 """
 
 import functools
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from agent.http.described import Operation
+from agent.http.descriptions import Operation
 from agent.http.merged_reads import answer_merged, spans_datacenters
 from agent.http.routing import ApiRequest, ApiResponse, Handler, route
 from model.structs.base import Query

@@ -13,13 +13,12 @@ import msgspec
 from agent.cluster.cache import CacheControl
 from agent.cluster.wan_addresses import translate_addresses
 from agent.http.context import AgentContext
-from agent.http.described import Operation
+from agent.http.descriptions import Operation
 from eventloop.offload import BUDGET, run_or_offload
 from model.acl.authorizer import Authorizer
 from model.acl.rules import NAMED_RESOURCES
 from model.acl.topics import ANONYMOUS_SECRET
-from model.codec import Wire
-from model.durations import SECOND, DurationError, parse_duration
+from model.codec.wire import Wire
 from model.errors import (
     PERMISSION_DENIED,
     QUERY_NOT_FOUND,
@@ -29,7 +28,8 @@ from model.errors import (
     TOO_MANY_WRITES,
     RpcError,
 )
-from model.gojson import JsonError, Style, decode_json, encode_json
+from model.go.durations import SECOND, DurationError, parse_duration
+from model.go.json import JsonError, Style, decode_json, encode_json
 from model.structs.base import Meta, Query
 from rpc.caller import Finish
 

@@ -1,7 +1,7 @@
-"""JSON Schemas of the API's requests and responses, made from the tables of the codec in `model.gojson`.
+"""JSON Schemas of the API's requests and responses, made from the tables of the codec in `model.go.json`.
 
 The structs' names in JSON, hidden fields, numbers that may be strings and lists that may be null all come from
-`model.codec.fields_of`, so a schema matches the codec. msgspec describes the structs that are not `Wire`.
+`model.codec.wire.fields_of`, so a schema matches the codec. msgspec describes the structs that are not `Wire`.
 """
 
 import inspect
@@ -11,8 +11,8 @@ from typing import Any, Union
 
 import msgspec
 
-from model.codec import DURATION, READABLE_DURATION, UNSIGNED, Field, Wire, fields_of, unwrap
-from model.gotime import GoTime
+from model.codec.wire import DURATION, READABLE_DURATION, UNSIGNED, Field, Wire, fields_of, unwrap
+from model.go.time import GoTime
 from model.structs.config_rpc import CONFIG_ENTRY_KINDS, ConfigEntry
 
 Schema = dict[str, Any]
@@ -39,7 +39,7 @@ class Schemas:
         self._owners: dict[str, Any] = {}
 
     def of(self, kind: Any) -> Schema:
-        """Return the schema of a type, or of an example as in `agent.http.described`. Raises TypeError."""
+        """Return the schema of a type, or of an example as in `agent.http.descriptions`. Raises TypeError."""
         if kind == ConfigEntry:
             return self._config_entry()
         if isinstance(kind, dict):

@@ -16,54 +16,13 @@ from collections.abc import Awaitable, Collection, Container
 from typing import IO
 from urllib.parse import unquote_to_bytes
 
-from agent.cluster.unavailability import REASON_HEADER, is_unavailability
 from agent.config.settings import Limits
-from agent.http import (
-    acl,
-    acl_methods,
-    acl_templates,
-    agent_checks,
-    agent_health,
-    agent_self,
-    agent_services,
-    agent_token,
-    catalog,
-    checkup,
-    config_documents,
-    config_entries,
-    connect,
-    discovery_chain,
-    events,
-    explaining,
-    following,
-    intentions,
-    internal,
-    keyring,
-    kv,
-    kv_history,
-    load,
-    metrics,
-    metrics_proxy,
-    monitor,
-    openapi,
-    operator,
-    peering,
-    query,
-    session,
-    snapshot,
-    tap,
-    text_check,
-)
-from agent.http.audit import Auditor
-from agent.http.browsers import other_sites
-from agent.http.clients import Bodies, ConnectionLimiter, accepts_gzip
+from agent.diagnostics.unavailability import REASON_HEADER, is_unavailability
+from agent.http.api import load_routes
 from agent.http.context import AgentContext
-from agent.http.early_ports import Ports
-from agent.http.fallback import Fallback, too_large
-from agent.http.fast_path import Connections, Incoming, Outgoing, Respond
-from agent.http.listening import Listening
-from agent.http.measured import MeasuredRoutes
-from agent.http.response_cache import Prepared, ResponseCache
+from agent.http.middleware.audit import Auditor
+from agent.http.middleware.browsers import other_sites
+from agent.http.middleware.route_metrics import MeasuredRoutes
 from agent.http.routing import (
     JSON,
     ROUTES,
@@ -76,12 +35,18 @@ from agent.http.routing import (
     rpc_error,
     run_handler,
 )
+from agent.http.transport.client_limits import Bodies, ConnectionLimiter, accepts_gzip
+from agent.http.transport.early_ports import Ports
+from agent.http.transport.fallback import Fallback, too_large
+from agent.http.transport.fast_path import Connections, Incoming, Outgoing, Respond
+from agent.http.transport.listeners import Listening
+from agent.http.transport.response_cache import Prepared, ResponseCache
 from agent.telemetry.audit_log import AuditLog
+from eventloop.cpu_time import account_for
 from eventloop.fairness import checkpoint
-from eventloop.metering import account_for
 from eventloop.offload import Unanswered
 from eventloop.watchdog import WORK
-from model.durable import StorageError
+from model.durable_files import StorageError
 from model.errors import RpcError
 from model.load import LOCAL, Usage
 from model.metrics import Metrics
@@ -90,12 +55,8 @@ from ui.static import serve_file
 
 log = logging.getLogger("lictor.agent.http")
 
-MODULES = (
-    *(acl, acl_methods, acl_templates, agent_checks, agent_health, agent_self, agent_services, agent_token, catalog),
-    *(checkup, config_documents, config_entries),
-    *(connect, discovery_chain, events, explaining, following, intentions, internal, keyring, kv, kv_history, load),
-    *(metrics, metrics_proxy, monitor, openapi, operator, peering, query, session, snapshot, tap, text_check),
-)
+load_routes()
+
 NOT_FOUND_API = "Invalid URL path: not a recognized HTTP API endpoint\n"
 _NOT_FOUND_API_BODY = NOT_FOUND_API.encode()
 NOT_FOUND = "Invalid URL path: if attempting to use the HTTP API, ensure the path starts with '/v1/'\n"

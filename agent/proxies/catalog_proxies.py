@@ -12,12 +12,12 @@ from typing import NamedTuple
 
 import msgspec
 
-from mesh.localities import locality_of
+from mesh.services.localities import locality_of
 from mesh.snapshot.compose import PROXY_KINDS
 from model.structs.catalog import CheckServiceNode, Node, NodeService
 from model.structs.catalog_rpc import IndexedNodeServiceList, NodeSpecificRequest
 from rpc.caller import Caller
-from rpc.follower import Follower
+from rpc.long_poll import Follower
 
 NODE_TTL = 600.0
 """Seconds for which a node is followed after its last Envoy is gone; longer than the TTL of snapshots."""

@@ -34,7 +34,7 @@ from mesh.explain.facts import (
 from mesh.snapshot.compose import PROXY_KINDS
 from mesh.snapshot.inbound import LOCAL_CLUSTER
 from mesh.snapshot.parts import Endpoint, Snapshot, UdpTunnel
-from model.codec import WireError, pack, unpack
+from model.codec.wire import WireError, pack, unpack
 from model.structs.catalog_rpc import ProxyReportsRequest, ProxyReportsResponse
 
 log = logging.getLogger("lictor.agent.proxy")

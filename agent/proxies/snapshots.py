@@ -16,7 +16,7 @@ import msgspec
 from agent.security.leaf_certificates import LeafCertificates
 from eventloop.fairness import checkpoint, defer
 from eventloop.offload import BudgetExceeded, run_within_budget
-from mesh.localities import UNKNOWN_LOCALITY
+from mesh.services.localities import UNKNOWN_LOCALITY
 from mesh.snapshot.compose import GATEWAY_KINDS, PROXY_KINDS, Composition, compose
 from mesh.snapshot.dependencies import Dependency, Identity
 from mesh.snapshot.draft import Registration, Unavailable
@@ -35,7 +35,7 @@ from model.methods import METHODS
 from model.structs.base import Query
 from model.structs.catalog import ExposePath, Locality, NodeService
 from rpc.caller import Caller
-from rpc.follower import Follower, Pace
+from rpc.long_poll import Follower, Pace
 
 log = logging.getLogger("lictor.agent.proxy")
 

@@ -16,7 +16,7 @@ import msgspec
 
 from eventloop.offload import BudgetExceeded, run_within_budget
 from mesh.envoy.admin_guard import MAY_BE_ADMIN
-from mesh.envoy.bootstrap import DEFAULT_ADMIN, Address
+from mesh.envoy.bootstrap.config import DEFAULT_ADMIN, Address
 from mesh.envoy.resource import Resources
 from mesh.envoy.versions import NETWORK_NAMESPACES, describe_requirement, parse_release
 from mesh.pod_proxies import Network
@@ -25,7 +25,7 @@ from mesh.snapshot.parts import Snapshot
 from mesh.taps import TapFilter
 
 if TYPE_CHECKING:
-    from mesh.envoy.hosted import ProxyResources
+    from mesh.envoy.shared_envoy import ProxyResources
 
 log = logging.getLogger("lictor.agent.envoy")
 
@@ -73,7 +73,7 @@ class Translator:
         self._envoy_version = envoy_version
         # Both need protobuf, which an agent without Envoys never loads.
         self._translate: ModuleType = importlib.import_module("mesh.envoy.translate")
-        self._hosted: ModuleType | None = importlib.import_module("mesh.envoy.hosted") if is_shared else None
+        self._hosted: ModuleType | None = importlib.import_module("mesh.envoy.shared_envoy") if is_shared else None
         self._translations: dict[str, Translation] = {}
         self._threads: dict[str, asyncio.Future[Translation]] = {}
         self._prepared: Translation | None = None

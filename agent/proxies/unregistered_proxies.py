@@ -9,7 +9,7 @@ import msgspec
 
 from agent.proxies.catalog_proxies import CatalogProxies
 from agent.proxies.snapshots import SNAPSHOT_TTL, ProxyRegistry
-from model.codec import Wire
+from model.codec.wire import Wire
 from model.structs.catalog import ConnectProxyConfig, NodeService, Upstream
 from rpc.caller import Caller
 

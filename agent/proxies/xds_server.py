@@ -23,7 +23,7 @@ from agent.proxies.snapshots import ProxyRegistry, ProxySnapshots
 from agent.proxies.taps import Taps
 from agent.proxies.translator import Translator
 from eventloop.fairness import checkpoint, defer
-from mesh.envoy.bootstrap import ADMIN_ADDRESS, PROXY_SEPARATOR, WHOLE_HOST, name_prefix, parse_admin_address
+from mesh.envoy.bootstrap.config import ADMIN_ADDRESS, PROXY_SEPARATOR, WHOLE_HOST, name_prefix, parse_admin_address
 from mesh.envoy.delta import DeltaStream, Request
 from mesh.envoy.resource import Resources
 from mesh.envoy.versions import MIN_RELEASE, describe_requirement, parse_release
@@ -34,7 +34,7 @@ from rpc.grpc.server import Call
 from rpc.grpc.status import CallError, Code
 
 if TYPE_CHECKING:
-    from mesh.envoy.hosted import HostResources
+    from mesh.envoy.shared_envoy import HostResources
 
 log = logging.getLogger("lictor.agent.envoy")
 
@@ -371,7 +371,7 @@ class DeltaXdsStream:
             translated = self._translator.translate(proxy_id, single, self._envoys.taps.filters_of(single.service))
             return translated.resources if translated is not None else None
         if self._hosted is None:
-            self._hosted = importlib.import_module("mesh.envoy.hosted").HostResources()
+            self._hosted = importlib.import_module("mesh.envoy.shared_envoy").HostResources()
         networks, end = source.networks, time.thread_time() + TIME_SLICE
         for proxy_id, snapshot in snapshots.items():
             taps = self._envoys.taps.filters_of(snapshot.service)

@@ -17,7 +17,7 @@ import msgspec
 
 from agent.cluster.join import discover_addresses
 from agent.config.settings import Config, ConfigError
-from agent.config.tls import to_current_version_name
+from agent.config.stanzas.tls import to_current_version_name
 from agent.security.auto_encrypt import (
     INITIAL_TRUST_DOMAIN,
     InitialCertificate,
@@ -25,9 +25,9 @@ from agent.security.auto_encrypt import (
     certificate_request,
     server_address,
 )
-from model.codec import WireError, pack, unpack
-from model.durable import write_atomically
-from model.goerrors import go_text
+from model.codec.wire import WireError, pack, unpack
+from model.durable_files import write_atomically
+from model.go.errors import go_text
 from model.structs.auto_config import (
     AutoConfigRequest,
     AutoConfigResponse,
@@ -35,7 +35,7 @@ from model.structs.auto_config import (
     AutoConfigTls,
 )
 from model.structs.connect import IndexedCARoots, IssuedCert
-from rpc.dialing import Dialer
+from rpc.dial import Dialer
 
 log = logging.getLogger("lictor.agent.auto_config")
 

@@ -23,17 +23,17 @@ from agent.security.tls_contexts import (
     https_context,
     rpc_rules,
 )
-from mesh import certificates
-from mesh.spiffe import AgentIdentity
-from model.codec import Wire
-from model.durations import SECOND
+from mesh.identity import certificates
+from mesh.identity.spiffe import AgentIdentity
+from model.codec.wire import Wire
 from model.errors import RpcError
+from model.go.durations import SECOND
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.connect import CASignRequest, IndexedCARoots, IssuedCert, SignedResponse
 from rpc.caller import Caller
-from rpc.dialing import Dialer
-from rpc.follower import Follower
+from rpc.dial import Dialer
 from rpc.insecure import call_insecure
+from rpc.long_poll import Follower
 from rpc.security import Security
 
 log = logging.getLogger("lictor.agent.auto_encrypt")

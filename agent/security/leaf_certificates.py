@@ -9,16 +9,16 @@ from collections.abc import Callable, Iterable
 import msgspec
 
 from agent.security.server_clock import POLL_INTERVAL, ServerClock
-from mesh import certificates
-from mesh.spiffe import ServiceIdentity
-from model.codec import Wire
-from model.durations import SECOND
+from mesh.identity import certificates
+from mesh.identity.spiffe import ServiceIdentity
+from model.codec.wire import Wire
 from model.errors import SIGN_RATE_LIMITED, RpcError
+from model.go.durations import SECOND
 from model.metrics import METRICS, Metrics
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.connect import CASignRequest, IndexedCARoots, IssuedCert, LeafRequest, LeafResponse
 from rpc.caller import Caller
-from rpc.follower import Done, Follower
+from rpc.long_poll import Done, Follower
 
 log = logging.getLogger("lictor.agent.leaf")
 

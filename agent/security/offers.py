@@ -4,9 +4,9 @@ import base64
 from collections.abc import Callable
 
 from agent.config.settings import Config
-from agent.config.tls import VERSIONS
+from agent.config.stanzas.tls import VERSIONS
 from agent.security.tls_contexts import configured_roots
-from model.durations import SECOND, format_duration
+from model.go.durations import SECOND, format_duration
 from model.structs.acl import ACLAuthMethod
 from model.structs.auto_config import (
     AutoConfigAcl,
@@ -16,7 +16,7 @@ from model.structs.auto_config import (
     AutoConfigTls,
 )
 from server.acl.login.jwt_settings import JWT
-from server.endpoints.context import AutoConfigOffer, AutoEncryptOffer
+from server.query.context import AutoConfigOffer, AutoEncryptOffer
 
 AUTH_METHOD_NAME = "auto_config authorization"
 """The name of the JWT settings in logs; no auth method can have this name."""

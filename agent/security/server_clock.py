@@ -8,7 +8,7 @@ import logging
 import time
 from collections.abc import Callable
 
-from agent.cluster.checkup import describe_offset
+from agent.diagnostics.checkup import describe_offset
 from model.structs.connect import IssuedCert
 
 log = logging.getLogger("lictor.agent")

@@ -10,7 +10,7 @@ import msgspec
 from agent.config.settings import Config, ConfigError, TlsInterface
 from connect_proxy.identity import load_from_memory
 from model.ciphers import OPENSSL_NAMES
-from model.goerrors import go_text
+from model.go.errors import go_text
 from rpc.contexts import (
     AuthorityError,
     add_authorities,

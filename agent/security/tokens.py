@@ -10,9 +10,9 @@ from typing import Any
 import msgspec
 
 from agent.config.settings import AclConfig
-from model.codec import Wire
-from model.durable import StorageError, write_atomically
-from model.goerrors import system_text
+from model.codec.wire import Wire
+from model.durable_files import StorageError, write_atomically
+from model.go.errors import system_text
 from rpc.caller import Caller
 
 log = logging.getLogger("lictor.agent")

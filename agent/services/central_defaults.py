@@ -3,11 +3,11 @@
 import asyncio
 
 from agent.services.local_state import LocalState
-from mesh.central import PROXY_KINDS, defaults_name, upstreams_of, with_defaults
+from mesh.services.central_defaults import PROXY_KINDS, defaults_name, upstreams_of, with_defaults
 from model.structs.catalog import NodeService, ServiceID
 from model.structs.config_rpc import ServiceConfigRequest, ServiceConfigResponse
 from rpc.caller import Caller
-from rpc.follower import Follower, Pace
+from rpc.long_poll import Follower, Pace
 
 HOLD_REASON = "its central defaults"
 MAX_HOLD = 3.0

@@ -11,8 +11,8 @@ from functools import cached_property, partial
 from agent.services.file_updates import FileUpdate, apply_updates, is_applied
 from agent.services.registration_store import RegistrationStore
 from eventloop.threads import run_detached
-from model.durable import StorageError
-from model.goerrors import system_text
+from model.durable_files import StorageError
+from model.go.errors import system_text
 from model.structs.catalog import CheckType, HealthCheck, NodeService
 
 log = logging.getLogger("lictor.agent")

@@ -9,7 +9,7 @@ cannot tell it from other JSON numbers, a float.
 from collections.abc import Mapping
 from typing import Any
 
-from model.structure_hash import (
+from model.go.structure_hash import (
     hash_any,
     hash_bool,
     hash_int,

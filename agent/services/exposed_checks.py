@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from agent.services.local_state import LocalState
-from model.goerrors import format_address, split_address
+from model.go.errors import format_address, split_address
 from model.structs.catalog import CheckType, ExposePath
 
 log = logging.getLogger("lictor.agent")

@@ -7,8 +7,8 @@ import os
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
-from model.durable import sync_directory, write_atomically
-from model.goerrors import go_text
+from model.durable_files import sync_directory, write_atomically
+from model.go.errors import go_text
 
 log = logging.getLogger("lictor.agent")
 

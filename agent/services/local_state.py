@@ -14,14 +14,14 @@ from typing import Any
 
 import msgspec
 
-from agent.cluster.unavailability import is_unavailability
 from agent.config.settings import AclConfig
+from agent.diagnostics.unavailability import is_unavailability
 from agent.security.tokens import AgentTokens
 from agent.services.catalog_diff import PendingChanges, adopt_catalog_tags, compute_catalog_diff, stagger
 from eventloop.offload import run_or_offload
 from eventloop.supervisor import supervise
-from mesh.stopping_agents import stopping_check
-from model.codec import WireError
+from mesh.services.stopped_agents import stopping_check
+from model.codec.wire import WireError
 from model.errors import NO_LEADER, RpcError
 from model.structs.catalog import CheckType, HealthCheck, Node, NodeService
 from model.structs.catalog_rpc import (

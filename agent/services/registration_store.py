@@ -19,8 +19,8 @@ from typing import Any, Literal, NamedTuple, get_args
 import msgspec
 
 from agent.services.file_updates import TEMPORARY_SUFFIX, FileUpdate, replace_without_flush
-from model.goerrors import go_text
-from model.gojson import JsonError, decode_json, encode_json
+from model.go.errors import go_text
+from model.go.json import JsonError, decode_json, encode_json
 from model.structs.catalog import CheckType, HealthCheck, NodeService
 
 log = logging.getLogger("lictor.agent")

@@ -27,12 +27,12 @@ from agent.services.changes import Change, ChangeQueue, Plan
 from agent.services.exposed_checks import ExposedChecks
 from agent.services.local_state import LocalState
 from agent.services.registration_store import RegistrationStore
-from mesh.central import PROXY_KINDS
-from mesh.idle_sidecars import add_advice
+from mesh.services.central_defaults import PROXY_KINDS
+from mesh.services.idle_sidecars import add_advice
 from model.dead_services import NodeState, removal_timeout
-from model.durable import StorageError
-from model.durations import SECOND
+from model.durable_files import StorageError
 from model.errors import RpcError
+from model.go.durations import SECOND
 from model.structs.catalog import CheckType, HealthCheck, NodeService
 from model.structs.catalog_rpc import DCSpecificRequest
 from rpc.caller import Caller

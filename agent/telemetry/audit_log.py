@@ -19,9 +19,9 @@ from collections import deque
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
-from agent.cluster.checkup import AuditSinkState
+from agent.diagnostics.checkup import AuditSinkState
 from agent.telemetry.log_files import RotatingFile
-from model.goerrors import system_text
+from model.go.errors import system_text
 
 if TYPE_CHECKING:
     from agent.config.settings import AuditSink

@@ -24,7 +24,7 @@ from agent.telemetry.process_gauges import update_process_gauges
 from eventloop.resolver import connection_target, resolve_host
 from eventloop.tasks import Tasks
 from eventloop.threads import run_detached
-from model.gojson import encode_json
+from model.go.json import encode_json
 from model.metrics import INTERVAL, METRICS, Interval, Metrics
 from rpc.streams import send
 

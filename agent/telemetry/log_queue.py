@@ -8,7 +8,7 @@ import threading
 import time
 from typing import Protocol
 
-from model.goerrors import system_text
+from model.go.errors import system_text
 
 log = logging.getLogger("lictor.agent")
 

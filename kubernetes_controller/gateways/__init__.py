@@ -11,5 +11,5 @@ service_ports  the ports of Services, for routes between services (pure)
 statuses       the conditions in the documents' statuses (pure)
 backends       registrations of the Services behind routes, and of gateways' own Pods
 serving        the Deployment and the Services of a Gateway (pure)
-gateways       puts these together, for `kubernetes_controller.config_entry_sync`, which translates all documents
+gateways       puts these together, for `kubernetes_controller.documents.sync`, which translates all documents
 """

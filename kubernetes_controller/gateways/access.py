@@ -1,9 +1,9 @@
 """Lets gateways log in: their account may be any gateway, and read the services behind them."""
 
-from kubernetes_controller.access_control import grant_role
 from kubernetes_controller.cluster import ClusterApi
+from kubernetes_controller.gateways.deployments import ACCOUNT
 from kubernetes_controller.gateways.objects import SERVICE_PREFIX
-from kubernetes_controller.gateways.serving import ACCOUNT
+from kubernetes_controller.pods.access_control import grant_role
 
 _RULES = f"""
 service_prefix "{SERVICE_PREFIX}" {{ policy = "write" }}

@@ -9,10 +9,15 @@ import contextlib
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
+from kubernetes_controller.client.objects import Endpoint, EndpointSlice, Pod, Service, ServicePort
 from kubernetes_controller.gateways.objects import Key, gateway_service_name
-from kubernetes_controller.mesh_services import MeshServices
-from kubernetes_controller.objects import Endpoint, EndpointSlice, Pod, Service, ServicePort
-from kubernetes_controller.registrations import Registrations, external_registration, node_registrations, pod_address
+from kubernetes_controller.services.mesh_services import MeshServices
+from kubernetes_controller.services.registrations import (
+    Registrations,
+    external_registration,
+    node_registrations,
+    pod_address,
+)
 from mesh.documents.kubernetes import APP_PROTOCOLS
 from mesh.documents.names import NOT_FOUND, Part, Place, Unresolved
 

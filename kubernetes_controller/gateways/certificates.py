@@ -4,12 +4,12 @@ import asyncio
 from collections.abc import Callable
 from typing import Any
 
-from kubernetes_controller.api import KubernetesApi
+from kubernetes_controller.client.api import KubernetesApi
+from kubernetes_controller.client.informer import Informer
 from kubernetes_controller.gateways.objects import ConfigMap, Key, Secret
-from kubernetes_controller.informer import Informer
-from mesh.api_gateway_rules import normalize_certificate
-from mesh.direct_response_rules import authorities_problem
-from mesh.documents.gateway_listeners import CA_KEY, read_certificate
+from mesh.documents.gateway_api.listeners import CA_KEY, read_certificate
+from mesh.entries.api_gateways import normalize_certificate
+from mesh.entries.direct_responses import authorities_problem
 from model.errors import RpcError
 
 

@@ -11,9 +11,11 @@ from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 
-from kubernetes_controller.api import KubernetesApi, KubernetesError
-from kubernetes_controller.gateways import serving, statuses, translating
-from kubernetes_controller.gateways.attaching import (
+from kubernetes_controller.client.api import KubernetesApi, KubernetesError
+from kubernetes_controller.client.informer import Informer
+from kubernetes_controller.client.objects import Resource, Service
+from kubernetes_controller.gateways import deployments, statuses, translation
+from kubernetes_controller.gateways.attachment import (
     GATEWAY,
     LISTENER_SET,
     AttachedGateway,
@@ -39,13 +41,11 @@ from kubernetes_controller.gateways.objects import (
 )
 from kubernetes_controller.gateways.policies import BackendPolicy, attach_policies, gateways_by_backend
 from kubernetes_controller.gateways.references import ReferenceGrants
-from kubernetes_controller.informer import Informer
-from kubernetes_controller.injection import Injection
-from kubernetes_controller.mesh_services import MeshServices
-from kubernetes_controller.objects import Resource, Service
-from kubernetes_controller.workloads import RunningGateway
-from mesh.documents import istio
+from kubernetes_controller.pods.injection import Injection
+from kubernetes_controller.pods.workloads import RunningGateway
+from kubernetes_controller.services.mesh_services import MeshServices
 from mesh.documents.document import Problem, Reference
+from mesh.documents.istio import services as istio
 from mesh.documents.names import GATEWAY_CLASS_LABEL, GATEWAY_LABEL, INGRESS_LABELS, ISTIO_ROOT, Part, Place
 
 log = logging.getLogger("lictor.kubernetes")
@@ -221,19 +221,19 @@ class GatewayController:
         secrets = {key: source for item in binding.istio.values() for key, source in item.certificates.items()}
         authorities = set[Key]()
         for gateway in binding.gateways.values():
-            yield translating.gateway_document(gateway)
-            yield from translating.certificate_grants(gateway)
+            yield translation.gateway_document(gateway)
+            yield from translation.certificate_grants(gateway)
             own = [gateway.client_certificate] if gateway.client_certificate is not None else []
             secrets |= {key: key for key in (*own, *(key for item in gateway.listeners for key in item.certificates))}
             authorities.update(key for item in gateway.listeners for key in item.authorities)
         for policy in (item for item in binding.policies if item.gateways):
-            yield translating.policy_document(policy)
+            yield translation.policy_document(policy)
             authorities.update(policy.authorities)
         yield from (self.certificates.secret_document(key, source) for key, source in secrets.items())
         yield from map(self.certificates.config_map_document, sorted(authorities))
         for resource, attachments in binding.routes:
             if any(attachment.listeners for attachment in attachments):
-                yield translating.route_document(resource, attachments)
+                yield translation.route_document(resource, attachments)
 
     # Applying
 
@@ -264,7 +264,7 @@ class GatewayController:
             by_document.setdefault(problem.document, []).append(problem)
         for key, gateway in binding.gateways.items():
             service_key = self._home, gateway_object_name(*key)
-            addresses = serving.addresses(self._services.get(service_key))
+            addresses = deployments.addresses(self._services.get(service_key))
             ready = service_key in self.backends.ready_gateways
             reference = Reference(GROUP, "Gateway", *key)
             reasons = [
@@ -295,19 +295,20 @@ class GatewayController:
             key, annotations = service.metadata.key, service.metadata.annotations
             if key[0] == self._home and GATEWAY_ANNOTATION in annotations and key[1] not in live_objects:
                 log.info("removing a gateway: %s", annotations[GATEWAY_ANNOTATION])
-                for path in serving.object_paths(service):
+                for path in deployments.object_paths(service):
                     await self._api.delete(path)
-            elif serving.ALIAS in annotations and annotations[serving.ALIAS] not in live_objects:
+            elif deployments.ALIAS in annotations and annotations[deployments.ALIAS] not in live_objects:
                 await self._api.delete(f"/api/v1/namespaces/{key[0]}/services/{key[1]}")
 
     async def _apply_alias(self, gateway: AttachedGateway) -> None:
         """Apply the Service in a Gateway's own namespace, unless one of somebody else has its name."""
-        alias = serving.compose_alias(gateway, self._home)
+        alias = deployments.compose_alias(gateway, self._home)
         metadata = alias["metadata"]
         present = self._services.get((metadata["namespace"], metadata["name"]))
         wanted, found = metadata["annotations"], present.metadata.annotations if present is not None else {}
         if present is not None and (
-            found.get(serving.ALIAS) != wanted[serving.ALIAS] or found.get(serving.APPLIED) == wanted[serving.APPLIED]
+            found.get(deployments.ALIAS) != wanted[deployments.ALIAS]
+            or found.get(deployments.APPLIED) == wanted[deployments.APPLIED]
         ):
             return
         try:
@@ -319,17 +320,19 @@ class GatewayController:
 
     async def _deploy(self, name: str, gateway: AttachedGateway) -> str:
         """Apply the Deployment and the Service of a Gateway; returns the error if the API server rejects them."""
-        documents = serving.compose_objects(gateway, self._injection, self._home)
+        documents = deployments.compose_objects(gateway, self._injection, self._home)
         present = self._services.get((self._home, name))
-        digest = documents[-1]["metadata"]["annotations"][serving.APPLIED]
-        if present is not None and present.metadata.annotations.get(serving.APPLIED) == digest:
+        digest = documents[-1]["metadata"]["annotations"][deployments.APPLIED]
+        if present is not None and present.metadata.annotations.get(deployments.APPLIED) == digest:
             return ""
         deployment, service = documents
         service_path = f"/api/v1/namespaces/{self._home}/services/{name}"
         try:
             if present is None:  # By its Service a Gateway is found when it has to go: nothing may be there without it.
                 annotations = {
-                    key: value for key, value in service["metadata"]["annotations"].items() if key != serving.APPLIED
+                    key: value
+                    for key, value in service["metadata"]["annotations"].items()
+                    if key != deployments.APPLIED
                 }
                 await self._api.apply(
                     service_path, {**service, "metadata": {**service["metadata"], "annotations": annotations}}

@@ -8,11 +8,11 @@ from typing import NamedTuple
 
 import msgspec
 
-from kubernetes_controller.gateways.attaching import RESERVED_PORTS, AttachedGateway, AttachedListener
+from kubernetes_controller.client.objects import Resource
+from kubernetes_controller.gateways.attachment import RESERVED_PORTS, AttachedGateway, AttachedListener
 from kubernetes_controller.gateways.objects import GatewaySpec, Key, Listener
 from kubernetes_controller.gateways.references import Condition, ProblemOf
-from kubernetes_controller.objects import Resource
-from mesh.documents import istio
+from mesh.documents.istio import services
 from mesh.documents.names import INGRESS_LABELS, ISTIO_ROOT
 
 _ACCEPTED = Condition("Accepted", True, "Accepted")
@@ -46,7 +46,7 @@ class IstioGateway(NamedTuple):
 
 def is_istio_gateway(resource: Resource) -> bool:
     """Return whether a document is a Gateway of Istio."""
-    return resource.kind == "Gateway" and resource.api_version.startswith(f"{istio.GROUP}/")
+    return resource.kind == "Gateway" and resource.api_version.startswith(f"{services.GROUP}/")
 
 
 def running_key(key: Key) -> Key:

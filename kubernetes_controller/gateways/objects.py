@@ -8,8 +8,8 @@ from collections.abc import Callable, Mapping
 
 import msgspec
 
-from kubernetes_controller.objects import Metadata
-from mesh.documents.gateway_listeners import CA_KEY
+from kubernetes_controller.client.objects import Metadata
+from mesh.documents.gateway_api.listeners import CA_KEY
 
 GROUP = "gateway.networking.k8s.io"
 CONTROLLER = "lictor.io/gateways"

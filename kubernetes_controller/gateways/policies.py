@@ -3,7 +3,8 @@
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
 
-from kubernetes_controller.gateways.attaching import ParentAttachment
+from kubernetes_controller.client.objects import Resource, Service
+from kubernetes_controller.gateways.attachment import ParentAttachment
 from kubernetes_controller.gateways.objects import BackendPolicySpec, Key, PolicyTarget
 from kubernetes_controller.gateways.references import (
     NO_AUTHORITY,
@@ -12,7 +13,6 @@ from kubernetes_controller.gateways.references import (
     ReferenceGrants,
     resolve_authorities,
 )
-from kubernetes_controller.objects import Resource, Service
 
 
 class BackendPolicy(NamedTuple):

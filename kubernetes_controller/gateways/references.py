@@ -3,8 +3,8 @@
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
+from kubernetes_controller.client.objects import Resource
 from kubernetes_controller.gateways.objects import GROUP, AuthorityReference, Key, SecretReference
-from kubernetes_controller.objects import Resource
 from mesh.documents.names import INVALID_KIND, NOT_PERMITTED
 
 ProblemOf = Callable[[Key], str]

@@ -3,9 +3,9 @@
 from collections.abc import Callable, Iterable, Set
 from typing import Any
 
+from kubernetes_controller.client.objects import Resource, Service
 from kubernetes_controller.gateways.objects import GROUP, Key
 from kubernetes_controller.gateways.policies import backend_references
-from kubernetes_controller.objects import Resource, Service
 from mesh.documents.kubernetes import APP_PROTOCOLS
 from mesh.documents.names import NOT_FOUND, Port, Unresolved
 

@@ -6,7 +6,8 @@ Conditions keep the time of their last transition, and those of other controller
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
-from kubernetes_controller.gateways.attaching import (
+from kubernetes_controller.client.objects import Resource
+from kubernetes_controller.gateways.attachment import (
     LISTENER_SET,
     AttachedGateway,
     AttachedListener,
@@ -16,7 +17,6 @@ from kubernetes_controller.gateways.attaching import (
 from kubernetes_controller.gateways.objects import CONTROLLER, GROUP, GatewayClassSpec
 from kubernetes_controller.gateways.policies import BackendPolicy
 from kubernetes_controller.gateways.references import Condition
-from kubernetes_controller.objects import Resource
 from mesh.documents.document import Problem
 
 MAX_MESSAGE = 1000

@@ -3,16 +3,16 @@
 from collections.abc import Iterator
 from typing import Any
 
-from kubernetes_controller.annotations import INJECT
 from kubernetes_controller.controller import NAME
-from kubernetes_controller.definitions import api_groups
+from kubernetes_controller.documents.definitions import api_groups
 from kubernetes_controller.manifests import gateways, parts
 from kubernetes_controller.manifests.resources import PLURALS
 from kubernetes_controller.manifests.values import SECRET, TemplateValues
 from kubernetes_controller.manifests.yaml_text import Conditional, document, documents_if
-from kubernetes_controller.service_importer import ROLE as IMPORTER_ROLE
-from mesh.documents import security
+from kubernetes_controller.pods.annotations import INJECT
+from kubernetes_controller.services.importer import ROLE as IMPORTER_ROLE
 from mesh.documents.consul import GROUP
+from mesh.documents.istio import security
 
 PEERING_ROLE = "lictor-peering"
 REVIEWER = "lictor-token-review"

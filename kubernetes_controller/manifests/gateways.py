@@ -4,8 +4,8 @@ from collections.abc import Iterator
 from typing import Any
 
 from kubernetes_controller.controller import NAME
+from kubernetes_controller.gateways.deployments import ACCOUNT
 from kubernetes_controller.gateways.objects import BACKEND_POLICY, GROUP, ROUTES, plural
-from kubernetes_controller.gateways.serving import ACCOUNT
 from kubernetes_controller.manifests import parts
 from kubernetes_controller.manifests.values import TemplateValues
 from kubernetes_controller.manifests.yaml_text import Conditional, documents_if

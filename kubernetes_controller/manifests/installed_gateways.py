@@ -4,7 +4,6 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from kubernetes_controller import installed_gateways as installed
-from kubernetes_controller.injection import READY_PORT, Injection, proxy_container, volumes
 from kubernetes_controller.manifests import parts
 from kubernetes_controller.manifests.values import Gateway, MeshGateway, ServicePort, TemplateValues
 from kubernetes_controller.manifests.yaml_text import (
@@ -16,6 +15,7 @@ from kubernetes_controller.manifests.yaml_text import (
     documents_if,
     items_for,
 )
+from kubernetes_controller.pods.injection import READY_PORT, Injection, proxy_container, volumes
 
 _FILES = "/consul/userconfig"
 """Where a terminating gateway has the files of its volumes, as with consul-k8s."""

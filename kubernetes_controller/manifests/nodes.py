@@ -2,10 +2,10 @@
 
 from collections.abc import Iterator
 
-from kubernetes_controller.injection import READY_PORT
 from kubernetes_controller.manifests import parts
 from kubernetes_controller.manifests.values import DATA_PORT, XDS_PORT, TemplateValues
 from kubernetes_controller.manifests.yaml_text import Commented, Conditional, document
+from kubernetes_controller.pods.injection import READY_PORT
 
 NAME = "lictor-node"
 _METRICS = 20200

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import Any
 
-from kubernetes_controller.definitions import PEERING_KINDS
+from kubernetes_controller.documents.definitions import PEERING_KINDS
 from kubernetes_controller.manifests import parts
 from kubernetes_controller.manifests.schemas import spec_schema
 from kubernetes_controller.manifests.yaml_text import document

@@ -9,10 +9,10 @@ import re
 import typing
 from typing import Any
 
-from kubernetes_controller.definitions import ACCEPTOR, PEERING_KINDS
+from kubernetes_controller.documents.definitions import ACCEPTOR, PEERING_KINDS
 from mesh.documents.consul import RESOURCES
-from model.codec import DURATION, READABLE_DURATION, Field, Wire, fields_of
-from model.gotime import GoTime
+from model.codec.wire import DURATION, READABLE_DURATION, Field, Wire, fields_of
+from model.go.time import GoTime
 from model.structs.api_gateway import APIGatewayPolicy
 from model.structs.config_rpc import CONFIG_ENTRY_KINDS
 

@@ -14,7 +14,7 @@ import msgspec
 
 from eventloop.threads import run_detached
 from mesh.pod_proxies import Network, PodProxy
-from model.durable import write_atomically
+from model.durable_files import write_atomically
 
 log = logging.getLogger("lictor.kubernetes")
 

@@ -22,7 +22,7 @@ from http_client.response import ExchangeError
 from kubernetes_controller.nodes.netns_listeners import NetnsListeners
 from kubernetes_controller.nodes.pod_registry import JoinRequest, PodRegistry
 from kubernetes_controller.nodes.relay import XdsRelay
-from mesh.envoy.bootstrap import PROXY_SEPARATOR, name_prefix
+from mesh.envoy.bootstrap.config import PROXY_SEPARATOR, name_prefix
 
 log = logging.getLogger("lictor.kubernetes")
 

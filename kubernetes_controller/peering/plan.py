@@ -12,10 +12,10 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from kubernetes_controller.annotations import PREFIX
-from kubernetes_controller.definitions import ACCEPTOR
-from kubernetes_controller.documents import MIGRATE, may_take_over
-from kubernetes_controller.objects import Metadata, Resource
+from kubernetes_controller.client.objects import Metadata, Resource
+from kubernetes_controller.documents.definitions import ACCEPTOR
+from kubernetes_controller.documents.watches import MIGRATE, may_take_over
+from kubernetes_controller.pods.annotations import PREFIX
 from model.structs.peering import ACTIVE, DELETING, ESTABLISHING, PENDING, TERMINATED
 
 VERSION = f"{PREFIX}peering-version"

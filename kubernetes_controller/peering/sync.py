@@ -12,15 +12,15 @@ from urllib.parse import quote
 
 import msgspec
 
-from kubernetes_controller.api import KubernetesApi, KubernetesError
+from kubernetes_controller.client.api import KubernetesApi, KubernetesError
+from kubernetes_controller.client.informer import Informer, Key
+from kubernetes_controller.client.objects import Resource, timestamp
+from kubernetes_controller.client.work_queue import WorkQueue
 from kubernetes_controller.cluster import ClusterApi, ClusterError
-from kubernetes_controller.definitions import PEERING_KINDS
-from kubernetes_controller.documents import Documents, document_path, synced_status
-from kubernetes_controller.informer import Informer, Key
-from kubernetes_controller.objects import Resource, timestamp
+from kubernetes_controller.documents.definitions import PEERING_KINDS
+from kubernetes_controller.documents.watches import Documents, document_path, synced_status
 from kubernetes_controller.peering import plan
 from kubernetes_controller.peering.plan import Peering, Refused, Request, Secret, Step
-from kubernetes_controller.work_queue import WorkQueue
 from mesh.documents.consul import GROUP
 
 log = logging.getLogger("lictor.kubernetes")

@@ -12,7 +12,7 @@ import msgspec
 from mesh.documents.access import Baseline, keep_denials
 from mesh.documents.document import UNSAFE
 from mesh.documents.draft import ConflictingFields, merge_parts
-from mesh.documents.generated import GeneratedEntries, age_key, generate_entries
+from mesh.documents.generated_entries import GeneratedEntries, age_key, generate_entries
 from mesh.documents.manual_changes import find_conflicts, remove_documented
 from mesh.documents.state import (
     FILES,
@@ -34,7 +34,7 @@ from mesh.documents.state import (
     find_removed_documents,
 )
 from mesh.documents.translation import Entry
-from mesh.entry_plan import (
+from mesh.entries.plan import (
     Change,
     Key,
     PlanError,

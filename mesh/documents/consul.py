@@ -8,14 +8,14 @@ from mesh.documents.access import WILDCARD, AccessRule
 from mesh.documents.document import Document, DocumentRefused, Reference
 from mesh.documents.draft import Draft
 from mesh.documents.names import Names
-from mesh.entry_plan import SINGLETON_NAMES
-from mesh.entry_rules import normalize_entry
+from mesh.entries.plan import SINGLETON_NAMES
+from mesh.entries.validation import normalize_entry
 from mesh.proxy_code import code_of_entry, mark_entry
-from model.config_entry_input import parse_entry
 from model.errors import RpcError
+from model.go.weak_decode import WeakError
+from model.parsers.config_entry_input import parse_entry
 from model.structs.config_entries import ServiceConfigEntry
 from model.structs.config_rpc import CONFIG_ENTRY_KINDS
-from model.weak_decode import WeakError
 
 GROUP = "consul.hashicorp.com"
 NATIVE_GROUP = "entry"

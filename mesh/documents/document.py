@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
 from mesh.documents.names import Names
-from model.durations import DurationError, parse_duration
+from model.go.durations import DurationError, parse_duration
 
 MAX_PROBLEMS = 50
 """Maximum number of problems that are reported for one document."""

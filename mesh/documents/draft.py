@@ -14,8 +14,8 @@ from mesh.documents.definitions import Definitions
 from mesh.documents.document import Document, DocumentRefused, Fields
 from mesh.documents.routing import Backend, Route, Scope, compose_entries, compose_router, fixed_response, sort_key
 from mesh.documents.tokens import Issuer, Token
-from mesh.entry_plan import Key, key_of
-from model.codec import Wire
+from mesh.entries.plan import Key, key_of
+from model.codec.wire import Wire
 from model.structs.catalog import EnvoyExtension
 from model.structs.config_entries import PortConfig, ProxyConfigEntry, ServiceConfigEntry
 from model.structs.routing import (

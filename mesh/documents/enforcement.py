@@ -11,7 +11,6 @@ from typing import Any
 import msgspec
 
 from mesh.chains import L7_PROTOCOLS
-from mesh.default_rules import PERMISSIVE
 from mesh.documents.access import (
     ALLOW_NOTHING,
     DENY_ALL,
@@ -26,7 +25,8 @@ from mesh.documents.access import (
 from mesh.documents.document import DENIES_MORE, Document, DocumentRefused
 from mesh.documents.draft import Draft, Part, ServiceRule, SharedState, TlsMode, compose_defaults
 from mesh.documents.tokens import Token
-from mesh.entry_plan import key_of
+from mesh.entries.defaults import PERMISSIVE
+from mesh.entries.plan import key_of
 from mesh.extensions import rules as extensions
 from mesh.intentions import PLAIN_CALLERS
 from model.structs.catalog import EnvoyExtension

@@ -6,7 +6,7 @@ from typing import Any
 import msgspec
 
 from mesh.intentions import decide, intentions_of
-from model.codec import Wire
+from model.codec.wire import Wire
 from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.intentions import SourceIntention
 

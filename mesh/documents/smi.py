@@ -13,7 +13,7 @@ from mesh.documents.document import DENIES_MORE, Document, DocumentRefused, Fiel
 from mesh.documents.draft import Draft
 from mesh.documents.names import Callers
 from mesh.documents.routing import Backend, Route, compose_entries
-from mesh.permission_rules import check_permissions
+from mesh.entries.permissions import check_permissions
 from model.errors import RpcError
 from model.structs.intentions import IntentionHTTPHeaderPermission, IntentionHTTPPermission
 from model.structs.routing import ServiceRouteHTTPMatch, ServiceRouteHTTPMatchHeader

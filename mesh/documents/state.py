@@ -16,7 +16,7 @@ from mesh.documents.document import Reference
 from mesh.documents.draft import PARTIAL_KINDS
 from mesh.documents.manual_changes import extract_manual_part, find_revoked
 from mesh.documents.recorded_names import RecordedResults
-from mesh.entry_plan import Change, Key, strip_server_fields
+from mesh.entries.plan import Change, Key, strip_server_fields
 from model.structs.intentions import SourceIntention
 
 FILES = ""

@@ -10,8 +10,9 @@ from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 
-from mesh.documents import consul, security
+from mesh.documents import consul
 from mesh.documents.document import Reference
+from mesh.documents.istio import security
 from mesh.documents.state import (
     FILES,
     INTENTIONS,
@@ -23,8 +24,8 @@ from mesh.documents.state import (
     Takeover,
 )
 from mesh.documents.translation import is_supported, read_reference, translate
-from mesh.entry_plan import Key
-from model.codec import MAX_DEPTH, WireError, is_nested_deeper, pack, unpack
+from mesh.entries.plan import Key
+from model.codec.wire import MAX_DEPTH, WireError, is_nested_deeper, pack, unpack
 from model.structs.config_rpc import ConfigEntryRequest
 
 T = TypeVar("T")

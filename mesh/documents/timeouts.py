@@ -13,7 +13,7 @@ from mesh.documents.consul import GROUP, NATIVE_GROUP
 from mesh.documents.document import Document
 from mesh.documents.draft import Draft, SharedState
 from mesh.snapshot.settings import Settings
-from model.durations import SECOND, format_duration
+from model.go.durations import SECOND, format_duration
 from model.structs.api_gateway import HTTPRouteConfigEntry, HTTPRouteRule, TimeoutFilter
 from model.structs.config_entries import ServiceConfigEntry
 from model.structs.routing import ServiceRoute, ServiceRouteDestination, ServiceRouterConfigEntry

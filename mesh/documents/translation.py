@@ -3,15 +3,17 @@
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
-from mesh.documents import consul, gateway_api, istio, kubernetes, security, smi
+from mesh.documents import consul, kubernetes, smi
 from mesh.documents.access import Baseline
 from mesh.documents.document import UNSAFE, Document, DocumentRefused, Problem, Reference
 from mesh.documents.draft import PARTIAL_KINDS, Draft, Part, SharedState, overlay_part
 from mesh.documents.enforcement import Enforcement
+from mesh.documents.gateway_api import kinds
+from mesh.documents.istio import security, services
 from mesh.documents.names import Names
 from mesh.documents.timeouts import Timeouts
-from mesh.entry_plan import Key, key_of, write_sort_key
-from mesh.entry_rules import normalize_entry
+from mesh.entries.plan import Key, key_of, write_sort_key
+from mesh.entries.validation import normalize_entry
 from model.errors import RpcError
 
 Translator = Callable[[Document, Draft], None]
@@ -19,10 +21,10 @@ TRANSLATORS: dict[tuple[str, str], Translator] = {
     # In this order, since later kinds need definitions of earlier ones.
     **kubernetes.KINDS,
     **consul.KINDS,
-    **istio.KINDS,
+    **services.KINDS,
     **security.KINDS,
     **smi.KINDS,
-    **gateway_api.KINDS,
+    **kinds.KINDS,
 }
 """The translator of each kind, by the group of its apiVersion and its name."""
 _ORDER = {kind: number for number, kind in enumerate(TRANSLATORS)}

@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from mesh.envoy.bootstrap import Address
+from mesh.envoy.bootstrap.config import Address
 from mesh.snapshot.parts import Cluster, Endpoint, Snapshot
 
 MAY_BE_ADMIN = "it may be the admin interface of an Envoy with the keys of others"

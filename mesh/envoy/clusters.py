@@ -11,8 +11,8 @@ from envoy.extensions.load_balancing_policies.maglev.v3 import maglev_pb2
 from envoy.extensions.load_balancing_policies.ring_hash.v3 import ring_hash_pb2
 from envoy.extensions.upstreams.http.v3 import http_protocol_options_pb2
 
+from mesh.envoy.http.routes import hash_policy
 from mesh.envoy.messages import Message, ads_source, duration, named_config, pack
-from mesh.envoy.routes import hash_policy
 from mesh.envoy.tls import client_socket
 from mesh.snapshot.parts import Balancing, Cluster, Endpoint, OutlierDetection
 

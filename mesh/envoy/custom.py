@@ -13,9 +13,9 @@ from envoy.extensions.filters.network.http_connection_manager.v3 import http_con
 from envoy.extensions.filters.network.rbac.v3 import rbac_pb2 as network_rbac_pb2
 from google.protobuf import any_pb2, json_format
 
-from mesh.envoy.jwt import jwt_filter
+from mesh.envoy.http.jwt import jwt_filter
+from mesh.envoy.http.normalization import set_normalization
 from mesh.envoy.messages import Message, named_config, pack
-from mesh.envoy.normalization import set_normalization
 from mesh.envoy.rbac import allowed_identities, rbac_rules
 from mesh.envoy.tls import client_socket, server_socket
 from mesh.snapshot.parts import Cluster, Listener, TcpProxy

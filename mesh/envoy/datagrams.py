@@ -9,7 +9,7 @@ from envoy.extensions.filters.network.http_connection_manager.v3 import http_con
 from envoy.extensions.filters.udp.udp_proxy.session.http_capsule.v3 import http_capsule_pb2
 from envoy.extensions.filters.udp.udp_proxy.v3 import route_pb2, udp_proxy_pb2
 
-from mesh.envoy.filters import ROUTER
+from mesh.envoy.extensions.filters import ROUTER
 from mesh.envoy.logs import access_logs
 from mesh.envoy.messages import Message, duration, named_config
 from mesh.snapshot.parts import Telemetry, Tunneling, UdpListener, UdpTunnel

@@ -20,7 +20,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple
 
 from mesh.envoy.resource import CLUSTER, ENDPOINTS, FILTER, LISTENER, ORDER, ROUTES, Resource, Resources
-from model.protobuf import bytes_field
+from model.codec.protobuf import bytes_field
 
 _WILDCARD_KINDS = frozenset((CLUSTER, LISTENER))
 """Kinds of which a proxy gets all resources; those of the others it requests by name."""

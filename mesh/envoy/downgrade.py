@@ -12,9 +12,9 @@ from typing import NamedTuple
 
 from google.protobuf import any_pb2
 
-from mesh.envoy.filters import ends_tunnels
+from mesh.envoy.extensions.filters import ends_tunnels
+from mesh.envoy.http.route_filters import CORS
 from mesh.envoy.messages import Message, pack, unpack
-from mesh.envoy.route_filters import CORS
 from mesh.envoy.versions import Release, describe_requirement
 
 

@@ -6,9 +6,9 @@ another library than BoringSSL, or with that for FIPS, may lack it in any versio
 
 import msgspec
 
+from mesh.entries.tls import HYBRID
 from mesh.envoy.versions import parse_release
 from mesh.snapshot.parts import Cluster, FilterChain, Listener, TlsVersions
-from mesh.tls_rules import HYBRID
 
 _KNOWS_HYBRID = (1, 36)
 _PREFERS_HYBRID = (1, 40)

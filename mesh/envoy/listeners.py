@@ -19,16 +19,16 @@ from envoy.extensions.filters.network.tcp_proxy.v3 import tcp_proxy_pb2
 from mesh.envoy.clusters import address_message
 from mesh.envoy.custom import parse_message
 from mesh.envoy.datagrams import tunnel_manager
-from mesh.envoy.filters import change_http_managers
-from mesh.envoy.jwt import jwt_filter
+from mesh.envoy.extensions.filters import change_http_managers
+from mesh.envoy.http.delivery_header import mark_undelivered
+from mesh.envoy.http.jwt import jwt_filter
+from mesh.envoy.http.normalization import set_normalization
+from mesh.envoy.http.route_filters import RBAC, chain_filters, unauthorized_reply
 from mesh.envoy.logs import access_logs
 from mesh.envoy.messages import ADS, Message, ads_source, duration, named_config
-from mesh.envoy.normalization import set_normalization
 from mesh.envoy.rbac import allowed_identities, rbac_rules
-from mesh.envoy.route_filters import RBAC, chain_filters, unauthorized_reply
 from mesh.envoy.tap import tap_log
 from mesh.envoy.tls import server_socket
-from mesh.envoy.undelivered import mark_undelivered
 from mesh.snapshot.parts import PLAIN_TIMEOUT, FilterChain, HttpProxy, Listener, TcpProxy, Telemetry, UdpTunnel
 
 _DIRECTIONS = {"inbound": "INBOUND", "outbound": "OUTBOUND", "": "UNSPECIFIED"}

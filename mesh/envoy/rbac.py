@@ -11,12 +11,12 @@ from typing import Any
 from envoy.config.rbac.v3 import rbac_pb2
 
 from mesh.computed_headers import Claim, parse_header
-from mesh.envoy.jwt import match_claim_patterns, require_any_token
-from mesh.envoy.matching import header_matcher, method_matcher
+from mesh.envoy.http.jwt import match_claim_patterns, require_any_token
+from mesh.envoy.http.matchers import header_matcher, method_matcher
 from mesh.envoy.messages import Message
+from mesh.identity.spiffe import quote_name
 from mesh.intentions import WILDCARD, decide
 from mesh.snapshot.requests import Authorization, HeaderMatch, Permission, RequestMatch, Rule
-from mesh.spiffe import quote_name
 
 _ANY = {"any": True}
 

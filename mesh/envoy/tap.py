@@ -16,9 +16,9 @@ from envoy.extensions.access_loggers.grpc.v3 import als_pb2
 from envoy.service.accesslog.v3 import als_pb2 as service_pb2
 from google.protobuf.message import DecodeError
 
-from mesh.envoy.bootstrap import AGENT_CLUSTER, PROXY_SEPARATOR, name_prefix
+from mesh.envoy.bootstrap.config import AGENT_CLUSTER, PROXY_SEPARATOR, name_prefix
 from mesh.envoy.messages import Message, duration, named_config
-from mesh.spiffe import ServiceIdentity, SpiffeError, parse, quote_name
+from mesh.identity.spiffe import ServiceIdentity, SpiffeError, parse, quote_name
 from mesh.taps import TapFilter, TappedRequest
 
 MARK_PREFIX = "lictor_tap_"

@@ -11,10 +11,10 @@ from typing import Any
 from envoy.config.core.v3 import base_pb2
 from envoy.extensions.transport_sockets.tls.v3 import common_pb2, secret_pb2, tls_pb2, tls_spiffe_validator_config_pb2
 
+from mesh.entries.tls import SUITES
 from mesh.envoy.messages import ADS, Message, extension_config, named_config
 from mesh.envoy.system_roots import read_system_roots
 from mesh.snapshot.parts import ClientTls, Cluster, ServerTls, Snapshot, TlsVersions, TrustBundle
-from mesh.tls_rules import SUITES
 
 LEAF = "leaf"
 ROOTS = "roots"

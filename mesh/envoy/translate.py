@@ -7,27 +7,27 @@ from collections.abc import Callable
 import msgspec
 
 from mesh.envoy.admin_guard import guard_cluster, guard_endpoints
-from mesh.envoy.bootstrap import Address
+from mesh.envoy.bootstrap.config import Address
 from mesh.envoy.clusters import assignment_message, cluster_message
 from mesh.envoy.custom import custom_authorization, custom_cluster, custom_listener
 from mesh.envoy.datagrams import udp_listener_message
 from mesh.envoy.downgrade import downgrade
-from mesh.envoy.extensions import (
+from mesh.envoy.extensions.apply import (
     Assignment,
     apply_extensions,
     endpoint_extensions,
     extension_clusters,
     select_by_version,
 )
-from mesh.envoy.jwt import FILTER as JWT_FILTER
-from mesh.envoy.jwt import jwt_authentication, key_clusters
+from mesh.envoy.http.jwt import FILTER as JWT_FILTER
+from mesh.envoy.http.jwt import jwt_authentication, key_clusters
+from mesh.envoy.http.normalization import refuse_unnormalized
+from mesh.envoy.http.routes import refusing_table_message, route_table_message
 from mesh.envoy.key_exchange import cluster_with_groups, listener_with_groups
 from mesh.envoy.listeners import listener_message
 from mesh.envoy.messages import Message, encode_resource, extension_config
 from mesh.envoy.name_servers import name_server_message
-from mesh.envoy.normalization import refuse_unnormalized
 from mesh.envoy.resource import CLUSTER, ENDPOINTS, FILTER, LISTENER, ORDER, ROUTES, SECRET, Resource, Resources
-from mesh.envoy.routes import refusing_table_message, route_table_message
 from mesh.envoy.tls import SYSTEM_ROOTS, list_secrets, trusts_system_roots
 from mesh.envoy.versions import Release, parse_release
 from mesh.snapshot.parts import (

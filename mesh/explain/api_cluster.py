@@ -11,8 +11,7 @@ import msgspec
 from mesh.explain.explain import explain
 from mesh.explain.facts import Call, CallPath, InstanceQuery, ProxyReport, Unknown
 from mesh.explain.findings import Explanation, Findings
-from model.codec import Wire
-from model.config_entry_input import parse_entry
+from model.codec.wire import Wire
 from model.errors import (
     CONNECT_NOT_ENABLED,
     NO_LEADER,
@@ -23,7 +22,8 @@ from model.errors import (
     TOO_MANY_READS,
 )
 from model.filter import BAD_FILTER
-from model.gojson import JsonError, from_json
+from model.go.json import JsonError, from_json
+from model.parsers.config_entry_input import parse_entry
 from model.structs.catalog import CheckServiceNode
 from model.structs.discovery_chain import CompiledDiscoveryChain
 from model.structs.intentions import Intention

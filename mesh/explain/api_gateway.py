@@ -3,14 +3,14 @@
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from mesh.api_gateway_rules import BOUND, GATEWAY, hosts_of
+from mesh.entries.api_gateways import BOUND, GATEWAY, hosts_of
 from mesh.explain.authorization import check_tokens
 from mesh.explain.facts import Call, CallPath, Cluster, InstanceQuery, Unknown
 from mesh.explain.findings import Findings
 from mesh.explain.requests import ALL_REQUESTS, Request, apply_route, describe_match, matches, normalize_path
 from mesh.explain.routing import Branch, branches_below, is_aborted, report_missing_chain
-from mesh.gateway_hosts import ANY, common_hosts, most_specific_listener
-from mesh.gateway_tokens import accepted_tokens
+from mesh.gateways.hosts import ANY, common_hosts, most_specific_listener
+from mesh.gateways.tokens import accepted_tokens
 from mesh.intentions import jwt_requirements
 from mesh.snapshot.endpoints import endpoints_of
 from mesh.snapshot.gateway_routes import Rank, ranked_matches

@@ -5,21 +5,21 @@ from typing import Any
 
 import msgspec
 
-from mesh.api_gateway_rules import GATEWAY
-from mesh.central import TRANSPARENT, UPSTREAM_ROUTERS, resolve_defaults, upstreams_of, with_defaults
 from mesh.chains import UDP
+from mesh.entries.api_gateways import GATEWAY
 from mesh.explain.extensions import takes_plain_calls
 from mesh.explain.facts import Call, CallPath, Cluster, InstanceQuery, ProxyReport, Unknown
 from mesh.explain.findings import Findings, Level
 from mesh.explain.instances import CRITICAL, NODE_CHECK, Rows, describe_check, is_alias, is_maintenance
 from mesh.explain.proxies import check_proxy, find_report
-from mesh.localities import locality_of
-from mesh.service_rules import GATEWAY_KINDS, service_problems
+from mesh.services.central_defaults import TRANSPARENT, UPSTREAM_ROUTERS, resolve_defaults, upstreams_of, with_defaults
+from mesh.services.localities import locality_of
+from mesh.services.stopped_agents import is_stopping
+from mesh.services.validation import GATEWAY_KINDS, service_problems
 from mesh.snapshot.datagrams import find_outbound_obstacle
 from mesh.snapshot.dependencies import TERMINATING, Endpoints
 from mesh.snapshot.endpoints import direct_addresses, served_ports
 from mesh.snapshot.sidecar import PREPARED_QUERY
-from mesh.stopping_agents import is_stopping
 from model.structs.catalog import CheckServiceNode, ConnectProxyConfig, NodeService, Upstream
 from model.structs.catalog_rpc import IndexedCheckServiceNodes
 from model.structs.config_entries import MeshConfigEntry

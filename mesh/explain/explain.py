@@ -15,7 +15,7 @@ from mesh.explain.proxies import check_proxy, find_report
 from mesh.explain.redelivery import InstanceFindings, Redelivery
 from mesh.explain.routing import Branch, check_protocol, list_branches, report_missing_chain
 from mesh.intentions import PLAIN_CALLERS
-from mesh.localities import UNKNOWN_LOCALITY, distance, locality_of
+from mesh.services.localities import UNKNOWN_LOCALITY, distance, locality_of
 from mesh.snapshot.datagrams import NO_DATAGRAMS, find_inbound_obstacle
 from mesh.snapshot.dependencies import TERMINATING
 from mesh.snapshot.endpoints import endpoints_of

@@ -2,9 +2,8 @@
 
 from typing import Any
 
-from mesh.central import resolve_defaults
 from mesh.chains import L7_PROTOCOLS
-from mesh.default_rules import PERMISSIVE
+from mesh.entries.defaults import PERMISSIVE
 from mesh.explain.authorization import may_have_token
 from mesh.explain.facts import Call, CallPath, Cluster, Unknown
 from mesh.explain.findings import Findings, Level
@@ -14,10 +13,11 @@ from mesh.extensions.base import Arguments
 from mesh.extensions.builtin import Lua, Wasm
 from mesh.extensions.own import Fault
 from mesh.extensions.rules import KINDS, PLAIN_CALLERS, decode_arguments, validated_providers
+from mesh.services.central_defaults import resolve_defaults
 from mesh.snapshot.requests import JwtRequirement
+from model.go.weak_decode import WeakError
 from model.structs.catalog import EnvoyExtension
 from model.structs.config_rpc import ServiceConfigResponse
-from model.weak_decode import WeakError
 
 
 def _defaults(service: str, cluster: Cluster) -> ServiceConfigResponse:

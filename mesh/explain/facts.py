@@ -4,8 +4,8 @@ from collections.abc import Sequence
 from typing import Annotated, Any, Literal, NamedTuple, Protocol
 
 from mesh.explain.requests import Request
-from mesh.localities import UNKNOWN_LOCALITY
-from model.codec import WIRE_OMIT, Wire
+from mesh.services.localities import UNKNOWN_LOCALITY
+from model.codec.wire import WIRE_OMIT, Wire
 from model.structs.catalog import CheckServiceNode, Locality
 from model.structs.discovery_chain import CompiledDiscoveryChain
 from model.structs.intentions import Intention

@@ -4,12 +4,12 @@ from collections.abc import Sequence
 
 from mesh.explain.facts import Cluster, InstanceQuery, Unknown
 from mesh.explain.findings import Findings
-from mesh.idle_sidecars import remove_advice
 from mesh.intentions import WILDCARD
-from mesh.localities import UNKNOWN_LOCALITY, distance, locality_of
+from mesh.services.idle_sidecars import remove_advice
+from mesh.services.localities import UNKNOWN_LOCALITY, distance, locality_of
+from mesh.services.stopped_agents import GRACE_PERIOD, ignore_stopping
 from mesh.snapshot.endpoints import MAINTENANCE, endpoints_of, is_reachable
 from mesh.snapshot.traffic import MESH_GATEWAY
-from mesh.stopping_agents import GRACE_PERIOD, ignore_stopping
 from model.structs.catalog import CheckServiceNode, HealthCheck, Locality, PeeringServiceMeta
 from model.structs.discovery_chain import DiscoveryTarget
 from model.structs.peering import ACTIVE

@@ -10,7 +10,7 @@ import msgspec
 from mesh.computed_headers import Port, parse_header
 from mesh.snapshot.requests import HeaderMatch, Permission, QueryMatch, RequestMatch
 from mesh.snapshot.traffic import header_changes
-from model.goregexp import compile_regexp
+from model.go.regexp import compile_regexp
 from model.structs.jwt import JWTLocation
 from model.structs.routing import ServiceRouteDestination
 

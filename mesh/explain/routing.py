@@ -6,7 +6,7 @@ from mesh.chains import L7_PROTOCOLS, UDP, dialed_routes
 from mesh.explain.facts import Call, CallPath, Unknown
 from mesh.explain.findings import Findings, Level
 from mesh.explain.requests import Request, apply_route, covers, describe_match, matches
-from mesh.localities import BY_LOCALITY
+from mesh.services.localities import BY_LOCALITY
 from mesh.snapshot.redelivery import RETRIES
 from mesh.snapshot.requests import RequestMatch
 from mesh.snapshot.traffic import request_match, retry_policy

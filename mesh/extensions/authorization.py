@@ -6,9 +6,9 @@ Source: error texts as recorded from Consul 1.16, the rest from its documentatio
 from http import HTTPStatus
 
 from mesh.extensions.base import CONNECT_PROXY, DIRECTIONS, Arguments
-from model.codec import ReadableDuration, Wire
+from model.codec.wire import ReadableDuration, Wire
+from model.go.weak_decode import format_errors
 from model.structs.catalog import ServiceName
-from model.weak_decode import format_errors
 
 _LOCAL = ("localhost", "127.0.0.1", "::1")
 _LOCATIONS = ("First", "Last", "BeforeFirstMatch", "BeforeLastMatch", "AfterFirstMatch", "AfterLastMatch")

@@ -2,7 +2,7 @@
 
 from typing import ClassVar
 
-from model.codec import ReadableDuration, Wire
+from model.codec.wire import ReadableDuration, Wire
 
 CONNECT_PROXY = "connect-proxy"
 DIRECTIONS = ("inbound", "outbound")

@@ -6,7 +6,7 @@ Source: error texts as recorded from Consul 1.16, the rest from its documentatio
 from typing import Any
 
 from mesh.extensions.base import CONNECT_PROXY, DIRECTIONS, Arguments, RetryPolicy
-from model.codec import ReadableDuration, Wire
+from model.codec.wire import ReadableDuration, Wire
 from model.structs.catalog import ServiceName
 
 

@@ -3,9 +3,9 @@
 import re
 
 from mesh.extensions.base import Arguments
-from model.codec import ReadableDuration, Wire
-from model.durations import SECOND
-from model.goregexp import RegexpError, compile_regexp
+from model.codec.wire import ReadableDuration, Wire
+from model.go.durations import SECOND
+from model.go.regexp import RegexpError, compile_regexp
 
 _ADDRESS = re.compile(r"([A-Za-z0-9_.-]+|\[[0-9a-fA-F:.]+\]):[0-9]{1,5}")
 

@@ -10,8 +10,8 @@ from mesh.extensions.authorization import ExtAuthz
 from mesh.extensions.base import Arguments
 from mesh.extensions.builtin import Lambda, Lua, PropertyOverride, Wasm
 from model.errors import RpcError
+from model.go.weak_decode import WeakError, decode_ignoring_unknown, format_errors
 from model.structs.catalog import EnvoyExtension
-from model.weak_decode import WeakError, decode_ignoring_unknown, format_errors
 
 JWT, PLAIN_CALLERS, TRACING = "lictor/jwt", "lictor/plain-callers", "lictor/tracing"
 KINDS: dict[str, type[Arguments]] = {

@@ -5,10 +5,10 @@ from typing import Any
 
 import msgspec
 
-from mesh.api_gateway_rules import BOUND, GATEWAY, has_own_certificate, hosts_of
 from mesh.chains import L7_PROTOCOLS, UDP
-from mesh.gateway_hosts import ANY, common_hosts, covers, most_specific_listener
-from mesh.gateway_tokens import accepted_tokens
+from mesh.entries.api_gateways import BOUND, GATEWAY, has_own_certificate, hosts_of
+from mesh.gateways.hosts import ANY, common_hosts, covers, most_specific_listener
+from mesh.gateways.tokens import accepted_tokens
 from mesh.intentions import jwt_requirements
 from mesh.snapshot.authorization import compose_provider
 from mesh.snapshot.dependencies import Endpoints, Entry

@@ -6,12 +6,12 @@ from collections.abc import Iterator, Sequence
 import msgspec
 
 from mesh.computed_headers import Claim, Port, parse_header
+from mesh.entries.jwt_providers import provider_problem
 from mesh.intentions import plain_intention
-from mesh.jwt_rules import provider_problem
 from mesh.snapshot.dependencies import Entry, Intentions, PeerRoots
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.requests import Authorization, JwtProvider, Permission, Rule
-from model.gojson import to_json
+from model.go.json import to_json
 from model.structs.jwt import JWTProviderConfigEntry
 
 

@@ -9,7 +9,8 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any, ClassVar, Generic, TypeVar
 
 from mesh.intentions import rules_of
-from mesh.localities import UNKNOWN_LOCALITY, locality_of
+from mesh.services.localities import UNKNOWN_LOCALITY, locality_of
+from mesh.services.stopped_agents import ignore_stopping
 from mesh.snapshot.endpoints import (
     CLUSTER,
     direct_addresses,
@@ -23,7 +24,6 @@ from mesh.snapshot.endpoints import (
 )
 from mesh.snapshot.parts import Endpoint, Leaf, TrustBundle
 from mesh.snapshot.requests import Part, Rule
-from mesh.stopping_agents import ignore_stopping
 from model.structs.base import Query
 from model.structs.catalog import (
     VIRTUAL_TAG,

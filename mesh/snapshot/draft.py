@@ -11,7 +11,7 @@ from typing import Any, Literal, NamedTuple, TypeVar, cast
 import msgspec
 
 from mesh.chains import L7_PROTOCOLS
-from mesh.localities import UNKNOWN_LOCALITY
+from mesh.services.localities import UNKNOWN_LOCALITY
 from mesh.snapshot.dependencies import Dependency, Entry, Instances
 from mesh.snapshot.endpoints import is_address
 from mesh.snapshot.parts import (

@@ -8,7 +8,7 @@ import functools
 import ipaddress
 from collections.abc import Iterable, Sequence
 
-from mesh.service_ports import find_port_number
+from mesh.services.ports import find_port_number
 from mesh.snapshot.parts import Endpoint
 from model.structs.catalog import CheckServiceNode, NodeService, ServicePort
 

@@ -4,19 +4,19 @@ import json
 from collections.abc import Iterator
 from typing import Any
 
-from mesh.central import ENVOY_EXTENSIONS
 from mesh.extensions.access_logging import AccessLogging
 from mesh.extensions.authorization import ExtAuthz
 from mesh.extensions.base import Arguments
 from mesh.extensions.builtin import Wasm
 from mesh.extensions.own import Jwt, Mirror, PlainCallers
 from mesh.extensions.rules import KINDS, TRACING, decode_arguments, version_matches
+from mesh.services.central_defaults import ENVOY_EXTENSIONS
 from mesh.snapshot.dependencies import Chain
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.parts import Extension
 from mesh.snapshot.traffic import UpstreamOptions, chain_traffic
+from model.go.weak_decode import WeakError, decode_ignoring_unknown
 from model.structs.catalog import EnvoyExtension, Upstream
-from model.weak_decode import WeakError, decode_ignoring_unknown
 
 
 def add_extensions(draft: Draft, trust_domain: str) -> None:

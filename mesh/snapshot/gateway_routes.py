@@ -7,7 +7,7 @@ from typing import TypeVar
 
 import msgspec
 
-from mesh.api_gateway_rules import responds_locally
+from mesh.entries.api_gateways import responds_locally
 from mesh.snapshot.dependencies import Chain, Entry
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.ingress import compose_upstream_options
@@ -35,7 +35,7 @@ from mesh.snapshot.traffic import (
     single_cluster_traffic,
     timeout_seconds,
 )
-from model.durations import SECOND
+from model.go.durations import SECOND
 from model.structs.api_gateway import (
     APIGatewayConfigEntry,
     BoundAPIGatewayConfigEntry,

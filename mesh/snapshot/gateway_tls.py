@@ -6,8 +6,8 @@ from collections.abc import Iterable
 import msgspec
 from cryptography import x509
 
-from mesh.api_gateway_rules import CERTIFICATE, has_own_certificate, hosts_of
-from mesh.gateway_hosts import ANY, covers
+from mesh.entries.api_gateways import CERTIFICATE, has_own_certificate, hosts_of
+from mesh.gateways.hosts import ANY, covers
 from mesh.snapshot.dependencies import Entry
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.parts import AppProtocol, FilterChain, HttpProxy, KeyPair, ServerTls, TcpProxy, TlsVersions

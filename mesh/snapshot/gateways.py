@@ -5,8 +5,9 @@ from typing import NamedTuple
 
 import msgspec
 
-from mesh.central import PORT_PROTOCOLS
 from mesh.exports import EXPORTS, consuming_peers, uses_mesh_gateways
+from mesh.identity.spiffe import destination_sni, peered_sni, peering_server_name, servers_name, service_sni
+from mesh.services.central_defaults import PORT_PROTOCOLS
 from mesh.snapshot.authorization import compose_authorization
 from mesh.snapshot.dependencies import (
     Datacenters,
@@ -42,8 +43,7 @@ from mesh.snapshot.parts import (
 from mesh.snapshot.requests import RequestMatch, Route, RouteTable, VirtualHost, WeightedCluster
 from mesh.snapshot.settings import Settings
 from mesh.snapshot.traffic import MESH_GATEWAY, alpn_protocols, hash_policies, subset_balancing, timeout_seconds
-from mesh.spiffe import destination_sni, peered_sni, peering_server_name, servers_name, service_sni
-from model.durations import SECOND
+from model.go.durations import SECOND
 from model.structs.catalog import VIRTUAL_TAG, GatewayService
 from model.structs.config_entries import DestinationConfig
 from model.structs.routing import ServiceResolverConfigEntry, ServiceResolverSubset

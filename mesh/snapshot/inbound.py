@@ -4,11 +4,11 @@ from collections.abc import Iterator, Mapping
 
 import msgspec
 
-from mesh.central import PORT_PROTOCOLS
 from mesh.chains import UDP
-from mesh.default_rules import PERMISSIVE
+from mesh.entries.defaults import PERMISSIVE
+from mesh.entries.headers import MAX_HEADERS_KB
 from mesh.extensions.rules import PLAIN_CALLERS, validated_providers
-from mesh.header_rules import MAX_HEADERS_KB
+from mesh.services.central_defaults import PORT_PROTOCOLS
 from mesh.snapshot.authorization import compose_authorization, for_plain_callers, for_port
 from mesh.snapshot.datagrams import compose_tunnel_chains
 from mesh.snapshot.draft import Draft

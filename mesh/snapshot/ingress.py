@@ -18,7 +18,7 @@ from mesh.snapshot.parts import (
 from mesh.snapshot.requests import RouteTable, VirtualHost
 from mesh.snapshot.route_filters import with_filters
 from mesh.snapshot.traffic import Traffic, UpstreamOptions, alpn_protocols, chain_traffic, header_changes
-from model.durations import SECOND
+from model.go.durations import SECOND
 from model.structs.catalog import GatewayService
 from model.structs.config_entries import (
     GatewayTLSConfig,

@@ -8,7 +8,7 @@ import msgspec
 
 from mesh.snapshot.parts import HttpProxy
 from mesh.snapshot.requests import NO_CLUSTER, Fault, HeaderMatch, Persistence, Route
-from model.durations import SECOND
+from model.go.durations import SECOND
 from model.structs.routing import HTTPFault, SessionPersistence
 
 

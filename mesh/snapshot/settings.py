@@ -10,7 +10,7 @@ from typing import Any
 
 from mesh import telemetry_socket
 from mesh.proxy_code import UNPRIVILEGED
-from model.durations import SECOND, DurationError, parse_duration
+from model.go.durations import SECOND, DurationError, parse_duration
 
 MAX_MILLISECONDS = 365 * 24 * 3600_000
 EXACT_BALANCE = "exact_balance"

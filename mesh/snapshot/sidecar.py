@@ -7,9 +7,10 @@ from typing import NamedTuple
 import msgspec
 
 from mesh import telemetry_socket
-from mesh.central import TRANSPARENT, UPSTREAM_ROUTERS
 from mesh.chains import UDP, dialed_routes
-from mesh.default_rules import PERMISSIVE
+from mesh.entries.defaults import PERMISSIVE
+from mesh.identity.spiffe import ServiceIdentity, destination_sni, service_sni
+from mesh.services.central_defaults import TRANSPARENT, UPSTREAM_ROUTERS
 from mesh.snapshot.datagrams import add_udp_listener
 from mesh.snapshot.dependencies import (
     AllowedUpstreams,
@@ -40,9 +41,8 @@ from mesh.snapshot.requests import RequestMatch, Route, RouteTable, VirtualHost,
 from mesh.snapshot.route_filters import with_filters
 from mesh.snapshot.settings import EXACT_BALANCE, UPSTREAM_KEYS, Settings
 from mesh.snapshot.traffic import Traffic, chain_traffic, parse_upstream_options, peer_traffic, single_cluster_traffic
-from mesh.spiffe import ServiceIdentity, destination_sni, service_sni
-from model.durations import SECOND
 from model.feature_gates import LOCALIZED_DNS
+from model.go.durations import SECOND
 from model.structs.catalog import Upstream
 
 PASSTHROUGH = "original-destination"

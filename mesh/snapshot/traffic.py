@@ -7,7 +7,8 @@ from typing import NamedTuple, cast
 import msgspec
 
 from mesh.chains import L7_PROTOCOLS, dialed_routes
-from mesh.localities import BY_LOCALITY
+from mesh.identity.spiffe import ServiceIdentity
+from mesh.services.localities import BY_LOCALITY
 from mesh.snapshot.dependencies import Chain, Endpoints, Gateways, Instances, PeerRoots
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.locality_order import prioritize_endpoints, sort_targets
@@ -37,8 +38,7 @@ from mesh.snapshot.requests import (
 )
 from mesh.snapshot.route_filters import compose_fault, compose_persistence, pin_shares
 from mesh.snapshot.settings import HEALTH_CHECK_KEYS, LIMIT_KEYS, Settings
-from mesh.spiffe import ServiceIdentity
-from model.durations import SECOND
+from model.go.durations import SECOND
 from model.structs.api_gateway import HTTPHeaderFilter
 from model.structs.catalog import Upstream
 from model.structs.discovery_chain import (

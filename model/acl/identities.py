@@ -7,7 +7,7 @@ import msgspec
 
 from model.acl.hashes import policy_hash, token_hash
 from model.acl.rules import Level, Rules, empty_rules
-from model.gotime import GoTime
+from model.go.time import GoTime
 from model.structs.acl import ACLLink, ACLNodeIdentity, ACLPolicy, ACLServiceIdentity, ACLToken
 
 GLOBAL_MANAGEMENT_ID = "00000000-0000-0000-0000-000000000001"

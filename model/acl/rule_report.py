@@ -4,8 +4,8 @@ import re
 from typing import NamedTuple
 
 from model.acl.rules import CLUSTER_RESOURCES, NAMED_RESOURCES, RulesError, parse_rules
-from model.config_json import HclError
-from model.hcl import parse_hcl
+from model.parsers.config_json import HclError
+from model.parsers.hcl import parse_hcl
 
 _POSITION = re.compile(r"line (\d+), column \d+: ")
 _LABEL = re.compile(r'(?:Prefix|Name|Node|Event):("(?:[^"\\]|\\.)*")')

@@ -12,9 +12,9 @@ from enum import IntEnum
 from typing import Any, NamedTuple
 
 from model.budget import charge
-from model.config_json import HclError
-from model.gotext import go_quote
-from model.hcl import parse_hcl
+from model.go.text import go_quote
+from model.parsers.config_json import HclError
+from model.parsers.hcl import parse_hcl
 
 
 class Level(IntEnum):

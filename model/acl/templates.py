@@ -13,7 +13,7 @@ import msgspec
 
 from model.acl.identities import RESERVED_PREFIX, node_policy, service_policy, synthetic_policy
 from model.errors import RpcError
-from model.gotext import go_quote
+from model.go.text import go_quote
 from model.structs.acl import (
     ACLNodeIdentity,
     ACLPolicy,

@@ -1,6 +1,6 @@
 """Watch topics of access control: replies depend on rights, besides their rows."""
 
-from model.tables import Topic
+from model.store.tables import Topic
 
 ANONYMOUS_SECRET = "anonymous"
 """The secret of the token of whoever brings none."""

@@ -7,12 +7,12 @@ import typing
 from collections.abc import Callable
 from typing import Any
 
-from model.codec import Field, Wire, fields_of, unwrap
+from model.codec.wire import Field, Wire, fields_of, unwrap
 from model.filter import grammar
 from model.filter.errors import FilterError
 from model.filter.grammar import And, Comparison, Not, Tree
-from model.goregexp import RegexpError, compile_regexp
-from model.gotime import GoTime
+from model.go.regexp import RegexpError, compile_regexp
+from model.go.time import GoTime
 
 Predicate = Callable[[Any], bool]
 

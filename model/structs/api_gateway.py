@@ -4,8 +4,8 @@ bindings.
 
 from typing import Annotated
 
-from model.codec import OMIT, WIRE_OMIT, Name, ReadableDuration, Wire
-from model.gotime import ZERO_TIME, GoTime
+from model.codec.wire import OMIT, WIRE_OMIT, Name, ReadableDuration, Wire
+from model.go.time import ZERO_TIME, GoTime
 from model.structs.config_entries import GatewayTLSConfig, IngressServiceConfig
 from model.structs.intentions import IntentionJWTRequirement
 from model.structs.routing import (

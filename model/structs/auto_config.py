@@ -6,9 +6,9 @@ Source: the notes on the RPC protocol; both are encoded as Protocol Buffers mess
 from collections.abc import Callable
 from typing import Annotated, Any
 
-from model.codec import Name, Wire, WireError, raw_bytes
-from model.protobuf import ProtobufError
-from model.protobuf_structs import StructCodec
+from model.codec.protobuf import ProtobufError
+from model.codec.protobuf_structs import StructCodec
+from model.codec.wire import Name, Wire, WireError, raw_bytes
 from model.structs.connect import CARoot, IndexedCARoots, IssuedCert
 
 

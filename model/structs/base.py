@@ -2,7 +2,7 @@
 reply.
 """
 
-from model.codec import Duration, Wire
+from model.codec.wire import Duration, Wire
 
 
 class Query(Wire, frozen=True):

@@ -2,7 +2,7 @@
 
 from typing import Annotated, Any
 
-from model.codec import HIDDEN, INPUT_ONLY, NEVER_NULL, OMIT, OMIT_ZERO, WIRE_OMIT, Name, ReadableDuration, Wire
+from model.codec.wire import HIDDEN, INPUT_ONLY, NEVER_NULL, OMIT, OMIT_ZERO, WIRE_OMIT, Name, ReadableDuration, Wire
 
 VIRTUAL_TAG = "consul-virtual"
 """The tagged address that the catalog adds to the instances of a mesh service: the service's virtual IP."""

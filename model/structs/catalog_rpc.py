@@ -2,7 +2,7 @@
 
 from typing import Annotated, Any
 
-from model.codec import HIDDEN, OMIT, WIRE_OMIT, Name, Wire
+from model.codec.wire import HIDDEN, OMIT, WIRE_OMIT, Name, Wire
 from model.structs.base import Meta, Query
 from model.structs.catalog import (
     CheckServiceNode,
@@ -85,7 +85,8 @@ class ServiceSpecificRequest(Query, frozen=True):
     """Arguments of `Catalog.GatewayServices`, `Catalog.ServiceNodes`, `Catalog.VirtualIPForService`,
     `Health.ServiceChecks` and others.
 
-    `health_filter_type` comes from client agents of Consul 1.19 and later: see `server.endpoints.health_filter`.
+    `health_filter_type` comes from client agents of Consul 1.19 and later: see
+    `server.endpoints.discovery.health_filter`.
     """
 
     connect: bool = False

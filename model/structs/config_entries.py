@@ -2,8 +2,8 @@
 
 from typing import Annotated, Any
 
-from model.codec import OMIT, WIRE_OMIT, Duration, Name, Wire, compile_raw_string_form
-from model.gotime import GoTime
+from model.codec.wire import OMIT, WIRE_OMIT, Duration, Name, Wire, compile_raw_string_form
+from model.go.time import GoTime
 from model.structs.catalog import (
     AccessLogsConfig,
     EnvoyExtension,

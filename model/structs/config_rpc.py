@@ -2,7 +2,7 @@
 
 from typing import Annotated, Any
 
-from model.codec import (
+from model.codec.wire import (
     HIDDEN,
     WIRE_OMIT,
     Wire,
@@ -15,7 +15,7 @@ from model.codec import (
     to_wire,
     unpack_sequence,
 )
-from model.gotime import ZERO_TIME, GoTime
+from model.go.time import ZERO_TIME, GoTime
 from model.structs.api_gateway import (
     APIGatewayConfigEntry,
     BoundAPIGatewayConfigEntry,

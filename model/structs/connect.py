@@ -2,8 +2,8 @@
 
 from typing import Annotated, Any
 
-from model.codec import HIDDEN, OMIT, Name, Wire
-from model.gotime import ZERO_TIME, GoTime
+from model.codec.wire import HIDDEN, OMIT, Name, Wire
+from model.go.time import ZERO_TIME, GoTime
 from model.structs.base import Meta, Query
 
 

@@ -2,7 +2,7 @@
 
 from typing import Annotated
 
-from model.codec import HIDDEN, OMIT, Wire
+from model.codec.wire import HIDDEN, OMIT, Wire
 from model.structs.base import Meta
 
 

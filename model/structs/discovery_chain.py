@@ -2,7 +2,7 @@
 
 from typing import Annotated
 
-from model.codec import OMIT, WIRE_OMIT, Duration, Float32, Name, ReadableDuration, Wire
+from model.codec.wire import OMIT, WIRE_OMIT, Duration, Float32, Name, ReadableDuration, Wire
 from model.structs.base import Meta, Query
 from model.structs.catalog import EnvoyExtension, MeshGatewayConfig, TransparentProxyConfig
 from model.structs.routing import (

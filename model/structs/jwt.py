@@ -2,7 +2,7 @@
 
 from typing import Annotated
 
-from model.codec import OMIT, WIRE_OMIT, Duration, Name, Wire
+from model.codec.wire import OMIT, WIRE_OMIT, Duration, Name, Wire
 
 
 class JWTLocationHeader(Wire, frozen=True):

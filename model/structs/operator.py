@@ -2,9 +2,9 @@
 
 from typing import Annotated, Any
 
-from model.codec import HIDDEN, NEVER_NULL, OMIT, WIRE_OMIT, Duration, Name, ReadableDuration, Wire
-from model.durations import MILLISECOND, SECOND
-from model.gotime import ZERO_TIME, GoTime
+from model.codec.wire import HIDDEN, NEVER_NULL, OMIT, WIRE_OMIT, Duration, Name, ReadableDuration, Wire
+from model.go.durations import MILLISECOND, SECOND
+from model.go.time import ZERO_TIME, GoTime
 from model.structs.base import Meta, Query
 from model.structs.catalog import PeeredServiceName
 

@@ -6,8 +6,8 @@ a request that has its nonce, and an error if the resource is invalid.
 
 from typing import Annotated, TypeVar
 
-from model.codec import Name, Wire
-from model.protobuf_structs import StructCodec
+from model.codec.protobuf_structs import StructCodec
+from model.codec.wire import Name, Wire
 from model.structs.catalog import (
     CheckServiceNode,
     ConnectProxyConfig,

@@ -2,8 +2,8 @@
 
 from typing import Annotated
 
-from model.codec import HIDDEN, OMIT, Name, Wire
-from model.gotime import GoTime
+from model.codec.wire import HIDDEN, OMIT, Name, Wire
+from model.go.time import GoTime
 from model.structs.base import Meta, Query
 
 PENDING = "PENDING"

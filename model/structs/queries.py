@@ -2,7 +2,7 @@
 
 from typing import Annotated
 
-from model.codec import HIDDEN, WIRE_OMIT, Wire
+from model.codec.wire import HIDDEN, WIRE_OMIT, Wire
 from model.structs.base import Meta, Query
 from model.structs.catalog import CheckServiceNode
 from model.structs.catalog_rpc import QuerySource

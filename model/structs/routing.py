@@ -2,7 +2,7 @@
 
 from typing import Annotated
 
-from model.codec import OMIT, WIRE_OMIT, Duration, Float32, Name, ReadableDuration, Wire
+from model.codec.wire import OMIT, WIRE_OMIT, Duration, Float32, Name, ReadableDuration, Wire
 
 
 class HTTPHeaderModifiers(Wire, frozen=True):

@@ -2,7 +2,7 @@
 
 from typing import Annotated
 
-from model.codec import HIDDEN, OMIT, Duration, Wire
+from model.codec.wire import HIDDEN, OMIT, Duration, Wire
 from model.structs.base import Meta, Query
 
 

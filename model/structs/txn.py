@@ -2,7 +2,7 @@
 
 from typing import Annotated
 
-from model.codec import HIDDEN, OMIT, WIRE_OMIT, Wire
+from model.codec.wire import HIDDEN, OMIT, WIRE_OMIT, Wire
 from model.structs.base import Meta, Query
 from model.structs.catalog import HealthCheck, Node, NodeService
 from model.structs.intentions import Intention, IntentionMutation

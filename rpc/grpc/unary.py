@@ -2,6 +2,7 @@
 
 from collections.abc import Awaitable, Callable
 
+from model.codec.protobuf import ProtobufError, decode_fields
 from model.errors import (
     ACL_DISABLED,
     ACL_NOT_FOUND,
@@ -14,7 +15,6 @@ from model.errors import (
     TOO_MANY_WRITES,
     RpcError,
 )
-from model.protobuf import ProtobufError, decode_fields
 from rpc.grpc.server import Call, Method, coroutine
 from rpc.grpc.status import CallError, Code
 

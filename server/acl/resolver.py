@@ -11,9 +11,9 @@ from model.acl.identities import ANONYMOUS_ID, MANAGEMENT_RULES, node_policy, se
 from model.acl.rules import NAMED_RESOURCES, Level, Rules, RulesError, merge_rules, parse_rules, parse_stored_rules
 from model.acl.templates import templated_policy
 from model.acl.topics import ANONYMOUS_SECRET
-from model.durations import SECOND
 from model.errors import ACL_NOT_FOUND, NOT_BOOTSTRAPPED, PERMISSION_DENIED, RpcError
-from model.gotext import go_quote
+from model.go.durations import SECOND
+from model.go.text import go_quote
 from model.structs.acl import ACLPolicy, ACLReplicationStatus, ACLRole, ACLToken
 from server.acl.settings import AclSettings
 from server.state.acl import Acl, is_expired
@@ -59,7 +59,7 @@ class ConfiguredToken(NamedTuple):
 
 
 class TokenAuthorizer:
-    """The permissions of one token's bearer; implements `server.endpoints.authorizer.Authorizer`."""
+    """The permissions of one token's bearer; implements `server.query.authorizer.Authorizer`."""
 
     __slots__ = ("_allow", "_decisions", "accessor", "allows_all")
 

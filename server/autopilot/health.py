@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Protocol
 
 from model.errors import RpcError
-from model.gotime import GoTime
+from model.go.time import GoTime
 from model.metrics import METRICS
 from model.structs.base import Empty
 from model.structs.operator import (

@@ -6,7 +6,7 @@ All times but `Observation.since` are seconds of a clock that never jumps.
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
-from model.durations import SECOND, DurationError, parse_duration
+from model.go.durations import SECOND, DurationError, parse_duration
 from model.structs.operator import AutopilotConfig, AutopilotStats, RaftStats
 from server.raft.node_config import Server
 

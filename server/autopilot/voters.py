@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from model.durations import SECOND
+from model.go.durations import SECOND
 from model.structs.operator import AutopilotConfig
 from server.autopilot.rules import Observation, quorum
 

@@ -14,16 +14,16 @@ from urllib.parse import unquote
 import msgspec
 from cryptography import x509
 
-from mesh import certificates
-from mesh.allowed_names import allowed_names, requested_names
-from mesh.api_gateway_rules import BOUND, GATEWAY, hosts_of
-from mesh.certificates import CertificateError, IssuedCertificate
+from mesh.entries.api_gateways import BOUND, GATEWAY, hosts_of
+from mesh.identity import certificates
+from mesh.identity.allowed_names import allowed_names, requested_names
+from mesh.identity.certificates import CertificateError, IssuedCertificate
+from mesh.identity.spiffe import AgentIdentity, CaIdentity, GatewayIdentity, Identity, ServerIdentity, ServiceIdentity
 from mesh.intentions import DEFAULT_NAMESPACE
-from mesh.spiffe import AgentIdentity, CaIdentity, GatewayIdentity, Identity, ServerIdentity, ServiceIdentity
 from model.commands import CommandType
-from model.durations import SECOND
 from model.errors import RpcError
-from model.gotime import GoTime
+from model.go.durations import SECOND
+from model.go.time import GoTime
 from model.structs.api_gateway import APIGatewayConfigEntry, HTTPRouteConfigEntry
 from model.structs.config_entries import IngressGatewayConfigEntry
 from model.structs.connect import CAConfiguration, CALeafRequest, CARequest, CARoot, IndexedCARoots, IssuedCert

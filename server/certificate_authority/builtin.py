@@ -9,12 +9,12 @@ from typing import Any
 import msgspec
 from cryptography import x509
 
-from mesh import certificates
-from mesh.certificates import CertificateError, IssuedCertificate, PrivateKey
-from mesh.spiffe import CaIdentity
+from mesh.identity import certificates
+from mesh.identity.certificates import CertificateError, IssuedCertificate, PrivateKey
+from mesh.identity.spiffe import CaIdentity
 from model.commands import CommandType
-from model.durations import SECOND
 from model.errors import RpcError
+from model.go.durations import SECOND
 from model.structs.connect import CAConfiguration, CAConsulProviderState, CARequest, CARoot
 from server.certificate_authority.provider import IssuingRoot, LeafRequest, SignIntermediate
 from server.certificate_authority.settings import Settings, parse_config

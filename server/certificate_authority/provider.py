@@ -5,8 +5,8 @@ from typing import NamedTuple, Protocol
 
 from cryptography import x509
 
-from mesh.certificates import IssuedCertificate
-from mesh.spiffe import Identity
+from mesh.identity.certificates import IssuedCertificate
+from mesh.identity.spiffe import Identity
 from model.structs.connect import CARoot
 
 SignIntermediate = Callable[[str], Awaitable[str]]

@@ -5,8 +5,8 @@ from collections.abc import Iterable, Sequence
 import msgspec
 from cryptography import x509
 
-from mesh import certificates
-from model.gotime import ZERO_TIME, GoTime
+from mesh.identity import certificates
+from model.go.time import ZERO_TIME, GoTime
 from model.structs.connect import CARoot
 from server.certificate_authority.provider import IssuingRoot
 

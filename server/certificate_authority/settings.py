@@ -4,8 +4,8 @@ import math
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
-from model.durations import HOUR, DurationError, format_duration, parse_duration
 from model.errors import RpcError
+from model.go.durations import HOUR, DurationError, format_duration, parse_duration
 
 MAX_DURATION = (1 << 63) - 1
 """Nanoseconds: some 292 years."""

@@ -1,8 +1,5 @@
-"""The RPC services over the replicated state, one module for each; `dispatch.call` is the entry point.
+"""The RPC services over the replicated state, in one package for each feature.
 
-A read is a plain function of state; the query path (`query.py`) adds forwarding, consistency, blocking and metadata.
-A write validates, then proposes a command.
-
-Most endpoints are tested by calls and not module by module: `tests/server/endpoints/test_recorded_calls.py` replays
-those that were recorded from a real server, and the files beside it test one concern of all methods each.
+A read is a plain function of the state; the query path (`server.query`) adds forwarding, consistency, blocking and
+metadata. A write validates its arguments and then proposes a command. `registry` lists the modules.
 """

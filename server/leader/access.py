@@ -10,7 +10,7 @@ from model.acl.hashes import policy_hash, token_hash
 from model.acl.identities import ANONYMOUS_ID, BUILTIN_POLICIES, management_token
 from model.acl.topics import ANONYMOUS_SECRET
 from model.commands import CommandType
-from model.gotime import GoTime
+from model.go.time import GoTime
 from model.structs.acl import (
     ACLPolicyBatchSetRequest,
     ACLToken,
@@ -20,7 +20,7 @@ from model.structs.acl import (
 )
 from model.structs.operator import SystemMetadataEntry, SystemMetadataRequest
 from server.acl.resolver import MANAGEMENT_SECRET_KEY
-from server.endpoints.context import Context, propose
+from server.query.context import Context, propose
 
 log = logging.getLogger("lictor.leader")
 

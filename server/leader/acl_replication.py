@@ -11,11 +11,11 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from model.codec import Wire
+from model.codec.wire import Wire
 from model.commands import CommandType
-from model.durations import SECOND
 from model.errors import RpcError
-from model.gotime import GoTime
+from model.go.durations import SECOND
+from model.go.time import GoTime
 from model.structs.acl import (
     ACLPolicyBatchDeleteRequest,
     ACLPolicyBatchGetRequest,
@@ -32,8 +32,8 @@ from model.structs.acl import (
     ACLTokenListRequest,
 )
 from model.structs.base import Query
-from rpc.follower import Follower, Pace
-from server.endpoints.context import Context, propose
+from rpc.long_poll import Follower, Pace
+from server.query.context import Context, propose
 from server.raft.errors import RaftError
 
 log = logging.getLogger("lictor.leader")

@@ -11,8 +11,8 @@ from model.structs.operator import AutopilotConfig
 from server.autopilot import health
 from server.autopilot.rules import Member, find_removable, find_replaced_disks, parse_stats
 from server.autopilot.voters import order_changes
-from server.endpoints import status
-from server.endpoints.context import Context, ServerMember
+from server.endpoints.operator import status
+from server.query.context import Context, ServerMember
 from server.raft.errors import RaftError
 from server.raft.node_config import Server
 

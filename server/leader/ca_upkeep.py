@@ -8,7 +8,7 @@ import asyncio
 import logging
 
 from model.errors import RpcError
-from server.endpoints.context import Context
+from server.query.context import Context
 from server.raft.errors import RaftError
 
 log = logging.getLogger("lictor.connect.ca")

@@ -1,7 +1,7 @@
 """Replicates configuration entries, with intentions, from the primary datacenter; a task of the leader
 elsewhere.
 
-Writes are forwarded to the primary datacenter (`server.endpoints.dispatch`), so its entries apply everywhere.
+Writes are forwarded to the primary datacenter (`server.query.dispatch`), so its entries apply everywhere.
 """
 
 import logging
@@ -14,10 +14,10 @@ from model.structs.config_rpc import (
     IndexedGenericConfigEntries,
     kind_of,
 )
-from rpc.follower import Follower, Pace
-from server.endpoints.context import Context
-from server.endpoints.entry_changes import copy_entry
-from server.leader import own_entries
+from rpc.long_poll import Follower, Pace
+from server.compat import own_entries
+from server.endpoints.mesh.entry_changes import copy_entry
+from server.query.context import Context
 from server.raft.errors import RaftError
 from server.state.config_entries import content_hash, entry_name
 

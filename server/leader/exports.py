@@ -6,13 +6,14 @@ reached through our mesh gateways, which the peer treats as the service's proxie
 
 from collections.abc import Iterable, Sequence
 
-from mesh.central import PORT_PROTOCOLS, resolve_defaults
+from mesh.identity.spiffe import GatewayIdentity, ServiceIdentity, peered_sni
 from mesh.intention_changes import KIND as INTENTIONS
 from mesh.intentions import WILDCARD, decide, intentions_of
+from mesh.services.central_defaults import PORT_PROTOCOLS, resolve_defaults
 from mesh.snapshot.endpoints import served_ports, virtual_port
 from mesh.snapshot.settings import Settings
-from mesh.spiffe import GatewayIdentity, ServiceIdentity, peered_sni
 from model.feature_gates import PEERED_PORTS
+from model.store.tables import Watch
 from model.structs.catalog import (
     CheckServiceNode,
     ConnectProxyConfig,
@@ -26,9 +27,8 @@ from model.structs.catalog import (
     ServiceConnect,
 )
 from model.structs.config_entries import ServiceIntentionsConfigEntry
-from model.tables import Watch
-from server.endpoints.exports import PROXY_SUFFIX
-from server.endpoints.feature_gates import is_enabled
+from server.endpoints.operator.feature_gates import is_enabled
+from server.endpoints.peering.exports import PROXY_SUFFIX
 from server.state.catalog_tables import CONNECT_PROXY
 from server.state.store import Store
 

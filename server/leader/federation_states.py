@@ -10,12 +10,12 @@ import msgspec
 
 from model.commands import CommandType
 from model.errors import RpcError
-from model.gotime import GoTime
+from model.go.time import GoTime
+from model.store.tables import Watch
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.config_rpc import FederationState, FederationStateRequest, IndexedFederationStates
-from model.tables import Watch
-from rpc.follower import Follower, Pace
-from server.endpoints.context import Context, propose
+from rpc.long_poll import Follower, Pace
+from server.query.context import Context, propose
 from server.raft.errors import RaftError
 
 log = logging.getLogger("lictor.leader")

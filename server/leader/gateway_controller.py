@@ -4,15 +4,15 @@ import logging
 import time
 
 from eventloop.offload import Unanswered, run_or_offload
-from mesh.gateway_binding import BOUND_KINDS, Changes, bind
+from mesh.gateways.binding import BOUND_KINDS, Changes, bind
 from model.budget import charge
 from model.errors import RpcError
-from model.gotime import GoTime
+from model.go.time import GoTime
+from model.store.tables import ChangesDuringRead, Topic, Watch
 from model.structs.api_gateway import BoundAPIGatewayConfigEntry
 from model.structs.config_rpc import ConfigEntryRequest
-from model.tables import ChangesDuringRead, Topic, Watch
-from server.endpoints.context import Context
-from server.endpoints.entry_changes import copy_entry
+from server.endpoints.mesh.entry_changes import copy_entry
+from server.query.context import Context
 from server.raft.errors import RaftError
 
 log = logging.getLogger("lictor.leader")

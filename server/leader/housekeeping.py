@@ -8,18 +8,18 @@ import logging
 import time
 from collections import deque
 
-from model.codec import pack_builtins, to_wire
+from model.codec.wire import pack_builtins, to_wire
 from model.commands import CommandType
 from model.errors import RpcError
-from model.gotime import GoTime
+from model.go.time import GoTime
 from model.metrics import METRICS
 from model.structs.kv import ExpireKeysRequest, TombstoneRequest
 from model.structs.operator import AutopilotSetConfigRequest, SystemMetadataEntry, SystemMetadataRequest
-from server.endpoints.context import Context, propose, require_current_servers
-from server.endpoints.feature_gates import set_new_defaults
-from server.endpoints.rate_limits import remove_expired_limits
-from server.endpoints.session import expire
+from server.endpoints.kv.sessions import expire
+from server.endpoints.operator.feature_gates import set_new_defaults
+from server.endpoints.operator.rate_limits import remove_expired_limits
 from server.leader.access import remove_expired_tokens
+from server.query.context import Context, propose, require_current_servers
 from server.raft.errors import RaftError
 
 log = logging.getLogger("lictor.leader")

@@ -7,14 +7,14 @@ from collections.abc import Container, Iterable, Iterator, Sequence
 
 import msgspec
 
-from mesh.service_ports import MAX_PORTS as MOST_PORTS
-from mesh.service_ports import is_port_name
+from mesh.services.ports import MAX_PORTS as MOST_PORTS
+from mesh.services.ports import is_port_name
 from model.commands import CommandType
 from model.errors import RpcError
 from model.structs.catalog import VIRTUAL_TAG, CheckServiceNode, NodeService, PeeringServiceMeta, ServiceAddress
 from model.structs.catalog_rpc import DeregisterRequest, RegisterRequest
-from server.endpoints.exports import PROXY_SUFFIX
-from server.endpoints.registration import prepare_registration
+from server.endpoints.discovery.registration import prepare_registration
+from server.endpoints.peering.exports import PROXY_SUFFIX
 from server.state.catalog import Catalog
 from server.state.catalog_tables import CONNECT_PROXY, CatalogTables
 

@@ -12,8 +12,8 @@ from eventloop.supervisor import supervise
 from gossip.core import EventKind, Member, MemberEvent, Status
 from model.errors import RpcError
 from model.metrics import METRICS
-from server.endpoints.context import Context
-from server.leader import access, own_entries
+from server.compat import own_entries
+from server.leader import access
 from server.leader.acl_replication import AclReplication
 from server.leader.autopilot_loop import AutopilotLoop
 from server.leader.ca_upkeep import CaMaintenance
@@ -27,6 +27,7 @@ from server.leader.reconcile import BATCH_SIZE, Reconciler
 from server.leader.secondary_ca import SecondaryCa
 from server.leader.session_checks import SessionChecks
 from server.leader.stash_recovery import StashRecovery
+from server.query.context import Context
 from server.raft.driver import RaftNode
 from server.raft.errors import RaftError
 

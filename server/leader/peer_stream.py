@@ -18,14 +18,15 @@ import msgspec
 from eventloop.fairness import checkpoint
 from eventloop.offload import Unanswered, run_or_offload
 from eventloop.task_group import StaggeredTaskGroup
-from mesh import certificates
-from mesh.certificates import CertificateError
 from mesh.exports import EXPORTS, list_exported_services
-from model.codec import Wire
+from mesh.identity import certificates
+from mesh.identity.certificates import CertificateError
+from model.codec.protobuf import ProtobufError
+from model.codec.wire import Wire
 from model.commands import CommandType
 from model.errors import RpcError
-from model.gotime import GoTime
-from model.protobuf import ProtobufError
+from model.go.time import GoTime
+from model.store.tables import ChangesDuringRead, Topic, Watch
 from model.structs.catalog import CheckServiceNode
 from model.structs.connect import CARoot
 from model.structs.peer_stream import (
@@ -46,12 +47,10 @@ from model.structs.peer_stream import (
     encode,
 )
 from model.structs.peering import Peering, PeeringTrustBundle, PeeringWrite, StreamStatus
-from model.tables import ChangesDuringRead, Topic, Watch
 from rpc.grpc.connection import MAX_MESSAGE
 from rpc.grpc.status import CallError, Code
-from server.endpoints.context import Context, propose
-from server.endpoints.exports import PROXY_SUFFIX
-from server.endpoints.peering import check_address, server_addresses
+from server.endpoints.peering.exports import PROXY_SUFFIX
+from server.endpoints.peering.peers import check_address, server_addresses
 from server.leader.exports import exported_service
 from server.leader.imports import (
     MAX_SERVICES,
@@ -62,6 +61,7 @@ from server.leader.imports import (
     remove_all_but,
     remove_empty_nodes,
 )
+from server.query.context import Context, propose
 from server.raft.errors import RaftError
 
 W = TypeVar("W", bound=Wire)

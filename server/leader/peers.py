@@ -12,9 +12,10 @@ from typing import Any
 import msgspec
 
 from eventloop.tasks import Tasks
+from model.codec.protobuf import ProtobufError
 from model.commands import CommandType
 from model.errors import RpcError
-from model.protobuf import ProtobufError
+from model.store.tables import Watch
 from model.structs.peer_stream import Nothing, Open, PeerMessage, decode, encode
 from model.structs.peering import (
     ACTIVE,
@@ -26,14 +27,13 @@ from model.structs.peering import (
     PeeringWrite,
     RemoteInfo,
 )
-from model.tables import Watch
 from rpc.grpc import client
 from rpc.grpc.server import Call, Handler
 from rpc.grpc.status import CallError, Code
-from server.endpoints.context import STREAM, Context, propose
-from server.endpoints.peering import dialling_context, mesh_gateway_addresses
+from server.endpoints.peering.peers import dialling_context, mesh_gateway_addresses
 from server.leader.imports import remove_all_but, remove_empty_nodes
 from server.leader.peer_stream import PeerStream, Terminated, apply_changes, change_peering
+from server.query.context import STREAM, Context, propose
 from server.raft.errors import RaftError
 from server.state.peerings import Peerings
 

@@ -9,16 +9,16 @@ import logging
 
 from model.commands import CommandType
 from model.dead_services import NodeState, is_in_maintenance, removal_timeout
-from model.durations import SECOND
 from model.errors import RpcError
+from model.go.durations import SECOND
 from model.structs.catalog import HealthCheck, NodeService
 from model.structs.catalog_rpc import DeregisterRequest
 from model.structs.operator import Retention
-from server.endpoints.context import Context, propose
+from server.compat.releases import SERVERS
 from server.leader.reconcile import SERF_CHECK_ID
+from server.query.context import Context, propose
 from server.raft.errors import RaftError
 from server.state.catalog import Catalog
-from server.state.releases import SERVERS
 
 log = logging.getLogger("lictor.leader")
 

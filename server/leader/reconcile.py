@@ -15,14 +15,14 @@ import msgspec
 
 from gossip.consul import SERVER_ROLE, ServerInfo, parse_server
 from gossip.core import Member, Status
-from mesh import stopping_agents
+from mesh.services import stopped_agents
 from model.commands import CommandType
 from model.errors import RpcError
 from model.structs.base import Empty
 from model.structs.catalog import HealthCheck, NodeService, Weights
 from model.structs.catalog_rpc import DeregisterRequest, RegisterRequest
 from model.structs.operator import RaftStats
-from server.endpoints.context import Context, propose
+from server.query.context import Context, propose
 from server.raft.driver import RaftNode
 from server.raft.errors import ConfigurationError
 from server.raft.node_config import Server
@@ -288,19 +288,19 @@ class Reconciler:
             await propose(self._context, CommandType.DEREGISTER, request)
 
     async def _keep_for_proxies(self, member: Member) -> bool:
-        """Return whether the node of an agent that has left stays for now; see `mesh.stopping_agents`.
+        """Return whether the node of an agent that has left stays for now; see `mesh.services.stopped_agents`.
 
         Its check fails at once, which ends its sessions and frees its name.
         """
         catalog, node, now = self._context.fsm.store.catalog, member.name, self._clock()
         row, current = catalog.nodes.get(node.lower()), catalog.check(node, SERF_CHECK_ID)
-        if row is None or catalog.check(node, stopping_agents.CHECK_ID) is None:
+        if row is None or catalog.check(node, stopped_agents.CHECK_ID) is None:
             return False
-        if self._removals.setdefault(node, (now + stopping_agents.GRACE_PERIOD, member))[0] <= now:
+        if self._removals.setdefault(node, (now + stopped_agents.GRACE_PERIOD, member))[0] <= now:
             return False
-        if current is None or not stopping_agents.is_stopping(current):
+        if current is None or not stopped_agents.is_stopping(current):
             log.info("member left, keeping it for its proxies: member=%s", node)
-            check = msgspec.structs.replace(serf_check(node, alive=False), output=stopping_agents.STOPPED_OUTPUT)
+            check = msgspec.structs.replace(serf_check(node, alive=False), output=stopped_agents.STOPPED_OUTPUT)
             request = RegisterRequest(
                 datacenter=self._context.datacenter,
                 node=node,

@@ -4,12 +4,12 @@ Nothing is issued before the primary datacenter was reached once. Afterwards thi
 until its intermediate certificate expires.
 """
 
-from mesh.certificates import CertificateError
+from mesh.identity.certificates import CertificateError
 from model.errors import RpcError
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.connect import CASignRequest, IndexedCARoots
-from rpc.follower import Follower, Pace
-from server.endpoints.context import Context
+from rpc.long_poll import Follower, Pace
+from server.query.context import Context
 from server.raft.errors import RaftError
 
 PACE = Pace(wait=60.0, first_pause=0.25, longest_pause=5.0)

@@ -7,9 +7,9 @@ import logging
 
 from kv.sessions import SESSIONS
 from model.errors import RpcError
-from model.tables import Watch
-from server.endpoints.context import Context
-from server.endpoints.session_checks import has_session, update_check
+from model.store.tables import Watch
+from server.endpoints.kv.session_checks import has_session, update_check
+from server.query.context import Context
 from server.raft.errors import RaftError
 
 log = logging.getLogger("lictor.leader")

@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from model.codec import WireError
+from model.codec.wire import WireError
 from model.commands import CommandType
 from model.errors import RpcError
 from model.structs.acl import (
@@ -22,9 +22,9 @@ from model.structs.acl import (
 )
 from model.structs.config_rpc import ConfigEntryRequest, kind_of
 from model.structs.operator import SystemMetadataEntry, SystemMetadataRequest
-from server.endpoints.context import Context, propose
-from server.endpoints.entry_changes import copy_entry
-from server.endpoints.newer_fields import require_known_fields
+from server.compat.newer_fields import require_known_fields
+from server.endpoints.mesh.entry_changes import copy_entry
+from server.query.context import Context, propose
 from server.raft.errors import RaftError
 from server.state import stash
 from server.state.config_entries import entry_name

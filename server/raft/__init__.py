@@ -12,5 +12,5 @@ Only `server/` (and tests and benchmarks) may call it, and nearly always through
 This package does not know what a command means: it replicates bytes and calls a `StateMachine`.
 
 The parts of the core have few tests of their own: seeded simulations judge how they work together, and
-`tests/server/raft/test_mutants.py` shows that a broken rule in any of them is noticed.
+`tests/system/server/test_raft_mutants.py` shows that a broken rule in any of them is noticed.
 """

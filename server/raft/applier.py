@@ -12,14 +12,14 @@ from typing import Any
 
 from model.errors import RpcError, UnreadableCommand
 from model.metrics import METRICS
-from server.raft import messages as m
 from server.raft.chunking import ChunkReassembler
-from server.raft.disk_thread import DiskThread
 from server.raft.errors import CorruptLog, ProposalRejected, Stopped, UnknownEntry
-from server.raft.messages import Configuration, Entry, SnapshotMeta
 from server.raft.node_config import StateMachine
 from server.raft.pending_proposals import Proposal
-from server.raft.snapshot import Snapshots, open_latest
+from server.raft.protocol import messages as m
+from server.raft.protocol.messages import Configuration, Entry, SnapshotMeta
+from server.raft.storage.disk_thread import DiskThread
+from server.raft.storage.snapshot import Snapshots, open_latest
 
 log = logging.getLogger("lictor.raft")
 

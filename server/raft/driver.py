@@ -20,17 +20,17 @@ import msgspec
 
 from model.metrics import METRICS
 from server.raft import link
-from server.raft import messages as m
 from server.raft.applier import Applier
 from server.raft.chunking import split
-from server.raft.confchange import MembershipChange
 from server.raft.engine_host import EngineHost
 from server.raft.errors import ConfigurationError, LeadershipLost, NotLeader, ProposalTimeout, Stopped
-from server.raft.initial_state import recover
-from server.raft.messages import Configuration
 from server.raft.node_config import RaftConfig, Server, StateMachine, clock
 from server.raft.pending_proposals import PendingProposals
+from server.raft.protocol import messages as m
+from server.raft.protocol.confchange import MembershipChange
+from server.raft.protocol.messages import Configuration
 from server.raft.snapshot_scheduler import SnapshotScheduler
+from server.raft.storage.initial_state import recover
 
 log = logging.getLogger("lictor.raft")
 

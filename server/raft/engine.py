@@ -18,8 +18,6 @@ from collections.abc import Callable, Coroutine, Iterable
 from typing import Any, Final
 
 from server.raft import link
-from server.raft import messages as m
-from server.raft.core import Raft
 from server.raft.errors import (
     CannotBootstrap,
     ChangeUnderWay,
@@ -32,14 +30,16 @@ from server.raft.errors import (
 )
 from server.raft.hashicorp.connections import Connections
 from server.raft.hashicorp.leader_announcer import Announcer
-from server.raft.initial_state import open_state
-from server.raft.log import Storage
-from server.raft.log_writer import LogWriter
-from server.raft.messages import Message, SnapshotMeta
 from server.raft.node_config import RaftConfig, clock
-from server.raft.ready import Ready, Role, Settings
-from server.raft.snapshot import Snapshots
+from server.raft.protocol import messages as m
+from server.raft.protocol.core import Raft
+from server.raft.protocol.messages import Message, SnapshotMeta
+from server.raft.protocol.ready import Ready, Role, Settings
 from server.raft.snapshot_exchange import SnapshotExchange
+from server.raft.storage.initial_state import open_state
+from server.raft.storage.log import Storage
+from server.raft.storage.log_writer import LogWriter
+from server.raft.storage.snapshot import Snapshots
 from server.raft.transport import Transport
 
 log = logging.getLogger("lictor.raft")

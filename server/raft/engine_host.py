@@ -19,13 +19,13 @@ from typing import TYPE_CHECKING, Protocol
 
 import msgspec
 
-from rpc.dialing import Dialer
+from rpc.dial import Dialer
 from rpc.security import TlsRules
 from rpc.serialized_rules import serialize_rules
 from server.raft import link
-from server.raft.log import MemoryStorage, Storage, WriteAheadLog
 from server.raft.node_config import RaftConfig
-from server.raft.snapshot import DiskSnapshots, MemorySnapshots, Snapshots
+from server.raft.storage.log import MemoryStorage, Storage, WriteAheadLog
+from server.raft.storage.snapshot import DiskSnapshots, MemorySnapshots, Snapshots
 
 if TYPE_CHECKING:
     from server.raft.engine import Engine

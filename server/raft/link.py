@@ -17,10 +17,10 @@ import msgspec
 
 from rpc.serialized_rules import SerializedRules
 from server.raft import errors
-from server.raft.confchange import MembershipChange
 from server.raft.errors import RaftError
-from server.raft.messages import Configuration, Entry, SnapshotMeta
 from server.raft.node_config import RaftConfig
+from server.raft.protocol.confchange import MembershipChange
+from server.raft.protocol.messages import Configuration, Entry, SnapshotMeta
 
 
 class _Message(msgspec.Struct, array_like=True, frozen=True, gc=False):

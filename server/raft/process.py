@@ -20,15 +20,15 @@ from collections.abc import Coroutine
 from pathlib import Path
 from typing import Any, Final
 
-from rpc.dialing import Dialer
+from rpc.dial import Dialer
 from rpc.security import Security
 from rpc.serialized_rules import SerializedRules, load_rules
 from server.raft import link
 from server.raft.engine import SERVER_TIMEOUT, Engine
 from server.raft.errors import StorageFailed
-from server.raft.log import WriteAheadLog
 from server.raft.peer_port import PeerPort
-from server.raft.snapshot import DiskSnapshots
+from server.raft.storage.log import WriteAheadLog
+from server.raft.storage.snapshot import DiskSnapshots
 from server.raft.transport import Transport
 
 log = logging.getLogger("lictor.raft")

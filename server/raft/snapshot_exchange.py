@@ -9,11 +9,11 @@ from collections.abc import Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from typing import IO, Any, BinaryIO, Protocol
 
-from server.raft import messages as m
-from server.raft.core import Raft
 from server.raft.errors import CorruptLog
-from server.raft.snapshot import Snapshots
+from server.raft.protocol import messages as m
+from server.raft.protocol.core import Raft
 from server.raft.snapshot_transfer import CHUNK_BYTES, SnapshotReceiver, SnapshotSender
+from server.raft.storage.snapshot import Snapshots
 
 log = logging.getLogger("lictor.raft")
 

@@ -10,9 +10,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 from model.metrics import METRICS
 from server.raft.applier import Applier
-from server.raft.messages import SnapshotMeta
 from server.raft.node_config import RaftConfig, StateMachine
-from server.raft.snapshot import Snapshots
+from server.raft.protocol.messages import SnapshotMeta
+from server.raft.storage.snapshot import Snapshots
 
 log = logging.getLogger("lictor.raft")
 

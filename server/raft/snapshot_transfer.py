@@ -15,9 +15,9 @@ from collections.abc import Callable
 from concurrent.futures import Executor
 from typing import IO, BinaryIO, Final
 
-from model.goerrors import go_text
-from server.raft import messages as m
-from server.raft.snapshot import Snapshots, StoredSnapshot, open_latest
+from model.go.errors import go_text
+from server.raft.protocol import messages as m
+from server.raft.storage.snapshot import Snapshots, StoredSnapshot, open_latest
 
 log = logging.getLogger("lictor.raft")
 

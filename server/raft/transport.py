@@ -1,8 +1,8 @@
 """Raft messages between servers over TCP: one outgoing connection for each peer, never blocking the core.
 
 A connection begins with the server port's protocol byte (01), then a hello: magic, version, the sender's and the
-receiver's ID. Frames follow: length u32, one message (`server.raft.messages`). A peer with an invalid hello, under
-an unknown name or for another server is disconnected without a reply, with one line in the log.
+receiver's ID. Frames follow: length u32, one message (`server.raft.protocol.messages`). A peer with an invalid hello,
+under an unknown name or for another server is disconnected without a reply, with one line in the log.
 """
 
 from __future__ import annotations
@@ -16,10 +16,10 @@ from typing import Final
 
 import msgspec
 
-from rpc.dialing import Dialer
+from rpc.dial import Dialer
 from rpc.streams import send, set_acknowledgement_timeout
 from server.raft.hashicorp.connections import FIRST_BYTES
-from server.raft.messages import Message, decode_message, encode_message
+from server.raft.protocol.messages import Message, decode_message, encode_message
 
 MAGIC: Final = b"LICTRAFT"
 VERSION: Final = 1

@@ -11,7 +11,8 @@ import msgspec
 from model.acl.topics import RIGHTS_TOPIC, token_topic
 from model.commands import Command, CommandType, Record
 from model.errors import BOOTSTRAP_NOT_ALLOWED, RpcError
-from model.gotext import go_quote
+from model.go.text import go_quote
+from model.store.tables import Indexes, Journal, Table, Watch
 from model.structs.acl import (
     ACLAuthMethod,
     ACLAuthMethodBatchDeleteRequest,
@@ -32,7 +33,6 @@ from model.structs.acl import (
     ACLTokenBatchSetRequest,
     ACLTokenBootstrapRequest,
 )
-from model.tables import Indexes, Journal, Table, Watch
 from model.uuids import UUID, UUID_LENGTH
 
 TOKENS = "acl-tokens"

@@ -5,12 +5,13 @@ from collections.abc import Callable, Iterator
 import msgspec
 
 from kv.sessions import Sessions
-from model.codec import to_wire
+from model.codec.wire import to_wire
 from model.commands import Command, CommandType, Record
 from model.errors import RpcError
+from model.store.tables import Indexes, Journal
 from model.structs.catalog import VIRTUAL_TAG, HealthCheck, Node, NodeService, ServiceAddress, Weights
 from model.structs.catalog_rpc import DeregisterRequest, RegisterRequest
-from model.tables import Indexes, Journal
+from server.compat.releases import FIRST_VERSION, SERVERS, VERSION, Release
 from server.state.catalog_tables import (
     LOCAL,
     NODE_EXTINCTION,
@@ -21,7 +22,6 @@ from server.state.catalog_tables import (
     connect_name,
     kind_name,
 )
-from server.state.releases import FIRST_VERSION, SERVERS, VERSION, Release
 from server.state.virtual_ips import VirtualIps
 
 SERF_HEALTH = "serfHealth"

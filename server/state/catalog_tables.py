@@ -14,8 +14,8 @@ from collections.abc import Iterable
 
 import msgspec
 
+from model.store.tables import Indexes, Journal, Table, Watch
 from model.structs.catalog import CheckServiceNode, HealthCheck, Node, NodeService, ServiceNode, Weights
-from model.tables import Indexes, Journal, Table, Watch
 
 LOCAL = "peer.~:"
 """The prefix of index rows about this cluster's own nodes, as opposed to imported ones."""

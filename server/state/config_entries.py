@@ -1,6 +1,6 @@
 """Configuration entries by kind and name.
 
-The leader checks that an entry is consistent with the others, before the log (`server.endpoints.entry_changes`).
+The leader checks that an entry is consistent with the others, before the log (`server.endpoints.mesh.entry_changes`).
 """
 
 from collections.abc import Callable, Hashable, Iterable
@@ -11,16 +11,16 @@ import msgspec
 
 from mesh.intention_changes import KIND, apply_change, skip_check
 from mesh.intentions import WILDCARD
-from model.codec import pack_builtins, to_wire
+from model.codec.wire import pack_builtins, to_wire
 from model.commands import Command, CommandType, Record
 from model.errors import RpcError
+from model.store.tables import Indexes, Journal, Table, Watch
 from model.structs.api_gateway import BoundAPIGatewayConfigEntry
 from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.config_rpc import ConfigEntry, ConfigEntryRequest, kind_of
 from model.structs.intentions import IntentionMutation, IntentionRequest
-from model.tables import Indexes, Journal, Table, Watch
-from server.state import earlier_rules
-from server.state.releases import Release
+from server.compat import earlier_rules
+from server.compat.releases import Release
 
 INDEX = "config-entries"
 MANY_INTENTIONS = 100

@@ -4,8 +4,8 @@ import msgspec
 
 from model.commands import Command, CommandType, Record
 from model.errors import RpcError
+from model.store.tables import Indexes, Journal, Table, Watch
 from model.structs.connect import CAConfiguration, CAConsulProviderState, CALeafRequest, CARequest, CARoot
-from model.tables import Indexes, Journal, Table, Watch
 
 ROOTS = "connect-ca-roots"
 CONFIG = "connect-ca-config"

@@ -2,11 +2,11 @@
 
 import msgspec
 
-from model.codec import to_wire
+from model.codec.wire import to_wire
 from model.commands import Command, CommandType, Record
 from model.errors import RpcError
+from model.store.tables import Indexes, Journal, Table, Watch
 from model.structs.config_rpc import FederationState, FederationStateRequest
-from model.tables import Indexes, Journal, Table, Watch
 
 INDEX = "federation-states"
 

@@ -9,13 +9,13 @@ from typing import Any
 
 import msgspec
 
-from mesh.gateway_links import GATEWAY_KINDS, WILDCARD, compose_links
+from mesh.gateways.links import GATEWAY_KINDS, WILDCARD, compose_links
+from model.store.tables import Indexes, Journal, Table, Watch
 from model.structs.catalog import GatewayService
 from model.structs.config_entries import TerminatingGatewayConfigEntry
-from model.tables import Indexes, Journal, Table, Watch
+from server.compat.releases import SERVERS
 from server.state.catalog import Catalog
 from server.state.config_entries import ConfigEntries
-from server.state.releases import SERVERS
 
 INDEX = "gateway-services"
 _TOPIC = (INDEX,)

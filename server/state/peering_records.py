@@ -3,8 +3,7 @@
 from collections.abc import Callable
 from typing import Any
 
-from model.codec import WireError, raw_bytes
-from model.protobuf import (
+from model.codec.protobuf import (
     MessageSchema,
     ProtobufError,
     bytes_field,
@@ -14,6 +13,7 @@ from model.protobuf import (
     string_field,
     string_map,
 )
+from model.codec.wire import WireError, raw_bytes
 from model.structs.peering import DELETING, TERMINATED, Peering, PeeringSecrets, PeeringTrustBundle, RemoteInfo
 
 _STATES = ("", "PENDING", "ESTABLISHING", "ACTIVE", "FAILING", DELETING, TERMINATED)

@@ -9,6 +9,7 @@ import msgspec
 
 from model.commands import Command, CommandType, Record
 from model.errors import RpcError
+from model.store.tables import Indexes, Journal, Table, Watch
 from model.structs.peering import (
     DELETING,
     TERMINATED,
@@ -19,7 +20,6 @@ from model.structs.peering import (
     PeeringTrustBundle,
     PeeringWrite,
 )
-from model.tables import Indexes, Journal, Table, Watch
 from server.state.peering_records import (
     BUNDLE,
     PEERING,

@@ -6,8 +6,8 @@ import msgspec
 
 from model.commands import Command, CommandType, Record
 from model.errors import RpcError
+from model.store.tables import Indexes, Journal, Table, Watch
 from model.structs.queries import PreparedQuery, PreparedQueryRequest
-from model.tables import Indexes, Journal, Table, Watch
 from server.state import query_templates
 
 QUERIES = "prepared-queries"

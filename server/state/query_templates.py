@@ -10,9 +10,9 @@ from typing import NamedTuple
 
 import msgspec
 
-from model import hil
 from model.errors import RpcError
-from model.goregexp import Regexp, RegexpError, compile_regexp
+from model.go.regexp import Regexp, RegexpError, compile_regexp
+from model.parsers import hil
 from model.structs.queries import PreparedQuery, ServiceQuery
 
 PREFIX_MATCH = "name_prefix_match"

@@ -4,9 +4,9 @@ called through a transparent proxy like any other."""
 from collections.abc import Callable
 from typing import Any
 
+from server.compat.releases import Release
 from server.state.catalog import Catalog
 from server.state.config_entries import ConfigEntries
-from server.state.releases import Release
 from server.state.virtual_ips import VirtualIps
 
 KINDS = ("service-defaults", "service-router", "service-splitter", "service-resolver", "service-intentions")

@@ -5,10 +5,11 @@ from collections.abc import Callable
 
 import msgspec
 
-from model.codec import to_wire
+from model.codec.wire import to_wire
 from model.commands import Command, CommandType, Record
 from model.errors import RpcError
-from model.gojson import JsonError, decode_json
+from model.go.json import JsonError, decode_json
+from model.store.tables import Indexes, Journal, Table, Watch
 from model.structs.coordinate import Coordinate
 from model.structs.operator import (
     AutopilotConfig,
@@ -17,7 +18,6 @@ from model.structs.operator import (
     SystemMetadataEntry,
     SystemMetadataRequest,
 )
-from model.tables import Indexes, Journal, Table, Watch
 
 COORDINATES = "coordinates"
 RETENTION = "lictor-retention"

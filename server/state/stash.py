@@ -13,14 +13,14 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from model.codec import WireError, from_wire, pack_builtins, to_wire, unpack_builtins
+from model.codec.wire import WireError, from_wire, pack_builtins, to_wire, unpack_builtins
 from model.commands import CommandType, Record
-from model.consul_support import ENTRY_KINDS, find_dropped, without_dropped
+from model.compat.consul_support import ENTRY_KINDS, find_dropped, without_dropped
+from model.store.tables import Table
 from model.structs.acl import ACLBindingRule, ACLRole, ACLToken
 from model.structs.api_gateway import BoundAPIGatewayConfigEntry
 from model.structs.config_rpc import ConfigEntryRequest, kind_of
 from model.structs.operator import SystemMetadataEntry
-from model.tables import Table
 from server.state.config_entries import entry_name
 from server.state.store import Store
 

@@ -5,12 +5,12 @@ from collections.abc import Callable
 
 import msgspec
 
-from mesh.gateway_links import WILDCARD
+from mesh.gateways.links import WILDCARD
 from model.structs.catalog import VIRTUAL_TAG, GatewayService, NodeService, ServiceAddress
 from model.structs.config_entries import TerminatingGatewayConfigEntry
+from server.compat.releases import Release
 from server.state.catalog import Catalog
 from server.state.config_entries import ConfigEntries
-from server.state.releases import Release
 from server.state.virtual_ips import VirtualIps
 
 KIND = "terminating-gateway"

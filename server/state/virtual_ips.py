@@ -8,9 +8,9 @@ from collections.abc import Sequence
 import msgspec
 
 from model.commands import Command, CommandType, Record
+from model.store.tables import Indexes, Journal, Table, Watch
 from model.structs.catalog import PeeredServiceName, ServiceName
 from model.structs.operator import AssignVirtualIPsRequest, AssignVirtualIPsResponse, FreeVirtualIP, ServiceVirtualIP
-from model.tables import Indexes, Journal, Table, Watch
 
 _BASE = int(ipaddress.IPv4Address("240.0.0.0"))
 _TABLE = "service-virtual-ips"

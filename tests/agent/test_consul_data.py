@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from server.raft.hashicorp.log_entries import LogEntry
-from tests.support.consul_data import NODE, members, put, write_server
+from tests.support.consul.data_directory import NODE, members, put, write_server
 from tests.support.process import Agent
 from tests.support.tools import need_consul
 

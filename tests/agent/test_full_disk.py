@@ -6,9 +6,9 @@ import pytest
 
 from agent.config.settings import AclConfig
 from agent.security.tokens import AgentTokens
-from gossip import key_answers
 from gossip.keyring import Keyring
-from model.durable import StorageError
+from gossip.serf import key_queries
+from model.durable_files import StorageError
 
 FIRST, SECOND, THIRD = (bytes([number]) * 16 for number in range(3))
 
@@ -26,10 +26,10 @@ async def test_a_token_that_cannot_be_stored_is_not_used(tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize(
-    ("operation", "key"), [(key_answers.INSTALL, THIRD), (key_answers.USE, SECOND), (key_answers.REMOVE, SECOND)]
+    ("operation", "key"), [(key_queries.INSTALL, THIRD), (key_queries.USE, SECOND), (key_queries.REMOVE, SECOND)]
 )
 def test_a_keyring_that_cannot_be_stored_is_unchanged(operation: str, key: bytes) -> None:
     keyring = Keyring([FIRST, SECOND])
-    response = key_answers.handle_query(operation, key_answers.encode_request(key), keyring, lambda _: "full", 1024)
-    assert key_answers.build_report(1, {"node": response}).messages == {"node": "full"}
+    response = key_queries.handle_query(operation, key_queries.encode_request(key), keyring, lambda _: "full", 1024)
+    assert key_queries.build_report(1, {"node": response}).messages == {"node": "full"}
     assert keyring.keys == [FIRST, SECOND]

@@ -11,8 +11,8 @@ import pytest
 from agent import lifecycle
 from agent.config.load import load_config
 from agent.config.settings import Config
+from agent.host.shutdown_signal import ShutdownSignal
 from agent.lifecycle import StartError, run_until_closed
-from agent.shutdown_signal import ShutdownSignal
 from model.structs.catalog import NodeService
 from model.structs.catalog_rpc import ServiceSpecificRequest
 from tests.support.process import free_ports

@@ -9,9 +9,9 @@ import time
 import pytest
 
 from connect_proxy.identity import client_context, load_from_memory, server_context
-from mesh import certificates
+from mesh.identity import certificates
+from mesh.identity.spiffe import ServiceIdentity
 from mesh.snapshot.parts import Leaf, TlsVersions
-from mesh.spiffe import ServiceIdentity
 from rpc.tls import Tls
 
 TRUST = "11111111-2222-3333-4444-555555555555.consul"

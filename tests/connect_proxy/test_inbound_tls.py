@@ -12,9 +12,9 @@ import pytest
 from connect_proxy import identity
 from connect_proxy.inbound_tls import InboundTls, InboundTlsContexts
 from connect_proxy.runner import log_unraisable
+from mesh.identity.spiffe import peered_sni, service_sni
 from mesh.snapshot.parts import FilterChain, Leaf, Listener, ServerTls, TcpProxy, TlsVersions, TrustBundle
 from mesh.snapshot.requests import Authorization, Rule, WeightedCluster
-from mesh.spiffe import peered_sni, service_sni
 from rpc.tls import Tls
 from tests.connect_proxy.test_proxy import DOMAIN, Authority, Mesh, mesh
 

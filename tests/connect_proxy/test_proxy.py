@@ -16,7 +16,8 @@ from connect_proxy.balance import RoundRobin
 from connect_proxy.handover import Handover, inherit_sockets, socket_name
 from connect_proxy.listeners import Listeners
 from connect_proxy.metrics import render_metrics
-from mesh import certificates
+from mesh.identity import certificates
+from mesh.identity.spiffe import ServiceIdentity, parse, service_sni
 from mesh.snapshot.parts import (
     ClientTls,
     Cluster,
@@ -30,7 +31,6 @@ from mesh.snapshot.parts import (
     TrustBundle,
 )
 from mesh.snapshot.requests import Authorization, Rule, WeightedCluster
-from mesh.spiffe import ServiceIdentity, parse, service_sni
 
 DOMAIN = "11111111-2222-3333-4444-555555555555.consul"
 

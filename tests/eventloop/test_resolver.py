@@ -16,7 +16,7 @@ from agent.dns import recursors
 from eventloop.resolver import resolve_host
 from gossip.addresses import resolve
 from model.structs.catalog import CheckType
-from rpc.dialing import RAFT, Dialer
+from rpc.dial import RAFT, Dialer
 from rpc.grpc.client import start_call
 
 

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from eventloop.watchdog import WATCHDOG, WORK, Held
-from model import durations
+from model.go import durations
 
 
 @pytest.fixture(autouse=True)

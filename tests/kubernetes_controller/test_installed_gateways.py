@@ -11,9 +11,7 @@ from typing import Any, cast
 import pytest
 
 from kubernetes_controller import installed_gateways as installed
-from kubernetes_controller.cluster import ClusterApi
-from kubernetes_controller.installed_gateways import InstalledGateways, compose_instance
-from kubernetes_controller.objects import (
+from kubernetes_controller.client.objects import (
     Endpoint,
     EndpointSlice,
     Ingress,
@@ -28,9 +26,11 @@ from kubernetes_controller.objects import (
     ServiceSpec,
     ServiceStatus,
 )
-from mesh.agent_ca import create_authority
+from kubernetes_controller.cluster import ClusterApi
+from kubernetes_controller.installed_gateways import InstalledGateways, compose_instance
+from mesh.identity.agent_ca import create_authority
 from tests.kubernetes_controller.peering.test_sync import until
-from tests.kubernetes_controller.test_identities import Servers, made, pod
+from tests.kubernetes_controller.pods.test_identities import Servers, made, pod
 from tests.support.process import denying
 
 ENDPOINT = Endpoint(["10.1.0.5"], target_ref=Reference("Pod", "lictor", "p"))

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from kubernetes_controller.injection import Injection
+from kubernetes_controller.pods.injection import Injection
 from kubernetes_controller.webhook import AdmissionRequest, review_entry, review_pod
 
 INJECTION = Injection(image="lictor", servers="a")

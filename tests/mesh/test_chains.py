@@ -5,15 +5,15 @@ from typing import Any
 import pytest
 
 from mesh.chains import Overrides, compile_chain, protocol_of
-from model.codec import Wire
-from model.durations import SECOND
+from model.codec.wire import Wire
 from model.errors import RpcError
-from model.gojson import to_json
+from model.go.durations import SECOND
+from model.go.json import to_json
+from model.go.weak_decode import decode_weakly
 from model.structs.catalog import MeshGatewayConfig
 from model.structs.config_entries import ProxyConfigEntry, ServiceConfigEntry
 from model.structs.config_rpc import CONFIG_ENTRY_KINDS, kind_of
 from model.structs.discovery_chain import CompiledDiscoveryChain
-from model.weak_decode import decode_weakly
 
 
 class Entries:

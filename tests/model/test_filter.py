@@ -23,7 +23,7 @@ from model.structs.catalog import (
 )
 from tests.support.tools import ROOT
 
-SCENARIOS = ROOT / "tests" / "conformance" / "scenarios" / "filtering"
+SCENARIOS = ROOT / "tests" / "system" / "conformance" / "scenarios" / "filtering"
 PREFIX = "Failed to create boolean expression evaluator: "
 CLASSES = (
     ("/v1/agent/services", NodeService),

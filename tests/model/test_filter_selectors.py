@@ -2,7 +2,7 @@
 
 import pytest
 
-from model.codec import Wire
+from model.codec.wire import Wire
 from model.filter import FilterError, compile_filter
 from model.structs.catalog import CheckServiceNode, HealthCheck, Node, NodeService, ServiceNode
 from model.structs.intentions import Intention

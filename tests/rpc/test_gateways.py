@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from mesh.agent_ca import CertificateSpec
+from mesh.identity.agent_ca import CertificateSpec
 from model.structs.base import Empty
 from model.structs.operator import SnapshotRequest
-from rpc.dialing import Dialer
+from rpc.dial import Dialer
 from rpc.gateways import GatewayDialer
 from rpc.incoming_connection import GOSSIP_PACKETS
 from rpc.pool import Pool

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from model.budget import BudgetExceeded, run_within_budget
-from model.codec import pack, to_wire
+from model.codec.wire import pack, to_wire
 from model.methods import METHODS
 from model.structs.base import Empty
 from model.structs.catalog import CheckServiceNode, HealthCheck, Node, NodeService

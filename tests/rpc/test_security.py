@@ -11,9 +11,9 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.x509.oid import NameOID
 
-from mesh import certificates
-from mesh.agent_ca import CertificateSpec
-from mesh.spiffe import AgentIdentity, Identity, ServiceIdentity
+from mesh.identity import certificates
+from mesh.identity.agent_ca import CertificateSpec
+from mesh.identity.spiffe import AgentIdentity, Identity, ServiceIdentity
 from rpc.security import Security, TlsRules
 from rpc.tls import Tls, TlsProtocol
 from tests.support.certificates import Authority

@@ -14,10 +14,10 @@ from typing import IO, Any
 import pytest
 import uvloop
 
-from mesh.agent_ca import CertificateSpec
+from mesh.identity.agent_ca import CertificateSpec
 from model.structs.base import Empty
 from model.structs.operator import SnapshotRequest, SnapshotResponse
-from rpc.dialing import Dialer
+from rpc.dial import Dialer
 from rpc.listener import Listener
 from rpc.pool import Pool
 from rpc.security import Security, TlsRules

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from model.codec import WireError, pack_builtins, to_wire, unpack_sequence
-from model.gotime import ZERO_TIME
+from model.codec.wire import WireError, pack_builtins, to_wire, unpack_sequence
+from model.go.time import ZERO_TIME
 from model.methods import METHODS
 from model.structs.acl import ACLToken
 from model.structs.config_entries import ServiceIntentionsConfigEntry

@@ -8,7 +8,7 @@ import pytest
 
 from gossip.consul import ServerInfo
 from gossip.core import Status
-from model.codec import Wire
+from model.codec.wire import Wire
 from model.structs.operator import RaftStats
 from server.bootstrap import Bootstrap, PeerReport, find_mismatch, find_obstacle
 from server.raft.driver import RaftNode

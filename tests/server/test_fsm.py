@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from model.codec import pack_builtins, to_wire, unpack
+from model.codec.wire import pack_builtins, to_wire, unpack
 from model.commands import CommandType, encode_command
 from model.errors import RpcError
 from model.structs.catalog import ServiceName

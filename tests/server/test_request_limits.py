@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from model.errors import RATE_LIMITED, TOO_MANY_READS, TOO_MANY_WRITES, RpcError
-from model.gotime import GoTime
+from model.go.time import GoTime
 from model.structs.catalog_rpc import RegisterRequest, ServiceSpecificRequest
 from model.structs.config_entries import GlobalRateLimitConfig, GlobalRateLimitConfigEntry, RateLimitMatch
 from model.structs.config_rpc import ConfigEntryQuery, ConfigEntryRequest

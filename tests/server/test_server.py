@@ -13,9 +13,9 @@ from model.structs.base import Empty
 from model.structs.catalog_rpc import DCSpecificRequest, IndexedNodes
 from model.structs.kv import DirEntry, IndexedDirEntries, KeyRequest, KVSRequest
 from model.structs.operator import RaftStats
-from server.endpoints.context import Limits
-from server.raft.confchange import MembershipChange
+from server.query.context import Limits
 from server.raft.engine_host import EmbeddedEngine
+from server.raft.protocol.confchange import MembershipChange
 from server.server import Server
 from server.server_config import ServerConfig
 

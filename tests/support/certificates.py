@@ -6,7 +6,7 @@ import ssl
 import time
 from pathlib import Path
 
-from mesh.agent_ca import CertificateAndKey, CertificateSpec, create_authority, issue_certificate
+from mesh.identity.agent_ca import CertificateAndKey, CertificateSpec, create_authority, issue_certificate
 
 
 class Authority:

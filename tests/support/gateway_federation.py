@@ -10,9 +10,9 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from mesh.agent_ca import CertificateSpec
+from mesh.identity.agent_ca import CertificateSpec
 from tests.support.certificates import Authority
-from tests.support.consul import ConsulServer
+from tests.support.consul.binary import ConsulServer
 from tests.support.netns import Host, Network
 from tests.support.process import Agent, free_ports
 from tests.support.servers import ServerInNamespace

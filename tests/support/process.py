@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from tests.support.preloaded import Process
+    from tests.support.fork_client import Process
 
 _PORTS = (*range(12_000, 19_000), *range(22_000, 27_000), *range(27_100, 30_000))
 """Below the ports of outgoing connections and Kubernetes' node ports, and apart from the defaults of proxies."""
@@ -94,7 +94,7 @@ class Agent:
         words = ["agent", *self._words, f"-config-file={self.config}"]
         with self.log.open("ab") as output:
             if self.preloaded and self.program == Agent.program and not more:
-                from tests.support import preloaded
+                from tests.support import fork_client as preloaded
 
                 self.process = preloaded.start(words, [0, output.fileno(), output.fileno()])
                 return

@@ -1,4 +1,4 @@
-"""Stands for a `lictor` that `preloading.py` has forked: passes signals on, and exits with the same code.
+"""Stands for a `lictor` that `fork_server.py` has forked: passes signals on, and exits with the same code.
 
 A program: `python -I -S stand_in.py SOCKET [WORD …]`. It runs for each command of the recorded conversations, so it
 imports only what costs nothing: `socket`, `signal` and `json` would take three times as long as all the rest.

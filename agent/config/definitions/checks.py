@@ -1,6 +1,6 @@
 """Definitions of checks: their kind, validation, and fields for the catalog. Pure."""
 
-from model.durations import SECOND, format_duration
+from model.go.durations import SECOND, format_duration
 from model.structs.catalog import CheckType
 
 MIN_INTERVAL = 1 * SECOND

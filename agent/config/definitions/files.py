@@ -5,8 +5,8 @@ import typing
 from typing import Any, NamedTuple
 
 from agent.config.schema import merge_values
-from model.codec import Field, Wire, fields_of, unwrap
-from model.gojson import JsonError, from_json
+from model.codec.wire import Field, Wire, fields_of, unwrap
+from model.go.json import JsonError, from_json
 from model.structs.catalog import CheckType, ServiceDefinition, Weights
 
 

@@ -10,12 +10,12 @@ from typing import NamedTuple
 import msgspec
 
 from agent.config.definitions.checks import check_kind, format_interval, validate_definition
-from mesh.metadata import service_metadata_problem
-from mesh.service_ports import default_port, with_default_port
-from mesh.service_rules import GATEWAY_KINDS, format_problems, service_problems
+from mesh.services.metadata import service_metadata_problem
+from mesh.services.ports import default_port, with_default_port
+from mesh.services.validation import GATEWAY_KINDS, format_problems, service_problems
 from mesh.snapshot.settings import Settings
-from model.durations import SECOND
-from model.goerrors import format_address
+from model.go.durations import SECOND
+from model.go.errors import format_address
 from model.structs.catalog import (
     CheckType,
     ConnectProxyConfig,

@@ -5,7 +5,7 @@ from urllib.parse import urlsplit
 
 from agent.config.definitions.watch_types import InvalidWatch, WatchQuery, create_query
 from agent.config.urls import strip_credentials
-from model.durations import SECOND, DurationError, parse_duration
+from model.go.durations import SECOND, DurationError, parse_duration
 
 HANDLER_KEYS = frozenset(("args", "datacenter", "handler", "handler_type", "http_handler_config", "token", "type"))
 DEFAULT_TIMEOUT = 10.0

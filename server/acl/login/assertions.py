@@ -3,8 +3,8 @@
 import re
 from collections.abc import Iterable
 
-from model import hil
 from model.filter import FilterError, compile_filter
+from model.parsers import hil
 from server.acl.login.binding import interpolate
 from server.acl.login.errors import InvalidRule, LoginRefused
 from server.acl.login.identity import Identity, Shape

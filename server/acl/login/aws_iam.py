@@ -10,11 +10,11 @@ from typing import Any, NamedTuple
 from urllib.parse import parse_qsl, urlsplit
 from xml.etree import ElementTree
 
-from model.aws_regions import DOMAINS, REGION
-from model.gojson import JsonError, decode_base64, parse_json
-from server.acl.login.asking import HttpRequest, HttpResponse
+from model.aws.regions import DOMAINS, REGION
+from model.go.json import JsonError, decode_base64, parse_json
 from server.acl.login.aws_settings import WILDCARD, AwsSettings
 from server.acl.login.errors import LoginRefused
+from server.acl.login.http_request import HttpRequest, HttpResponse
 from server.acl.login.identity import AwsFields, Identity
 
 MAX_TOKEN = 64 << 10

@@ -5,10 +5,10 @@ Source: the public documentation of Consul's AWS IAM auth method; the text about
 
 from typing import Annotated, Any, NamedTuple
 
-from model.codec import Name, Wire
-from model.weak_decode import WeakError, decode_settings
-from server.acl.login.asking import find_url_problem
+from model.codec.wire import Name, Wire
+from model.go.weak_decode import WeakError, decode_settings
 from server.acl.login.errors import InvalidSettings
+from server.acl.login.http_request import find_url_problem
 from server.acl.login.identity import AwsFields, Shape
 
 AWS_IAM = "aws-iam"

@@ -5,11 +5,11 @@ import re
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
-from model import hil
 from model.acl.templates import TEMPLATES, check_variable
-from model.codec import Wire
+from model.codec.wire import Wire
 from model.errors import RpcError
 from model.filter import FilterError, compile_filter
+from model.parsers import hil
 from model.structs.acl import ACLBindingRule
 from server.acl.login.errors import InvalidRule, LoginRefused
 from server.acl.login.identity import Identity, Shape

@@ -9,7 +9,7 @@ from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
-from model.codec import Wire
+from model.codec.wire import Wire
 from server.acl.login.errors import InvalidSettings
 
 TYPE = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer"

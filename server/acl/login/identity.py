@@ -5,7 +5,7 @@ Each type of auth method has its `Shape`: a struct whose fields are the selector
 
 from typing import Annotated, NamedTuple
 
-from model.codec import Name, Wire
+from model.codec.wire import Name, Wire
 
 
 class JwtFields(Wire, frozen=True):

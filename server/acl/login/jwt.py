@@ -18,7 +18,7 @@ from jwt.exceptions import PyJWTError
 from jwt.utils import base64url_decode
 from jwt.warnings import InsecureKeyLengthWarning
 
-from model.gojson import JsonError, parse_json
+from model.go.json import JsonError, parse_json
 from server.acl.login.errors import LoginRefused
 from server.acl.login.jwt_settings import JwtSettings, PublicKey, is_usable
 

@@ -10,8 +10,8 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.hazmat.primitives.serialization import load_pem_public_key
 from cryptography.x509 import load_pem_x509_certificate
 
-from model.codec import Name, Wire
-from model.weak_decode import WeakError, decode_settings
+from model.codec.wire import Name, Wire
+from model.go.weak_decode import WeakError, decode_settings
 from server.acl.login.authorities import check_authorities
 from server.acl.login.errors import InvalidSettings
 from server.acl.login.identity import JwtFields, Shape

@@ -10,10 +10,10 @@ import re
 from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple
 
-from model.gojson import JsonError, parse_json
+from model.go.json import JsonError, parse_json
 from server.acl.login import jwt
-from server.acl.login.asking import HttpRequest, HttpResponse
 from server.acl.login.errors import LoginRefused
+from server.acl.login.http_request import HttpRequest, HttpResponse
 from server.acl.login.jwt_settings import JwtSettings
 
 log = logging.getLogger("lictor.acl")

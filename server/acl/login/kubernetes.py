@@ -7,12 +7,12 @@ error texts as recorded from Consul 1.16 where there are any.
 import re
 from typing import Any, NamedTuple
 
-from model.codec import Wire
-from model.gojson import JsonError, encode_json, parse_json
-from model.weak_decode import WeakError, decode_settings
-from server.acl.login.asking import HttpRequest, HttpResponse, find_url_problem
+from model.codec.wire import Wire
+from model.go.json import JsonError, encode_json, parse_json
+from model.go.weak_decode import WeakError, decode_settings
 from server.acl.login.authorities import check_authorities
 from server.acl.login.errors import InvalidSettings, LoginRefused
+from server.acl.login.http_request import HttpRequest, HttpResponse, find_url_problem
 from server.acl.login.identity import Identity, KubernetesFields, ServiceAccount, Shape
 from server.acl.login.jwt import parse_token
 

@@ -20,10 +20,10 @@ from collections.abc import Mapping
 from typing import Any, NamedTuple
 from urllib.parse import quote, urlencode
 
-from model.gojson import JsonError, parse_json
+from model.go.json import JsonError, parse_json
 from server.acl.login import client_assertion
-from server.acl.login.asking import HttpRequest, HttpResponse, find_url_problem
 from server.acl.login.errors import LoginRefused
+from server.acl.login.http_request import HttpRequest, HttpResponse, find_url_problem
 from server.acl.login.oidc_settings import OidcSettings, is_https_url
 
 LOGIN_TIMEOUT = 600

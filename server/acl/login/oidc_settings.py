@@ -6,11 +6,11 @@ Source: the public documentation of the OIDC auth method.
 from typing import Annotated, Any, NamedTuple
 from urllib.parse import urlsplit
 
-from model.codec import Name, Wire
-from model.weak_decode import WeakError, decode_settings
-from server.acl.login.asking import find_url_problem
+from model.codec.wire import Name, Wire
+from model.go.weak_decode import WeakError, decode_settings
 from server.acl.login.client_assertion import AssertionConfig, ClientAssertion, read_assertion
 from server.acl.login.errors import InvalidSettings
+from server.acl.login.http_request import find_url_problem
 from server.acl.login.jwt_settings import JwtSettings
 from server.acl.login.jwt_settings import read_settings as read_jwt_settings
 

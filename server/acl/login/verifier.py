@@ -13,10 +13,20 @@ from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple, TypeVar
 
 from model.structs.acl import ACLAuthMethod
-from server.acl.login import asking, aws_iam, aws_settings, claims, jwt, jwt_settings, kubernetes, oidc, oidc_settings
-from server.acl.login.asking import HttpRequest, HttpResponse
+from server.acl.login import (
+    aws_iam,
+    aws_settings,
+    claims,
+    http_request,
+    jwt,
+    jwt_settings,
+    kubernetes,
+    oidc,
+    oidc_settings,
+)
 from server.acl.login.aws_settings import AWS_IAM
 from server.acl.login.errors import InvalidSettings, LoginRefused
+from server.acl.login.http_request import HttpRequest, HttpResponse
 from server.acl.login.identity import Identity, Shape
 from server.acl.login.jwt_settings import JWT, JwtSettings
 from server.acl.login.key_source import IssuerKeys, KeySource
@@ -66,7 +76,7 @@ class Verifier:
 
     def __init__(
         self,
-        send: Callable[[HttpRequest], Any] = asking.fetch,
+        send: Callable[[HttpRequest], Any] = http_request.fetch,
         now: Callable[[], float] = time.time,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
@@ -194,12 +204,12 @@ class Verifier:
     async def _verify_kubernetes(self, settings: kubernetes.KubernetesSettings, bearer_token: str) -> Identity:
         try:
             response = await self._fetch(kubernetes.review_request(settings, bearer_token))
-        except asking.RequestFailed as error:
+        except http_request.RequestFailed as error:
             raise LoginRefused(f"lookup failed: {error}") from None
         service_account = kubernetes.parse_review(response)
         try:
             response = await self._fetch(kubernetes.account_request(settings, service_account))
-        except asking.RequestFailed as error:
+        except http_request.RequestFailed as error:
             raise LoginRefused(f"annotation lookup failed: {error}") from None
         return kubernetes.to_identity(service_account, response)
 
@@ -219,7 +229,7 @@ class Verifier:
                 response = await self._fetch(request)
                 if not aws_iam.is_retryable(response) or retry == settings.retries:
                     return response
-            except asking.RequestFailed:
+            except http_request.RequestFailed:
                 if retry == settings.retries:
                     raise
             await asyncio.sleep(_RETRY_DELAY * 2**retry)

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 from cryptography import x509
 
-from mesh import certificates
+from mesh.identity import certificates
 
 MAX_CERTIFICATES = 64
 

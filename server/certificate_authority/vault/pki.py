@@ -14,11 +14,11 @@ from typing import Any, NamedTuple
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from mesh import certificates
-from mesh.certificates import CertificateError, IssuedCertificate
-from mesh.spiffe import CaIdentity
-from model.durations import SECOND
+from mesh.identity import certificates
+from mesh.identity.certificates import CertificateError, IssuedCertificate
+from mesh.identity.spiffe import CaIdentity
 from model.errors import RpcError
+from model.go.durations import SECOND
 from server.certificate_authority.provider import LeafRequest
 from server.certificate_authority.settings import Settings
 from server.certificate_authority.vault.api import (

@@ -10,11 +10,11 @@ from urllib.parse import urljoin, urlsplit
 
 from http_client.request import Tls
 from model.errors import RpcError
-from model.goerrors import go_text
-from model.gojson import JsonError, encode_json, parse_json
+from model.go.errors import go_text
+from model.go.json import JsonError, encode_json, parse_json
 from rpc.contexts import AuthorityError, client_context, skip_verification, trusting_context, use_certificate
-from server.acl.login import asking
-from server.acl.login.asking import HttpRequest, RequestFailed
+from server.acl.login import http_request
+from server.acl.login.http_request import HttpRequest, RequestFailed
 from server.certificate_authority.vault import lease, login
 from server.certificate_authority.vault.api import RETRYABLE, Plan, VaultRequest, VaultResponse, to_error
 from server.certificate_authority.vault.lease import Lease, LeaseAction
@@ -164,7 +164,7 @@ class VaultSession:
             raise RpcError(f"Vault does not answer: {error}") from None
         return _parse_response(response)
 
-    async def _send_with_retries(self, request: HttpRequest) -> asking.HttpResponse:
+    async def _send_with_retries(self, request: HttpRequest) -> http_request.HttpResponse:
         """Send a request, with retries where Vault is busy, as its own client does."""
         for delay in (*RETRY_DELAYS, 0.0):
             async with self._slots:
@@ -178,14 +178,14 @@ class VaultSession:
             await asyncio.sleep(wait * random.uniform(1.0, 1.5))
         return response
 
-    async def _send(self, request: HttpRequest) -> asking.HttpResponse:
+    async def _send(self, request: HttpRequest) -> http_request.HttpResponse:
         if self._tls is None and request.url.startswith("https:"):
             self._tls = await asyncio.to_thread(_make_tls, self._settings)
-        response = await asking.fetch(request, TIMEOUT, self._tls)
+        response = await http_request.fetch(request, TIMEOUT, self._tls)
         if response.status in (307, 308):  # A Vault on standby names the active one.
             target = urljoin(request.url, response.headers.get("location", ""))
             if urlsplit(target).scheme == urlsplit(request.url).scheme:
-                response = await asking.fetch(request._replace(url=target), TIMEOUT, self._tls)
+                response = await http_request.fetch(request._replace(url=target), TIMEOUT, self._tls)
         return response
 
 
@@ -220,7 +220,7 @@ def _read_credential(path: str) -> str:
         raise RpcError(f"cannot read the credential for Vault: {go_text(error)}") from None
 
 
-def _parse_response(response: asking.HttpResponse) -> VaultResponse:
+def _parse_response(response: http_request.HttpResponse) -> VaultResponse:
     try:
         document = parse_json(response.body) if response.body.strip() else {}
     except JsonError:

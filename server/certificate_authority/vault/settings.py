@@ -5,10 +5,10 @@ from typing import Annotated, Any
 
 import msgspec
 
-from model.codec import Name, Wire
+from model.codec.wire import Name, Wire
 from model.errors import RpcError
-from model.weak_decode import WeakError, decode_ignoring_unknown
-from server.acl.login.asking import find_url_problem
+from model.go.weak_decode import WeakError, decode_ignoring_unknown
+from server.acl.login.http_request import find_url_problem
 
 _PATH = re.compile(r"[A-Za-z0-9_.~@=+:-]+(/[A-Za-z0-9_.~@=+:-]+)*")
 """Mount paths that need no quoting."""

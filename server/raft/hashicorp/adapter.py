@@ -14,10 +14,10 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Mapping
 from typing import Any, Protocol
 
-from server.raft import messages as m
-from server.raft.core import Raft
 from server.raft.hashicorp import messages as h
 from server.raft.hashicorp.log_entries import decode_configuration, translate_entry
+from server.raft.protocol import messages as m
+from server.raft.protocol.core import Raft
 
 NO_CANDIDATE = "this server is lictor's: it takes over at an operator's word only (lictor operator takeover)"
 LED_BY_LICTOR = "this server belongs to a cluster that lictor's servers lead"

@@ -9,16 +9,16 @@ import tempfile
 from collections.abc import Awaitable, Callable
 from typing import IO, Any, Final
 
-from model.codec import WireError
-from model.goerrors import go_text
+from model.codec.wire import WireError
+from model.go.errors import go_text
 from rpc.messages import OutOfData, ValueReader
 from rpc.streams import send
 from server.raft.errors import UnknownEntry
 from server.raft.hashicorp import messages as h
 from server.raft.hashicorp.adapter import ConsulAdapter, ConsulConnection, EngineCore, PendingReply
-from server.raft.messages import SnapshotMeta
-from server.raft.snapshot import Snapshots
+from server.raft.protocol.messages import SnapshotMeta
 from server.raft.snapshot_transfer import MAX_SNAPSHOT_BYTES
+from server.raft.storage.snapshot import Snapshots
 
 log = logging.getLogger("lictor.raft")
 

@@ -11,7 +11,7 @@ import contextlib
 import logging
 from typing import Final
 
-from rpc.dialing import RAFT, Dialer
+from rpc.dial import RAFT, Dialer
 from rpc.messages import OutOfData, ValueReader
 from server.raft.hashicorp import messages as h
 from server.raft.hashicorp.adapter import EngineCore

@@ -16,13 +16,13 @@ from typing import Any, Final
 import msgpack
 import msgspec
 
+from model.codec.protobuf import ProtobufError, decode_fields
 from model.commands import IGNORE_IF_UNKNOWN, CommandType, encode_command
-from model.protobuf import ProtobufError, decode_fields
 from model.structs.peering import ConsulPeering
-from server.raft import messages as m
 from server.raft.chunking import MAX_CHUNKS, encode_chunk
 from server.raft.errors import UnknownEntry
-from server.raft.messages import Configuration, Entry
+from server.raft.protocol import messages as m
+from server.raft.protocol.messages import Configuration, Entry
 
 # Types of log entries.
 COMMAND: Final = 0

@@ -19,17 +19,17 @@ from typing import Final
 
 import msgspec
 
-from model.durable import sync_directory, write_atomically
-from server.raft import messages as m
+from model.durable_files import sync_directory, write_atomically
 from server.raft.chunking import ChunkReassembler
-from server.raft.directory import raft_directory
 from server.raft.errors import CorruptLog, ForeignState, ProposalRejected, UnknownEntry, WrongServer
 from server.raft.hashicorp.log_entries import CONFIGURATION, LogEntry, translate_entry
 from server.raft.hashicorp.stopped_server import StoppedServer, check_snapshot, has_state, open_stopped
-from server.raft.log import WriteAheadLog
-from server.raft.messages import Configuration, Entry, HardState, SnapshotMeta
-from server.raft.recovery import claim_directory, inspect_directory
-from server.raft.snapshot import DiskSnapshots
+from server.raft.protocol import messages as m
+from server.raft.protocol.messages import Configuration, Entry, HardState, SnapshotMeta
+from server.raft.storage.directory import raft_directory
+from server.raft.storage.log import WriteAheadLog
+from server.raft.storage.recovery import claim_directory, inspect_directory
+from server.raft.storage.snapshot import DiskSnapshots
 
 log = logging.getLogger("lictor.raft")
 

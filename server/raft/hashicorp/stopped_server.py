@@ -21,12 +21,12 @@ from typing import Any, BinaryIO, Final, NamedTuple
 
 import msgspec
 
-from model.codec import pack_builtins
+from model.codec.wire import pack_builtins
 from server.raft.errors import CorruptLog, StorageFailed
 from server.raft.hashicorp.bolt import BoltFile
 from server.raft.hashicorp.log_entries import LogEntry, decode_configuration, decode_record
 from server.raft.hashicorp.segments import Segment, read_entries
-from server.raft.messages import Configuration
+from server.raft.protocol.messages import Configuration
 
 _BOLT: Final = "raft.db"
 _WAL: Final = "wal"

@@ -21,7 +21,7 @@ from cryptography.x509.oid import NameOID
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_health.v1.health import aio as grpc_health_aio
 
-from model.gojson import from_json
+from model.go.json import from_json
 from model.structs.catalog import CheckType
 
 

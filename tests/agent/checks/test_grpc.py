@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 from agent.checks.grpc import HealthCall, decode_response, encode_request, probe_grpc
 from agent.checks.h2ping import PingExchange, probe_h2ping
 from agent.checks.probe import AgentTls, ProbeContext
-from model.protobuf import ProtobufError
+from model.codec.protobuf import ProtobufError
 from tests.agent.checks.counterparts import a_check, certificate_for_loopback, grpc_server, raw_server
 
 SERVICES = {"": "SERVING", "web": "SERVING", "db": "NOT_SERVING"}

@@ -12,10 +12,10 @@ from agent.checks.alias import AliasContext, worst_result
 from agent.checks.probe import ProbeContext, Result
 from agent.checks.runner import CheckRunner
 from agent.config.definitions.checks import check_kind, validate_definition
-from model.codec import Wire
-from model.durations import SECOND
+from model.codec.wire import Wire
 from model.errors import RpcError
-from model.gojson import from_json
+from model.go.durations import SECOND
+from model.go.json import from_json
 from model.structs.catalog import CheckType, HealthCheck, Node, NodeService, NodeServiceList
 from model.structs.catalog_rpc import IndexedHealthChecks, IndexedNodeServiceList
 from rpc.caller import Caller

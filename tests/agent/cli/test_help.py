@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from agent.cli import reference
+from agent.cli.commands import COMMANDS, GROUPS, list_subcommands
 from agent.cli.help import TOPICS, format_command_help, format_overview
 from agent.cli.run import find_command, run
-from agent.cli.tables import COMMANDS, GROUPS, list_subcommands
 
 DOCUMENT = Path(__file__).parents[3] / "docs" / "cli.md"
 
@@ -28,7 +28,7 @@ def test_every_command_explains_itself(name: str, capsys: pytest.CaptureFixture[
         assert len(flag.help) > 10 and flag.help.endswith("."), flag.name
     if not command.raw:
         assert ("HTTP API Options" in shown) == bool(command.http)
-    assert callable(getattr(importlib.import_module(f"agent.cli.{command.module}"), command.function))
+    assert callable(getattr(importlib.import_module(command.module), command.function))
     assert all(len(line) <= 80 or line.startswith("      ") for line in shown.splitlines()), shown
     names = [flag.name for flag in command.flags + command.shared]
     assert len(names) == len(set(names))

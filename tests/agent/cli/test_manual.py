@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
+from agent.cli.commands import COMMANDS
 from agent.cli.manual import _format_markup, generate_pages, main
-from agent.cli.tables import COMMANDS
 from tests.support.tools import need_program
 
 

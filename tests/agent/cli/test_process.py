@@ -66,14 +66,14 @@ def test_names_that_are_no_text() -> None:
 
 
 def test_internal_errors_are_one_line(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
-    from agent.cli import misc
+    from agent.cli.commands.agent import keygen
     from agent.cli.run import TRACEBACK_VARIABLE
     from agent.cli.run import run as run_here
 
     def broken(flags: object) -> int:
         raise KeyError("gone")
 
-    monkeypatch.setattr(misc, "keygen", broken)
+    monkeypatch.setattr(keygen, "keygen", broken)
     monkeypatch.delenv(TRACEBACK_VARIABLE, raising=False)
     assert run_here(["keygen"]) == 1
     assert capsys.readouterr().err.startswith("Internal error (KeyError: 'gone'; with LICTOR_TRACEBACK=1 ")
@@ -84,7 +84,7 @@ def test_internal_errors_are_one_line(monkeypatch: pytest.MonkeyPatch, capsys: p
 
 @pytest.mark.system
 def test_a_client_agent_does_without_the_modules_of_servers() -> None:
-    done = run(f"{sys.executable} -X importtime -c 'import agent.cli.server, agent.lifecycle'")
+    done = run(f"{sys.executable} -X importtime -c 'import agent.cli.commands.agent.start, agent.lifecycle'")
     imported = {line.rpartition(b"|")[2].strip().decode() for line in done.stderr.splitlines()}
     assert "agent.agent" in imported
-    assert not imported & {"server.endpoints", "server.raft.log", "server.state.store"}
+    assert not imported & {"server.endpoints", "server.raft.storage.log", "server.state.store"}

@@ -13,7 +13,7 @@ import pytest
 from agent.clouds import api_requests, aws, aws_account, google_account
 from agent.clouds.aws_account import find_credentials
 from agent.clouds.errors import CloudError
-from model.aws_regions import is_region, region_domain
+from model.aws.regions import is_region, region_domain
 from tests.agent.clouds.test_auto_join import Cloud, find_addresses
 
 KEYS = {"AccessKeyId": "ASIAHERE", "SecretAccessKey": "s", "Token": "t"}

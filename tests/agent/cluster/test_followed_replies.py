@@ -12,7 +12,7 @@ from agent.cluster.cache import KEEP_FOLLOWED, OFTEN, SETTLE, WAIT, Cache, Follo
 from model.errors import RpcError
 from model.structs.catalog import NodeService
 from model.structs.catalog_rpc import ServiceSpecificRequest
-from server.endpoints.dispatch import dispatch
+from server.query.dispatch import dispatch
 from tests.server.endpoints.fake import FakeServer
 
 METHOD = "Health.ServiceNodes"

@@ -9,9 +9,9 @@ import pytest
 from agent.cluster import stale_reads
 from agent.cluster.client import Client, ClientConfig
 from agent.cluster.stale_reads import StaleReads
-from model.codec import Wire
-from model.durations import SECOND
+from model.codec.wire import Wire
 from model.errors import NO_LEADER, RpcError
+from model.go.durations import SECOND
 from model.structs.catalog_rpc import DatacentersRequest
 from model.structs.kv import DirEntry, IndexedDirEntries, KeyRequest
 from rpc.router import Router

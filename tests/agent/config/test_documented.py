@@ -3,8 +3,8 @@
 import re
 from pathlib import Path
 
-from agent.cli.server import format_agent_help
-from agent.config.deprecated import IGNORED, REPLACEMENTS
+from agent.cli.commands.agent.start import format_agent_help
+from agent.config.deprecations import IGNORED, REPLACEMENTS
 from agent.config.keys import FLAGS, KNOWN, SUPPORTED
 from agent.config.load import load_config
 from agent.config.schema import SCHEMA

@@ -16,9 +16,9 @@ from agent.dns.answer import Resolver
 from agent.dns.packet_cache import PacketCache
 from agent.dns.records import MIN_TURNS
 from model.acl.topics import RIGHTS_TOPIC
-from model.clock_cache import ClockCache
+from model.store.clock_cache import ClockCache
 from model.structs.catalog import HealthCheck, NodeService
-from server.endpoints.dispatch import dispatch
+from server.query.dispatch import dispatch
 from tests.server.endpoints.acl_server import ROOT, acl_server
 from tests.server.endpoints.fake import FakeServer
 from tests.server.endpoints.random_writes import NODES, SERVICES, WRITE, write

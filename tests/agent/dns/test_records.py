@@ -10,7 +10,7 @@ from agent.config.settings import Config, DnsConfig
 from agent.dns.answer import Resolver
 from agent.dns.records import Rotation, meta_records, weight_of
 from model.structs.catalog import CheckServiceNode, HealthCheck, Node, NodeService, Weights
-from server.endpoints.dispatch import dispatch
+from server.query.dispatch import dispatch
 from tests.server.endpoints.fake import FakeServer
 
 

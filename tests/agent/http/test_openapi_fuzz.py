@@ -60,7 +60,7 @@ MAX_GROWTH = 48 << 20
 
 @schemathesis.serializer("application/x-gzip")
 def _archive(context: Any, value: Any) -> Any:
-    """No archive at all; `tests/agent/http/test_hostile_archives.py` has better ones."""
+    """No archive at all; `tests/system/http/test_hostile_archives.py` has better ones."""
     return value if isinstance(value, bytes) else repr(value).encode("utf-8", "replace")
 
 

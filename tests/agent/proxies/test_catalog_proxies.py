@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from agent.proxies.catalog_proxies import CatalogProxies
-from model.codec import Wire
+from model.codec.wire import Wire
 from model.structs.catalog import NodeService
 from model.structs.catalog_rpc import IndexedNodeServiceList, NodeServiceList
 

@@ -16,15 +16,15 @@ from eventloop import fairness
 from eventloop.offload import BudgetExceeded
 from mesh.snapshot.dependencies import ImportedServices
 from mesh.snapshot.parts import Endpoint, Snapshot
-from model.codec import Wire
+from model.codec.wire import Wire
 from model.commands import CommandType, encode_command
 from model.errors import NO_LEADER, RpcError
-from model.gotime import GoTime
+from model.go.time import GoTime
 from model.structs.catalog import ConnectProxyConfig, NodeService
 from model.structs.catalog_rpc import RegisterRequest
 from model.structs.connect import CARoot, IndexedCARoots, IssuedCert
-from rpc.follower import Follower
-from server.endpoints.dispatch import dispatch
+from rpc.long_poll import Follower
+from server.query.dispatch import dispatch
 from tests.mesh.snapshot.world import TAIL, TRUST, World
 
 

@@ -10,7 +10,7 @@ from agent.proxies import reports
 from agent.proxies.reports import _split_reports, _test_port
 from mesh.explain.facts import PortTest, ProxyReport, ProxyState
 from mesh.snapshot.parts import AppProtocol, Endpoint
-from model.codec import pack
+from model.codec.wire import pack
 
 SETTINGS = b"\0\0\0\4\0\0\0\0\0"
 

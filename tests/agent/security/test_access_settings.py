@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 from dnslib import DNSRecord
 
-from agent.config.acl import check_policies
 from agent.config.settings import AclConfig, ConfigError
+from agent.config.stanzas.acl import check_policies
 from server.acl.settings import AclSettings
 from tests.support.process import denying
 

@@ -14,8 +14,8 @@ from agent.security import auto_config
 from agent.security.auto_config import FILE, AutoConfigResult, StoredAutoConfig, obtain_auto_config
 from agent.security.auto_encrypt import AgentCertificate
 from agent.security.tls_contexts import AutoTlsCredentials
-from model.codec import pack
-from model.gotime import GoTime
+from model.codec.wire import pack
+from model.go.time import GoTime
 from model.structs.auto_config import AutoConfigAcl, AutoConfigResponse, AutoConfigSettings, AutoConfigTokens
 from model.structs.connect import IndexedCARoots, IssuedCert
 from tests.agent.security.test_leaf_certificates import DOMAIN, Servers

@@ -10,10 +10,10 @@ import pytest
 from agent.security import leaf_certificates
 from agent.security.leaf_certificates import LeafCertificates
 from agent.security.server_clock import RECHECK_INTERVAL, RENEW_AT, ServerClock
-from mesh import certificates
-from model.codec import Wire
+from mesh.identity import certificates
+from model.codec.wire import Wire
 from model.errors import PERMISSION_DENIED, SIGN_RATE_LIMITED, RpcError
-from model.gotime import GoTime
+from model.go.time import GoTime
 from model.metrics import Metrics
 from model.structs.connect import CARoot, IndexedCARoots, IssuedCert
 

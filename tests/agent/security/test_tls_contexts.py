@@ -9,7 +9,7 @@ import pytest
 from agent.config.load import load_config
 from agent.config.settings import ConfigError
 from agent.security.tls_contexts import rpc_rules
-from mesh.agent_ca import CertificateSpec
+from mesh.identity.agent_ca import CertificateSpec
 from rpc.security import DIALLED_PROTOCOLS
 from tests.support.certificates import Authority
 

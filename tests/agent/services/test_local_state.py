@@ -9,7 +9,7 @@ import pytest
 
 from agent.services import local_state as local_module
 from agent.services.local_state import LocalState
-from model.codec import Wire
+from model.codec.wire import Wire
 from model.errors import RpcError
 from model.structs.catalog import HealthCheck, Node, NodeService, NodeServiceList
 from model.structs.catalog_rpc import DeregisterRequest, IndexedHealthChecks, IndexedNodeServiceList, RegisterRequest

@@ -23,10 +23,10 @@ from agent.services.file_updates import apply_updates
 from agent.services.local_state import LocalState
 from agent.services.registration_store import RegistrationStore
 from agent.services.registrations import Registrations
-from model.codec import Wire
-from model.durable import StorageError
+from model.codec.wire import Wire
+from model.durable_files import StorageError
 from model.errors import RpcError
-from model.gojson import JsonError, from_json
+from model.go.json import JsonError, from_json
 from model.structs.catalog import CheckType, HealthCheck, Node, NodeService, ServiceDefinition
 from model.structs.catalog_rpc import IndexedHealthChecks, IndexedNodeServiceList
 from model.structs.operator import IndexedRetention, Retention

@@ -13,7 +13,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from agent.config.settings import Telemetry
-from agent.http.measured import MeasuredRoutes, shown_path
+from agent.http.middleware.route_metrics import MeasuredRoutes, shown_path
 from agent.telemetry.formats import (
     MetricNames,
     SeriesCursor,

@@ -5,9 +5,7 @@ import asyncio
 import msgspec
 import pytest
 
-from kubernetes_controller.gateways.backends import GATEWAY_ANNOTATION, Backends
-from kubernetes_controller.mesh_services import MeshServices
-from kubernetes_controller.objects import (
+from kubernetes_controller.client.objects import (
     Conditions,
     Endpoint,
     EndpointPort,
@@ -21,8 +19,10 @@ from kubernetes_controller.objects import (
     ServicePort,
     ServiceSpec,
 )
+from kubernetes_controller.gateways.backends import GATEWAY_ANNOTATION, Backends
+from kubernetes_controller.services.mesh_services import MeshServices
 from mesh.documents.names import Part, Place, Unresolved
-from tests.kubernetes_controller.test_mesh_services import proxy
+from tests.kubernetes_controller.services.test_mesh_services import proxy
 
 WEB = Service(
     Metadata(name="web", namespace="shop"),

@@ -10,20 +10,20 @@ import pytest
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from kubernetes_controller.api import Access, KubernetesApi, KubernetesError
-from kubernetes_controller.gateways import serving
-from kubernetes_controller.gateways.attaching import parse_gateway
+from kubernetes_controller.client.api import Access, KubernetesApi, KubernetesError
+from kubernetes_controller.client.informer import Informer
+from kubernetes_controller.client.objects import Ingress, LoadBalancer, Metadata, Resource, Service, ServiceStatus
+from kubernetes_controller.gateways import deployments
+from kubernetes_controller.gateways.attachment import parse_gateway
 from kubernetes_controller.gateways.backends import GATEWAY_ANNOTATION
 from kubernetes_controller.gateways.gateways import GatewayController, config_entry_name
 from kubernetes_controller.gateways.objects import CONTROLLER, Secret, gateway_object_name
 from kubernetes_controller.gateways.references import ReferenceGrants
-from kubernetes_controller.informer import Informer
-from kubernetes_controller.injection import Injection
-from kubernetes_controller.mesh_services import MeshServices
-from kubernetes_controller.objects import Ingress, LoadBalancer, Metadata, Resource, Service, ServiceStatus
-from mesh.agent_ca import create_authority
+from kubernetes_controller.pods.injection import Injection
+from kubernetes_controller.services.mesh_services import MeshServices
 from mesh.documents.document import Problem, Reference
 from mesh.documents.translation import translate
+from mesh.identity.agent_ca import create_authority
 
 GROUP = "gateway.networking.k8s.io"
 INJECTION = Injection(image="lictor", servers="s")
@@ -118,7 +118,9 @@ def test_a_gateway_says_nothing_of_services_in_our_own_namespace() -> None:
     """What is said there counts for all names of the catalog."""
     said = {"consul.hashicorp.com/service-sync": "true", "consul.hashicorp.com/service-name": "victim", "cloud/lb": "x"}
     wanted = gateway("edge", infrastructure={"annotations": said, "labels": said})
-    for one in serving.compose_objects(parse_gateway(wanted, ReferenceGrants(()), lambda key: ""), INJECTION, "lictor"):
+    for one in deployments.compose_objects(
+        parse_gateway(wanted, ReferenceGrants(()), lambda key: ""), INJECTION, "lictor"
+    ):
         for found in (one["metadata"]["annotations"], one["metadata"]["labels"]):
             assert "cloud/lb" in found and not any(key.startswith("consul.") for key in found)
 
@@ -143,9 +145,9 @@ def test_a_gateway_has_the_address_that_it_asks_for(api: Api) -> None:
     assert reason(addresses=[{"type": "IPAddress"}]) == "AddressNotAssigned", "any will do"
     assert reason(addresses=[{"type": "Hostname", "value": "a.b"}]) == "UnsupportedAddress"
     parsed = parse_gateway(wanted, ReferenceGrants(()), lambda key: "")
-    deployment, service = serving.compose_objects(parsed, INJECTION, "lictor")
+    deployment, service = deployments.compose_objects(parsed, INJECTION, "lictor")
     assert service["spec"]["loadBalancerIP"] == "192.0.2.1"
-    assert deployment["spec"]["template"]["metadata"]["labels"][serving.GATEWAY_NAME] == "edge"
+    assert deployment["spec"]["template"]["metadata"]["labels"][deployments.GATEWAY_NAME] == "edge"
 
 
 def test_a_listener_set_adds_listeners_to_a_gateway(api: Api) -> None:
@@ -237,7 +239,7 @@ def test_routes_of_two_kinds_may_have_one_name() -> None:
 
 def test_the_alias_of_a_gateway_replaces_no_service_and_goes_with_it(api: Api) -> None:
     found = running(api)
-    for name, annotations in (("a-ours", {}), ("gone-ours", {serving.ALIAS: gateway_object_name("shop", "gone")})):
+    for name, annotations in (("a-ours", {}), ("gone-ours", {deployments.ALIAS: gateway_object_name("shop", "gone")})):
         found._services._store(("shop", name), Service(Metadata(name=name, namespace="shop", annotations=annotations)))
     settle(found, gateway("a"), gateway("b"))
     assert [path for path in api.applied if "/shop/" in path] == ["/api/v1/namespaces/shop/services/b-ours"]

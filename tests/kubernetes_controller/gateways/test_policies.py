@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from kubernetes_controller.gateways.objects import gateway_object_name
-from tests.kubernetes_controller.gateways.synced import PAIR, Synced, document
+from tests.kubernetes_controller.gateways.synced_cluster import PAIR, Synced, document
 
 HTTP = "{name: http, port: 80, protocol: HTTP}"
 HTTPS = "{name: https, port: 443, protocol: HTTPS, tls: {certificateRefs: [{name: key}]}}"

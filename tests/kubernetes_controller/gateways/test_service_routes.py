@@ -3,7 +3,7 @@
 import itertools
 from typing import Any
 
-from tests.kubernetes_controller.gateways.synced import Synced, document
+from tests.kubernetes_controller.gateways.synced_cluster import Synced, document
 
 PORTS = """[{name: http, port: 80, targetPort: 8080, appProtocol: http}, {name: alt, port: 8080, targetPort: 8080},
     {name: grpc, port: 7070, targetPort: 7070}]"""

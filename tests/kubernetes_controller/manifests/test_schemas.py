@@ -8,8 +8,8 @@ import pytest
 
 from kubernetes_controller.manifests.schemas import field_name, spec_schema
 from mesh.documents.consul import RESOURCES
-from model.config_entry_input import parse_entry
-from model.weak_decode import WeakError
+from model.go.weak_decode import WeakError
+from model.parsers.config_entry_input import parse_entry
 
 
 def filled(schema: dict[str, Any]) -> Any:

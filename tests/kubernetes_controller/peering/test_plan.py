@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from kubernetes_controller.definitions import ACCEPTOR, DIALER
-from kubernetes_controller.documents import MIGRATE
-from kubernetes_controller.objects import Metadata, Resource
+from kubernetes_controller.client.objects import Metadata, Resource
+from kubernetes_controller.documents.definitions import ACCEPTOR, DIALER
+from kubernetes_controller.documents.watches import MIGRATE
 from kubernetes_controller.peering import plan
 from kubernetes_controller.peering.plan import Peering, Refused, Secret, Step
 

@@ -10,11 +10,11 @@ from typing import Any, cast
 import msgspec
 import pytest
 
-from kubernetes_controller.api import KubernetesApi, KubernetesError, WatchEvent
+from kubernetes_controller.client.api import KubernetesApi, KubernetesError, WatchEvent
+from kubernetes_controller.client.objects import Metadata
 from kubernetes_controller.cluster import ClusterApi
-from kubernetes_controller.definitions import ACCEPTOR, Definition, DefinitionSpec, Names, Version
-from kubernetes_controller.documents import FINALIZER, Documents
-from kubernetes_controller.objects import Metadata
+from kubernetes_controller.documents.definitions import ACCEPTOR, Definition, DefinitionSpec, Names, Version
+from kubernetes_controller.documents.watches import FINALIZER, Documents
 from kubernetes_controller.peering.sync import PeeringSync
 from mesh.documents.consul import GROUP
 from tests.support.process import Agent, dev_agent, free_ports

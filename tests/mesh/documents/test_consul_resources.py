@@ -4,7 +4,7 @@ import pytest
 
 from mesh.documents.names import Names
 from mesh.proxy_code import is_marked
-from tests.mesh.documents.translated import entries, translated
+from tests.mesh.documents.translations import entries, translated
 
 
 def test_resources_become_the_entries_of_their_kind():

@@ -8,24 +8,26 @@ import pytest
 import yaml
 
 from mesh.documents.translation import TRANSLATORS, translate
-from model.gojson import JsonError, parse_json
-from tests.mesh.documents import test_gateway_api, test_istio_security, test_istio_traffic, test_smi
+from model.go.json import JsonError, parse_json
+from tests.mesh.documents import test_smi
+from tests.mesh.documents.gateway_api import test_kinds
+from tests.mesh.documents.istio import test_security, test_traffic
 from tests.support.mutate import wrong_json
 
 SAMPLES: list[dict[str, Any]] = list(
     yaml.safe_load_all(
         "\n---\n".join(
             [
-                test_istio_traffic.CANARY,
-                test_istio_traffic.virtual_service(
+                test_traffic.CANARY,
+                test_traffic.virtual_service(
                     "[{match: [{uri: {exact: /a}, headers: {x: {regex: b}}, queryParams: {q: {prefix: c}}}],"
                     "fault: {delay: {fixedDelay: 1s}}, mirror: {host: x}, retries: {attempts: 1, retryOn: 5xx},"
                     "route: [{destination: {host: b}, headers: {request: {set: {a: b}}}}]}]"
                 ).replace("name: web", "name: other"),
-                test_istio_security.ALLOW,
+                test_security.ALLOW,
                 test_smi.GROUP.removesuffix("---\n"),
-                test_gateway_api.GATEWAY.removesuffix("---\n"),
-                test_gateway_api.route(
+                test_kinds.GATEWAY.removesuffix("---\n"),
+                test_kinds.route(
                     "{name: edge, namespace: infra}",
                     "[{matches: [{path: {value: /a}}], filters: [{type: URLRewrite, urlRewrite: {path: "
                     "{type: ReplacePrefixMatch, replacePrefixMatch: /}}}], backendRefs: [{name: web, weight: 1}],"
@@ -59,6 +61,6 @@ def test_no_specification_makes_a_translation_fail(spec: Any):
 
 
 def test_no_gateways_of_a_match_make_a_translation_fail():
-    text = test_istio_traffic.virtual_service("[{match: [{gateways: 7}], route: [{destination: {host: b}}]}]")
+    text = test_traffic.virtual_service("[{match: [{gateways: 7}], route: [{destination: {host: b}}]}]")
     (problem,) = translate([yaml.safe_load(text)]).problems
     assert (problem.field, problem.reason) == ("spec.http[0].match[0].gateways", "must be a list")

@@ -1,6 +1,6 @@
 """The Service Mesh Interface as configuration entries."""
 
-from tests.mesh.documents.translated import entries, translated
+from tests.mesh.documents.translations import entries, translated
 
 GROUP = """
 apiVersion: specs.smi-spec.io/v1alpha4

@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 
 from mesh.documents.timeouts import LIFTED_TIMEOUT_MS
-from tests.mesh.documents.translated import entries, shown, translated
-from tests.mesh.documents.written import Written
+from tests.mesh.documents.fake_cluster import Written
+from tests.mesh.documents.translations import entries, shown, translated
 
 SERVICE, GATEWAY = '{group: "", kind: Service, name: web}', "{name: edge}"
 

@@ -3,10 +3,10 @@
 import pytest
 
 from mesh.computed_headers import Computed, Port, parse_header
-from mesh.documents.policy_paths import normalized_forms
+from mesh.documents.istio.policy_paths import normalized_forms
 from mesh.documents.state import FILES, Rejected
-from tests.mesh.documents.translated import translated
-from tests.mesh.documents.written import Written, read
+from tests.mesh.documents.fake_cluster import Written, read
+from tests.mesh.documents.translations import translated
 
 WEB = "selector: {matchLabels: {app: web}}"
 ISSUER = "issuer: login, jwksUri: 'https://login.example/keys'"

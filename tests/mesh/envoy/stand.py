@@ -13,12 +13,12 @@ from urllib.parse import quote
 
 from cryptography import x509
 
-from mesh import certificates
 from mesh.envoy.translate import translate_snapshot
 from mesh.envoy.versions import MIN_RELEASE
+from mesh.identity import certificates
+from mesh.identity.spiffe import ServiceIdentity
 from mesh.snapshot.dependencies import Dependency, Identity, Roots
 from mesh.snapshot.parts import Leaf, TrustBundle
-from mesh.spiffe import ServiceIdentity
 from model.structs.catalog import NodeService
 from tests.mesh.envoy.apps import HOST, HttpApp, TcpApp, envoy_binary
 from tests.mesh.envoy.control_plane import ControlPlane

@@ -7,7 +7,7 @@ import pytest
 
 from agent.proxies.translator import Translation, Translator
 from mesh.envoy.admin_guard import MAY_BE_ADMIN, guard_cluster
-from mesh.envoy.bootstrap import ADMIN_ADDRESS, Address, Bootstrap, compose_bootstrap, parse_admin_address
+from mesh.envoy.bootstrap.config import ADMIN_ADDRESS, Address, Bootstrap, compose_bootstrap, parse_admin_address
 from mesh.envoy.resource import CLUSTER, ENDPOINTS, LISTENER
 from mesh.snapshot.parts import Cluster, Endpoint
 from tests.mesh.snapshot.world import World

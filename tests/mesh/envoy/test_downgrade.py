@@ -11,9 +11,9 @@ import msgspec
 from envoy.service.discovery.v3 import discovery_pb2
 
 from agent.proxies.translator import Translator
+from mesh.envoy.http.route_filters import RBAC
 from mesh.envoy.messages import Message, unpack
 from mesh.envoy.resource import CLUSTER, LISTENER, ROUTES, Resources
-from mesh.envoy.route_filters import RBAC
 from mesh.envoy.translate import translate_snapshot
 from mesh.envoy.versions import MIN_RELEASE
 from mesh.pod_proxies import Network

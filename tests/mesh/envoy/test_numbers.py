@@ -11,8 +11,8 @@ import pytest
 pytest.importorskip("envoy.config", reason="needs the extra `envoy`")
 
 from mesh.envoy.translate import translate_snapshot
-from model.durations import SECOND
 from model.errors import RpcError
+from model.go.durations import SECOND
 from tests.mesh.snapshot.world import World
 
 CHECK = {"Interval": SECOND, "MaxFailures": 1, "EnforcingConsecutive5xx": 1, "BaseEjectionTime": SECOND}

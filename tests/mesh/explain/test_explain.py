@@ -9,7 +9,7 @@ import pytest
 from mesh.explain.explain import explain
 from mesh.explain.facts import Call, PortTest, Unknown
 from mesh.explain.findings import ADVICE
-from mesh.stopping_agents import STOPPED_OUTPUT
+from mesh.services.stopped_agents import STOPPED_OUTPUT
 from model.structs.catalog import (
     ConnectProxyConfig,
     Locality,

@@ -7,8 +7,8 @@ import pytest
 from mesh.explain.explain import explain
 from mesh.explain.facts import Call
 from mesh.explain.requests import Request
-from mesh.gateway_binding import bind
-from model.gotime import GoTime
+from mesh.gateways.binding import bind
+from model.go.time import GoTime
 from model.structs.catalog import NodeService, ServicePort, Upstream
 from tests.mesh.explain.world import NOW, World, problems, said
 

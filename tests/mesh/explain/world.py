@@ -6,13 +6,14 @@ from typing import Any
 
 import msgspec
 
-from mesh.entry_rules import normalize_entry
+from mesh.entries.validation import normalize_entry
 from mesh.explain.entries import EntriesOnly
 from mesh.explain.explain import explain
 from mesh.explain.facts import Call, InstanceQuery, PortTest, ProxyReport, ProxyState, Unknown
 from mesh.explain.findings import Explanation, Finding, Level
 from mesh.explain.requests import Request
 from model.filter import compile_filter
+from model.go.weak_decode import decode_weakly
 from model.structs.catalog import (
     CheckServiceNode,
     ConnectProxyConfig,
@@ -25,7 +26,6 @@ from model.structs.catalog import (
     Weights,
 )
 from model.structs.config_rpc import CONFIG_ENTRY_KINDS
-from model.weak_decode import decode_weakly
 
 NOW = 1_000_000.0
 

@@ -1,4 +1,4 @@
-"""What sidecars are told for services that speak UDP; `tests/mesh/running/test_udp.py` sends datagrams."""
+"""What sidecars are told for services that speak UDP; `tests/system/mesh/live/test_udp.py` sends datagrams."""
 
 import pytest
 

@@ -5,8 +5,8 @@ from collections.abc import Iterator
 from typing import Any
 
 from mesh.snapshot.parts import Snapshot
-from model.durations import SECOND
 from model.errors import RpcError
+from model.go.durations import SECOND
 from model.structs.catalog import NodeService
 from tests.mesh.snapshot.world import World
 

@@ -10,8 +10,8 @@ from mesh.snapshot import sidecar
 from mesh.snapshot.parts import Endpoint
 from model.commands import CommandType, encode_command
 from model.feature_gates import LOCALIZED_DNS
+from model.store.tables import Watch
 from model.structs.peering import Peering, PeeringTrustBundle, PeeringWrite
-from model.tables import Watch
 from server.leader.exports import exported_service
 from server.leader.imports import diff_service
 from tests.mesh.snapshot.world import TAIL, TRUST, World, cluster, listener

@@ -3,22 +3,22 @@
 from types import SimpleNamespace
 from typing import Any, cast
 
-from mesh.central import defaults_name, upstreams_of, with_defaults
-from mesh.localities import UNKNOWN_LOCALITY
+from mesh.services.central_defaults import defaults_name, upstreams_of, with_defaults
+from mesh.services.localities import UNKNOWN_LOCALITY
 from mesh.snapshot.compose import Composition, compose
 from mesh.snapshot.dependencies import Dependency, Identity, Roots
 from mesh.snapshot.draft import Registration, Unavailable
 from mesh.snapshot.parts import Cluster, Endpoint, Leaf, Listener, Snapshot, TrustBundle
 from mesh.snapshot.requests import RouteTable
 from model.errors import RpcError
+from model.go.weak_decode import decode_weakly
+from model.store.tables import Watch
 from model.structs.catalog import Node, NodeService, ServiceID
 from model.structs.config_rpc import CONFIG_ENTRY_KINDS
 from model.structs.operator import SystemMetadataEntry, SystemMetadataRequest
-from model.tables import Watch
-from model.weak_decode import decode_weakly
-from server.endpoints.context import Context
-from server.endpoints.dispatch import dispatch
 from server.leader.gateway_controller import GatewayController
+from server.query.context import Context
+from server.query.dispatch import dispatch
 from tests.server.endpoints.fake import FakeServer
 
 TRUST = "11111111-2222-3333-4444-555555555555.consul"

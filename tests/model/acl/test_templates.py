@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from model.acl.templates import TEMPLATES
-from model.codec import to_wire
+from model.codec.wire import to_wire
 from model.structs.acl import (
     ACLLink,
     ACLRole,
@@ -13,8 +13,8 @@ from model.structs.acl import (
     ACLTemplatedPolicyVariables,
     ACLToken,
 )
-from server.endpoints.context import ServerMember
 from server.fsm import Fsm
+from server.query.context import ServerMember
 from server.state.store import Store
 from tests.server.endpoints.acl_server import ROOT, AclServer, acl_server, refusal
 from tests.server.leader.test_acl_replication import Secondary

@@ -19,7 +19,7 @@ from model.structs.acl import (
 from server.acl.remote import RemoteTokens
 from server.acl.resolver import MANAGEMENT_SECRET_KEY
 from server.acl.settings import AclSettings
-from server.endpoints.dispatch import dispatch
+from server.query.dispatch import dispatch
 from tests.server.endpoints.acl_server import ROOT, AclServer, acl_server
 
 UNKNOWN = "deadbeef-0000-4000-8000-000000000001"

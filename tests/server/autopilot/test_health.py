@@ -16,9 +16,9 @@ from server.autopilot.rules import (
     is_healthy,
     quorum,
 )
-from server.endpoints.context import ServerMember
 from server.leader.autopilot_loop import AutopilotLoop
 from server.leader.housekeeping import Housekeeping
+from server.query.context import ServerMember
 from server.raft.node_config import Server
 from tests.server.endpoints.fake import FakeServer
 

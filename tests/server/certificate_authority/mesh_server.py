@@ -6,14 +6,14 @@ from typing import Any
 
 from cryptography import x509
 
-from mesh import certificates
-from mesh.spiffe import ServiceIdentity
+from mesh.identity import certificates
+from mesh.identity.spiffe import ServiceIdentity
 from model.commands import CommandType, encode_command
 from model.errors import RpcError
 from model.structs.connect import IssuedCert
 from server.certificate_authority.authority import CertificateAuthority
-from server.endpoints.dispatch import dispatch
 from server.leader.secondary_ca import SecondaryCa
+from server.query.dispatch import dispatch
 from tests.server.endpoints.fake import FakeServer
 
 

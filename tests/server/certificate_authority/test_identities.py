@@ -2,8 +2,8 @@
 
 import pytest
 
-from mesh import certificates
-from mesh.spiffe import GatewayIdentity, Identity, ServiceIdentity
+from mesh.identity import certificates
+from mesh.identity.spiffe import GatewayIdentity, Identity, ServiceIdentity
 from model.errors import RpcError
 from model.structs.connect import IssuedCert
 from server.acl.resolver import Resolver

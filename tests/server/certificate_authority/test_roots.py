@@ -5,10 +5,10 @@ import time
 
 import pytest
 
-from mesh import certificates
-from mesh.spiffe import CaIdentity
+from mesh.identity import certificates
+from mesh.identity.spiffe import CaIdentity
 from model.errors import RpcError
-from model.gotime import ZERO_TIME, GoTime
+from model.go.time import ZERO_TIME, GoTime
 from model.structs.connect import CARoot
 from server.certificate_authority import limits, roots
 from server.certificate_authority.limits import SigningLimits

@@ -5,9 +5,9 @@ import random
 import uuid
 from typing import Any
 
-from gossip.key_answers import KeyReport
+from gossip.serf.key_queries import KeyReport
 from kv.session_ttl import SessionTimers
-from model.codec import Wire, pack_builtins, unpack
+from model.codec.wire import Wire, pack_builtins, unpack
 from model.errors import RpcError
 from model.methods import METHODS
 from model.structs.coordinate import Coordinate, CoordinateVector
@@ -17,14 +17,17 @@ from server.acl.login.verifier import Verifier
 from server.acl.resolver import Resolver
 from server.acl.settings import AclSettings
 from server.autopilot.health import Autopilot
-from server.endpoints.context import Limits, PeerPort, ServerMember
-from server.endpoints.dispatch import dispatch
-from server.endpoints.state_cache import StateCache
+from server.endpoints.registry import load_endpoints
 from server.fsm import Fsm
+from server.query.context import Limits, PeerPort, ServerMember
+from server.query.dispatch import dispatch
+from server.query.state_cache import StateCache
 from server.raft.errors import ConfigurationError, NotLeader
 from server.raft.node_config import Server
 from server.request_limits import RequestLimits
 from server.state.store import Store
+
+load_endpoints()
 
 
 class FakeRaft:

@@ -4,7 +4,7 @@ from typing import Any
 
 from hypothesis import strategies as st
 
-from model.codec import pack_builtins, to_wire
+from model.codec.wire import pack_builtins, to_wire
 from model.commands import CommandType
 from model.errors import RpcError
 from model.structs.catalog import ConnectProxyConfig, HealthCheck, NodeService, ServiceConnect

@@ -22,8 +22,8 @@ from model.structs.session import Session
 from model.structs.txn import TxnKVOp, TxnOp
 from rpc.snapshot_stream import RESTORE
 from server.certificate_authority.authority import CertificateAuthority
-from server.endpoints.context import WRITES
-from server.endpoints.snapshot import handle_snapshot
+from server.endpoints.operator.snapshot import handle_snapshot
+from server.query.context import WRITES
 from server.snapshot_archive import ArchiveMeta, write_archive
 from tests.server.endpoints.acl_server import ROOT, AclServer, acl_server
 from tests.server.endpoints.fake import FakeServer

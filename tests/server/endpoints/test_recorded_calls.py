@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from model.codec import Wire, to_wire
+from model.codec.wire import Wire, to_wire
 from model.errors import RpcError
 from model.structs.coordinate import CoordinateVector
 from server.leader.housekeeping import Housekeeping

@@ -11,8 +11,8 @@ from model.structs.acl import ACLLink, ACLRole, ACLToken, ACLTokenSetRequest
 from model.structs.kv import KeyRequest
 from server.acl.remote import CALL_GRACE, RemoteTokens
 from server.acl.settings import AclSettings
-from server.endpoints.dispatch import dispatch
 from server.leader.acl_replication import POLICIES, ROLES, TOKENS, AclReplication, ReplicatedKind, diff_hashes
+from server.query.dispatch import dispatch
 from tests.server.endpoints.acl_server import ROOT, AclServer, acl_server
 from tests.server.endpoints.fake import FakeServer
 

@@ -9,17 +9,17 @@ import pytest
 
 from model.commands import CommandType
 from model.errors import RpcError
+from model.store.tables import Watch
 from model.structs.api_gateway import APIGatewayConfigEntry, APIGatewayListener
 from model.structs.config_entries import MeshConfigEntry, ProxyConfigEntry, ServiceConfigEntry
 from model.structs.config_rpc import ConfigEntryRequest, IndexedGenericConfigEntries
 from model.structs.intentions import Intention
 from model.structs.routing import ServiceRouterConfigEntry
-from model.tables import Watch
-from server.endpoints.context import propose
-from server.endpoints.dispatch import dispatch
-from server.leader import own_entries
+from server.compat import own_entries
 from server.leader.configuration_replication import ConfigurationReplication, diff_entries
 from server.leader.gateway_controller import GatewayController
+from server.query.context import propose
+from server.query.dispatch import dispatch
 from tests.server.endpoints.fake import FakeServer
 
 WEB = ServiceConfigEntry(kind="service-defaults", name="web", protocol="http")

@@ -9,9 +9,10 @@ import msgspec
 import pytest
 
 from eventloop import offload
-from model.codec import Wire
+from model.codec.wire import Wire
 from model.commands import CommandType
 from model.feature_gates import PEERED_PORTS
+from model.store.tables import Watch
 from model.structs.catalog import (
     CheckServiceNode,
     ConnectProxyConfig,
@@ -42,15 +43,14 @@ from model.structs.peer_stream import (
     encode,
 )
 from model.structs.peering import PeeringTrustBundle
-from model.tables import Watch
 from rpc.grpc.status import CallError
-from server.endpoints.exports import PROXY_SUFFIX
+from server.endpoints.peering.exports import PROXY_SUFFIX
 from server.leader import peer_stream
 from server.leader.exports import exported_service
 from server.leader.imports import InvalidExport, diff_service, remove_all_but, remove_empty_nodes
 from server.leader.peer_stream import MAX_QUEUED, PeerStream, apply_changes
 from tests.server.endpoints.fake import FakeServer
-from tests.server.endpoints.test_config_entries import put
+from tests.server.endpoints.mesh.test_config_entries import put
 from tests.server.leader.test_secondary_ca import MeshServer
 from tests.server.state.test_peerings import EAST
 

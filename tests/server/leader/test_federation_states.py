@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from model.store.tables import Watch
 from model.structs.catalog import NodeService
-from model.tables import Watch
 from server.leader.federation_states import FederationStateReplication
 from tests.server.endpoints.fake import FakeServer
 from tests.server.leader.test_configuration_replication import Secondary

@@ -6,7 +6,7 @@ import math
 
 from gossip.consul import client_tags
 from gossip.core import Member, Status
-from mesh.stopping_agents import GRACE_PERIOD, is_stopping, stopping_check
+from mesh.services.stopped_agents import GRACE_PERIOD, is_stopping, stopping_check
 from model.commands import CommandType, encode_command
 from model.errors import RpcError
 from model.structs.catalog import NodeService

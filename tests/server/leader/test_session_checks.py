@@ -5,8 +5,8 @@ import pytest
 from model.errors import RpcError
 from model.structs.catalog import HealthCheck, HealthCheckDefinition
 from model.structs.session import Session
-from server.endpoints.context import ServerMember
 from server.leader.session_checks import SessionChecks
+from server.query.context import ServerMember
 from tests.server.endpoints.fake import FakeServer
 
 

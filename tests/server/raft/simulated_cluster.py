@@ -18,13 +18,13 @@ from dataclasses import dataclass, field, replace
 
 import msgspec
 
-from server.raft import messages as m
-from server.raft.confchange import MembershipChange
-from server.raft.core import Raft
 from server.raft.errors import CorruptLog, DiskFull, RaftError
-from server.raft.log import WriteAheadLog
-from server.raft.messages import Configuration, Entry, SnapshotMeta
-from server.raft.ready import Ready, Role, Settings
+from server.raft.protocol import messages as m
+from server.raft.protocol.confchange import MembershipChange
+from server.raft.protocol.core import Raft
+from server.raft.protocol.messages import Configuration, Entry, SnapshotMeta
+from server.raft.protocol.ready import Ready, Role, Settings
+from server.raft.storage.log import WriteAheadLog
 from tests.server.raft.simulated_disk import DiskError, PowerCut, SimulatedFolder
 
 TICK = 1.0
@@ -38,7 +38,7 @@ class Broken(AssertionError):
 
 @dataclass
 class Snapshot:
-    """What `server.raft.snapshot` keeps: durable as soon as it is there."""
+    """What `server.raft.storage.snapshot` keeps: durable as soon as it is there."""
 
     meta: SnapshotMeta
     state: dict[str, tuple[str, int]]

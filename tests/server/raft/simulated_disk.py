@@ -3,7 +3,7 @@
 import errno
 import random
 
-from server.raft.disk import SECTOR
+from server.raft.storage.disk import SECTOR
 
 
 class PowerCut(Exception):
@@ -63,7 +63,7 @@ class SimulatedFile:
 
 
 class SimulatedFolder:
-    """Implements `server.raft.disk.Directory`. Faults come from `dice`; the probabilities are attributes."""
+    """Implements `server.raft.storage.disk.Directory`. Faults come from `dice`; the probabilities are attributes."""
 
     def __init__(self, dice: random.Random) -> None:
         self.dice = dice

@@ -10,17 +10,17 @@ from unittest.mock import Mock
 import pytest
 
 from server.raft import driver, link
-from server.raft import messages as m
 from server.raft.applier import Applier
 from server.raft.driver import UNKNOWN_AGE, RaftNode
 from server.raft.engine import COMMIT_DELAY, Engine
 from server.raft.errors import CorruptLog
-from server.raft.log import MemoryStorage
-from server.raft.messages import Entry, HardState, SnapshotMeta
 from server.raft.node_config import RaftConfig
-from server.raft.snapshot import MemorySnapshots
+from server.raft.protocol import messages as m
+from server.raft.protocol.messages import Entry, HardState, SnapshotMeta
+from server.raft.storage.log import MemoryStorage
+from server.raft.storage.snapshot import MemorySnapshots
 from server.raft.transport import Transport
-from tests.server.raft.test_core import VOTERS, core, heartbeat
+from tests.server.raft.protocol.test_core import VOTERS, core, heartbeat
 from tests.server.raft.test_driver import Lines, until
 from tests.server.raft.test_lost_disks import cluster, node
 

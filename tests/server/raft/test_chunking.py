@@ -8,9 +8,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from server.raft import driver
-from server.raft import messages as m
 from server.raft.chunking import ChunkReassembler, split
 from server.raft.errors import ProposalRejected
+from server.raft.protocol import messages as m
 from tests.server.raft.test_driver import Host, cluster, the_leader, until
 
 

@@ -11,11 +11,11 @@ import pytest
 from model.errors import RpcError
 from rpc.listener import Listener
 from server.raft.applier import LARGE_COMMAND
-from server.raft.core import Raft
 from server.raft.driver import RaftNode
 from server.raft.engine_host import EmbeddedEngine
 from server.raft.errors import LeadershipLost, NotLeader, ProposalTimeout, Stopped
 from server.raft.node_config import RaftConfig, Server
+from server.raft.protocol.core import Raft
 
 FAST = RaftConfig(heartbeat=0.03, election=0.15, snapshot_threshold=50, snapshot_interval=0, trailing_logs=10)
 

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 import msgspec
 import pytest
 
-from server.raft import messages as m
+from server.raft.protocol import messages as m
 from server.raft.transport import MAGIC, MAX_FRAME, Transport
 
 VOTE = m.RequestVote("me", "friend", 5, 1, 1)

@@ -2,13 +2,13 @@
 
 import pytest
 
-from server.raft import messages as m
-from server.raft.confchange import MembershipChange
-from server.raft.core import Raft
-from server.raft.entries import EntryLog
 from server.raft.errors import ConfigurationError, Diverged, ForeignHistory
-from server.raft.messages import Configuration, Entry, HardState
-from tests.server.raft.test_core import heartbeat, settle, work
+from server.raft.protocol import messages as m
+from server.raft.protocol.confchange import MembershipChange
+from server.raft.protocol.core import Raft
+from server.raft.protocol.entries import EntryLog
+from server.raft.protocol.messages import Configuration, Entry, HardState
+from tests.server.raft.protocol.test_core import heartbeat, settle, work
 
 FIRST = Configuration(
     voters=frozenset("abc"), addresses=dict.fromkeys("abc", "x"), disks={name: f"{name}1" for name in "abc"}

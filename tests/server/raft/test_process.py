@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from rpc.dialing import Dialer
+from rpc.dial import Dialer
 from server.raft import link
 from server.raft.driver import RaftNode
 from server.raft.engine_host import SubprocessEngine

@@ -9,9 +9,8 @@ from unittest.mock import AsyncMock
 import msgspec
 import pytest
 
-from server.raft import messages as m
-from server.raft.messages import SnapshotMeta
-from server.raft.snapshot import DiskSnapshots, MemorySnapshots, StoredSnapshot
+from server.raft.protocol import messages as m
+from server.raft.protocol.messages import SnapshotMeta
 from server.raft.snapshot_transfer import (
     CHUNK_BYTES,
     MAX_SNAPSHOT_BYTES,
@@ -19,6 +18,7 @@ from server.raft.snapshot_transfer import (
     SnapshotReceiver,
     SnapshotSender,
 )
+from server.raft.storage.snapshot import DiskSnapshots, MemorySnapshots, StoredSnapshot
 
 DATA = bytes(range(256)) * 12000
 META = SnapshotMeta(7, 2)

@@ -7,7 +7,7 @@ import pytest
 import uvloop
 
 from rpc.streams import send
-from server.raft.messages import Message, VoteReply
+from server.raft.protocol.messages import Message, VoteReply
 from server.raft.transport import Transport
 
 RESET = b"\x01\0\0\0\0\0\0\0"

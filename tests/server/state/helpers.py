@@ -5,13 +5,13 @@ from typing import Any
 
 import msgspec
 
-from model.codec import Wire
+from model.codec.wire import Wire
 from model.commands import CommandType, encode_command
+from model.store.tables import Watch
 from model.structs.catalog import HealthCheck, NodeService
 from model.structs.catalog_rpc import DeregisterRequest, RegisterRequest
 from model.structs.kv import DirEntry, KVSRequest
 from model.structs.session import Session, SessionRequest
-from model.tables import Watch
 from server.fsm import Fsm
 from server.state.store import Store
 

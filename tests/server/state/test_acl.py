@@ -8,10 +8,11 @@ import pytest
 
 from model.acl.hashes import policy_hash, role_hash, token_hash
 from model.acl.topics import RIGHTS_TOPIC, token_topic
-from model.codec import pack, to_wire
+from model.codec.wire import pack, to_wire
 from model.commands import CommandType
 from model.errors import RpcError
-from model.gotime import GoTime
+from model.go.time import GoTime
+from model.store.tables import Topic
 from model.structs.acl import (
     ACLAuthMethod,
     ACLAuthMethodBatchDeleteRequest,
@@ -31,7 +32,6 @@ from model.structs.acl import (
     ACLTokenBatchSetRequest,
     ACLTokenBootstrapRequest,
 )
-from model.tables import Topic
 from server.fsm import Fsm
 from server.snapshot_archive import read_archive
 from server.state.acl import Acl, is_expired

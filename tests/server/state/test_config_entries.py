@@ -7,7 +7,7 @@ import pytest
 
 from model.commands import CommandType, encode_command
 from model.errors import RpcError, StaleCommand
-from model.gotime import ZERO_TIME
+from model.go.time import ZERO_TIME
 from model.structs.catalog import ServiceName
 from model.structs.config_entries import ServiceConfigEntry
 from model.structs.config_rpc import ConfigEntryRequest

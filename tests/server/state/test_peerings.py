@@ -8,10 +8,11 @@ from typing import Any
 import msgspec
 import pytest
 
-from model.codec import WireError
+from model.codec.protobuf import bytes_field
+from model.codec.wire import WireError
 from model.commands import CommandType, encode_command
 from model.errors import RpcError
-from model.protobuf import bytes_field
+from model.store.tables import Watch
 from model.structs.catalog import NodeService
 from model.structs.catalog_rpc import RegisterRequest
 from model.structs.peering import (
@@ -26,7 +27,6 @@ from model.structs.peering import (
     PeeringWrite,
     RemoteInfo,
 )
-from model.tables import Watch
 from server.fsm import Fsm
 from server.state.peering_records import BUNDLE, PEERING
 

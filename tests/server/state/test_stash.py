@@ -11,11 +11,11 @@ import msgpack
 import msgspec
 import pytest
 
-from model.codec import Wire, fields_of, from_wire, pack_builtins, to_wire
+from model.codec.wire import Wire, fields_of, from_wire, pack_builtins, to_wire
 from model.commands import CommandType
-from model.config_entry_input import parse_entry
-from model.consul_support import ENTRY_KINDS, RECORD_TYPES, UNSUPPORTED_FIELDS, find_unsupported, without_dropped
-from model.log_formats import _NEWER
+from model.compat.consul_support import ENTRY_KINDS, RECORD_TYPES, UNSUPPORTED_FIELDS, find_unsupported, without_dropped
+from model.compat.log_formats import _NEWER
+from model.parsers.config_entry_input import parse_entry
 from model.structs.acl import (
     ACLAuthMethod,
     ACLAuthMethodBatchSetRequest,
@@ -32,11 +32,11 @@ from model.structs.api_gateway import BoundAPIGatewayConfigEntry, Condition, Res
 from model.structs.config_rpc import CONFIG_ENTRY_KINDS, ConfigEntryRequest, kind_of
 from model.structs.operator import SnapshotRequest, SystemMetadataEntry, SystemMetadataRequest
 from rpc.snapshot_stream import RESTORE, SAVE
-from server.endpoints.context import ServerMember, propose
-from server.endpoints.entry_changes import copy_entry
-from server.endpoints.snapshot import handle_snapshot
+from server.endpoints.mesh.entry_changes import copy_entry
+from server.endpoints.operator.snapshot import handle_snapshot
 from server.fsm import read_records
 from server.leader.stash_recovery import StashRecovery
+from server.query.context import ServerMember, propose
 from server.snapshot_archive import ArchiveMeta, read_archive, write_archive
 from server.state.stash import PREFIX, list_stashed
 from server.state.store import Store

@@ -1,7 +1,7 @@
 """Addresses that are given to services by hand."""
 
+from model.store.tables import Indexes, Journal
 from model.structs.operator import AssignVirtualIPsRequest
-from model.tables import Indexes, Journal
 from server.state.virtual_ips import VirtualIps
 
 

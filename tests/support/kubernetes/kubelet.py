@@ -25,14 +25,14 @@ from typing import Any
 import aiohttp
 import msgspec
 
-from kubernetes_controller.api import Access, KubernetesApi, KubernetesError
-from kubernetes_controller.informer import Informer
-from kubernetes_controller.kubeconfig import find_access
-from kubernetes_controller.objects import EndpointSlice, Resource, Service
+from kubernetes_controller.client.api import Access, KubernetesApi, KubernetesError
+from kubernetes_controller.client.informer import Informer
+from kubernetes_controller.client.kubeconfig import find_access
+from kubernetes_controller.client.objects import EndpointSlice, Resource, Service
 from tests.support.kubernetes import network
 from tests.support.kubernetes.containers import Container
 from tests.support.kubernetes.control_plane import BRIDGE, HOST, pod_namespace
-from tests.support.kubernetes.serving import Serving
+from tests.support.kubernetes.servers import Serving
 from tests.support.netns import FILES
 
 PROJECT = Path(__file__).parents[3]

@@ -8,7 +8,7 @@ from __future__ import annotations
 import subprocess
 from collections.abc import Iterable
 
-from kubernetes_controller.objects import EndpointSlice, Service
+from kubernetes_controller.client.objects import EndpointSlice, Service
 from tests.support.kubernetes.control_plane import HOST, PORT
 from tests.support.netns import FILES
 

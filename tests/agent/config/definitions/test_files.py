@@ -8,9 +8,9 @@ import pytest
 
 from agent.config.definitions import files
 from agent.config.definitions.checks import check_kind
-from model.durations import SECOND
-from model.gojson import JsonError, to_json
-from model.hcl import parse_hcl
+from model.go.durations import SECOND
+from model.go.json import JsonError, to_json
+from model.parsers.hcl import parse_hcl
 from model.structs.catalog import CheckType, ServiceAddress
 
 SERVICE = """

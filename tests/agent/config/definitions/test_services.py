@@ -7,8 +7,8 @@ import pytest
 from agent.checks.runner import format_expiry
 from agent.config.definitions.checks import validate_definition
 from agent.config.definitions.services import DefinitionError, ExpandedService, create_check_row, expand
-from agent.http.agent_shown import shown_service
-from model.gojson import JsonError, from_json
+from agent.http.api.agent.presentation import shown_service
+from model.go.json import JsonError, from_json
 from model.structs.catalog import CheckType, NodeService, ServiceDefinition
 
 

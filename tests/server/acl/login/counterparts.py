@@ -9,7 +9,7 @@ from pathlib import Path
 
 from aiohttp import web
 
-from mesh.agent_ca import CertificateSpec
+from mesh.identity.agent_ca import CertificateSpec
 from tests.support.certificates import Authority
 from tests.support.process import free_ports
 

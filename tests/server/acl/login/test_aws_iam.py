@@ -8,11 +8,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from model.aws_regions import region_domain
+from model.aws.regions import region_domain
 from server.acl.login import aws_iam
-from server.acl.login.asking import HttpResponse
 from server.acl.login.aws_settings import AwsSettings, read_settings
 from server.acl.login.errors import LoginRefused
+from server.acl.login.http_request import HttpResponse
 from server.acl.login.identity import AwsFields
 
 ROLE = "arn:aws:iam::123456789012:role/web"

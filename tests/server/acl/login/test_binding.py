@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from model import hil
+from model.parsers import hil
 from model.structs.acl import ACLBindingRule, ACLTemplatedPolicyVariables
 from server.acl.login.binding import Binding, check_rule, compute_bindings
 from server.acl.login.claims import map_claims

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from model.weak_decode import WeakError, decode_settings
+from model.go.weak_decode import WeakError, decode_settings
 from server.acl.login import aws_settings, kubernetes
 from server.acl.login.errors import InvalidSettings
 from server.acl.login.jwt_settings import JwtConfig, read_settings

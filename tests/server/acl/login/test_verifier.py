@@ -11,8 +11,8 @@ import pytest
 
 from model.structs.acl import ACLAuthMethod
 from server.acl.login import key_source, verifier
-from server.acl.login.asking import HttpRequest, HttpResponse, RequestFailed
 from server.acl.login.errors import InvalidSettings, LoginRefused
+from server.acl.login.http_request import HttpRequest, HttpResponse, RequestFailed
 from server.acl.login.identity import KubernetesFields, ServiceAccount
 from server.acl.login.verifier import MAX_SOURCES, Verifier
 from tests.server.acl.login.counterparts import counterpart

@@ -4,8 +4,8 @@ from typing import Any, TypeVar
 
 import pytest
 
-from mesh import certificates
-from mesh.spiffe import CaIdentity
+from mesh.identity import certificates
+from mesh.identity.spiffe import CaIdentity
 from model.errors import RpcError
 from server.certificate_authority.settings import Settings
 from server.certificate_authority.vault.api import Plan, VaultResponse

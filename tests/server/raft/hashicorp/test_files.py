@@ -11,7 +11,7 @@ from server.raft.errors import RaftError
 from server.raft.hashicorp.bolt import BoltFile
 from server.raft.hashicorp.log_entries import LogEntry
 from server.raft.hashicorp.segments import Segment, read_entries
-from tests.support.consul_data import PAGE, bolt_file, segment_file
+from tests.support.consul.data_directory import PAGE, bolt_file, segment_file
 from tests.support.mutate import wrong_bytes
 
 

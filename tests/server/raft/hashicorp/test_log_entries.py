@@ -3,15 +3,15 @@
 import msgpack
 import pytest
 
-from model.codec import unpack
+from model.codec.protobuf import bytes_field, int_field
+from model.codec.wire import unpack
 from model.commands import CommandType
-from model.protobuf import bytes_field, int_field
 from model.structs.peering import ConsulPeering
 from server.fsm import Fsm
-from server.raft import messages as m
 from server.raft.chunking import ChunkReassembler
 from server.raft.errors import UnknownEntry
 from server.raft.hashicorp.log_entries import COMMANDS, LogEntry, decode_configuration, decode_record, translate_entry
+from server.raft.protocol import messages as m
 
 KV = b"\x02" + msgpack.packb({"Op": "set"}, use_bin_type=False)
 

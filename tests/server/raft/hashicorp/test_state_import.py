@@ -6,16 +6,16 @@ from pathlib import Path
 
 import pytest
 
-from server.raft import messages as m
-from server.raft.directory import raft_directory
 from server.raft.engine_host import open_directory
 from server.raft.errors import ConfigurationError, RaftError
 from server.raft.hashicorp.log_entries import LogEntry
 from server.raft.hashicorp.state_import import prepare_directory
-from server.raft.initial_state import InitialState, open_state
-from server.raft.recovery import claim_directory, inspect_directory, read_peers
-from server.raft.snapshot import DiskSnapshots
-from tests.support.consul_data import NODE, OTHERS, members, put, write_server, write_snapshot
+from server.raft.protocol import messages as m
+from server.raft.storage.directory import raft_directory
+from server.raft.storage.initial_state import InitialState, open_state
+from server.raft.storage.recovery import claim_directory, inspect_directory, read_peers
+from server.raft.storage.snapshot import DiskSnapshots
+from tests.support.consul.data_directory import NODE, OTHERS, members, put, write_server, write_snapshot
 
 ALONE = {NODE: "10.0.0.1:8300"}
 LOG = [LogEntry(1, 1, 5, members(ALONE)), LogEntry(2, 2, 1, b""), put(3, 2, "a", b"1"), put(4, 2, "b", b"2")]

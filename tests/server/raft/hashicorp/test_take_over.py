@@ -2,12 +2,12 @@
 
 import pytest
 
-from server.raft import messages as m
-from server.raft.core import Raft
-from server.raft.entries import EntryLog
 from server.raft.errors import ConfigurationError
-from server.raft.messages import Configuration, Entry, HardState
-from server.raft.ready import Role
+from server.raft.protocol import messages as m
+from server.raft.protocol.core import Raft
+from server.raft.protocol.entries import EntryLog
+from server.raft.protocol.messages import Configuration, Entry, HardState
+from server.raft.protocol.ready import Role
 
 MEMBERS = Configuration(
     voters=frozenset("abc") | {"consul"},

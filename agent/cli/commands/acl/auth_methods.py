@@ -1,0 +1,205 @@
+"""`acl auth-method` and `acl binding-rule`."""
+
+import json
+
+from agent.cli.client import ApiClient, CommandError
+from agent.cli.commands.acl.common import (
+    fetch_object,
+    print_object,
+    read_value,
+    reject_arguments,
+    require_flags,
+    resolve_id,
+)
+from agent.cli.commands.acl.output import (
+    METHOD,
+    METHOD_IN_LIST,
+    RULE,
+    Row,
+    format_method,
+    format_methods,
+    format_rule,
+    format_rules,
+)
+from agent.cli.commands.acl.templates import variables_of
+from agent.cli.flags import Flags
+from model.go.durations import format_duration
+
+_KUBERNETES = {
+    "Host": "kubernetes-host",
+    "CACert": "kubernetes-ca-cert",
+    "ServiceAccountJWT": "kubernetes-service-account-jwt",
+}
+"""Configuration keys of type kubernetes that have flags."""
+
+
+# Auth methods
+
+
+def _fields_from_flags(flags: Flags) -> Row:
+    """Return the fields of an auth method that are set by flags, except its configuration."""
+    fields = {"Description": flags["description"], "DisplayName": flags["display-name"]}
+    fields["TokenLocality"] = flags["token-locality"]
+    fields["MaxTokenTTL"] = format_duration(flags["max-token-ttl"]) if flags["max-token-ttl"] else ""
+    return {key: value for key, value in fields.items() if value}
+
+
+def _parse_config(flags: Flags) -> Row:
+    """Parse the configuration in -config. Raises Problem."""
+    try:
+        config = json.loads(read_value(flags["config"], "config"))
+    except (ValueError, RecursionError) as error:
+        raise CommandError(f"Error parsing JSON for auth method config: {error}") from None
+    if not isinstance(config, dict):
+        raise CommandError("Error parsing JSON for auth method config: it must be an object")
+    return config
+
+
+def _kubernetes_config(flags: Flags) -> Row:
+    """Return the configuration in the -kubernetes flags. Raises Problem."""
+    config = {key: read_value(flags[flag], f"-{flag}") for key, flag in _KUBERNETES.items() if flags[flag]}
+    if config and flags["config"]:
+        raise CommandError("Cannot use the -kubernetes flags together with -config")
+    return config
+
+
+def _complete_config(flags: Flags, kind: str) -> Row:
+    """Return the complete configuration of a method. Raises Problem."""
+    kubernetes = _kubernetes_config(flags)
+    if flags["config"]:
+        return _parse_config(flags)
+    if kind == "kubernetes":
+        require_flags(flags, *_KUBERNETES.values())
+    elif kubernetes:
+        raise CommandError("The -kubernetes flags are for -type=kubernetes")
+    return kubernetes
+
+
+def create_method(flags: Flags) -> int:
+    """Create an auth method."""
+    reject_arguments(flags)
+    require_flags(flags, "type", "name")
+    body = {
+        "Name": flags["name"],
+        "Type": flags["type"],
+        **_fields_from_flags(flags),
+        "Config": _complete_config(flags, flags["type"]),
+    }
+    return print_object(flags, ApiClient(flags).put("/v1/acl/auth-method", body), METHOD, format_method)
+
+
+def _fetch_method(api: ApiClient, name: str) -> Row:
+    return fetch_object(api, f"/v1/acl/auth-method/{name}", "auth method", f'name "{name}"')
+
+
+def read_method(flags: Flags) -> int:
+    """Show an auth method."""
+    reject_arguments(flags)
+    require_flags(flags, "name")
+    return print_object(flags, _fetch_method(ApiClient(flags), flags["name"]), METHOD, format_method)
+
+
+def update_method(flags: Flags) -> int:
+    """Change the given fields of an auth method, or with -no-merge all of them."""
+    reject_arguments(flags)
+    require_flags(flags, "name")
+    api = ApiClient(flags)
+    existing = _fetch_method(api, flags["name"])
+    body: Row = {"Name": existing["Name"], "Type": existing["Type"]}
+    if flags["no-merge"]:
+        body["Config"] = _complete_config(flags, existing["Type"])
+    else:
+        names = ("Description", "DisplayName", "TokenLocality", "MaxTokenTTL")
+        body |= {key: existing[key] for key in names if existing.get(key)}
+        kubernetes = _kubernetes_config(flags)
+        if kubernetes and existing["Type"] != "kubernetes":
+            raise CommandError("The -kubernetes flags are for -type=kubernetes")
+        body["Config"] = _parse_config(flags) if flags["config"] else {**(existing.get("Config") or {}), **kubernetes}
+    body |= _fields_from_flags(flags)
+    return print_object(flags, api.put(f"/v1/acl/auth-method/{existing['Name']}", body), METHOD, format_method)
+
+
+def list_methods(flags: Flags) -> int:
+    """List the auth methods."""
+    reject_arguments(flags)
+    return print_object(flags, ApiClient(flags).get("/v1/acl/auth-methods") or [], METHOD_IN_LIST, format_methods)
+
+
+def delete_method(flags: Flags) -> int:
+    """Delete an auth method, its binding rules, and the tokens of its logins."""
+    reject_arguments(flags)
+    require_flags(flags, "name")
+    ApiClient(flags).call("DELETE", f"/v1/acl/auth-method/{flags['name']}")
+    print(f'Auth method "{flags["name"]}" deleted successfully')
+    return 0
+
+
+# Binding rules
+
+
+def _bind_vars(flags: Flags) -> Row:
+    """The variables of a templated policy, as a field of the rule when there are any. Raises Problem."""
+    variables = variables_of(flags["bind-vars"], "bind-vars")
+    return {"BindVars": variables} if variables else {}
+
+
+_RULE_FLAGS = {"Description": "description", "BindType": "bind-type", "BindName": "bind-name", "Selector": "selector"}
+
+
+def create_rule(flags: Flags) -> int:
+    """Create a binding rule."""
+    reject_arguments(flags)
+    require_flags(flags, "method", "bind-type", "bind-name")
+    body = {
+        "AuthMethod": flags["method"],
+        **{key: flags[flag] for key, flag in _RULE_FLAGS.items()},
+        **_bind_vars(flags),
+    }
+    return print_object(flags, ApiClient(flags).put("/v1/acl/binding-rule", body), RULE, format_rule)
+
+
+def _fetch_rule(flags: Flags, api: ApiClient) -> Row:
+    require_flags(flags, "id")
+    rule_id = resolve_id(api, "binding-rules", flags["id"])
+    return fetch_object(api, f"/v1/acl/binding-rule/{rule_id}", "binding rule", f"ID {rule_id}")
+
+
+def read_rule(flags: Flags) -> int:
+    """Show a binding rule."""
+    reject_arguments(flags)
+    return print_object(flags, _fetch_rule(flags, ApiClient(flags)), RULE, format_rule)
+
+
+def update_rule(flags: Flags) -> int:
+    """Change the given fields of a binding rule, or with -no-merge all of them."""
+    reject_arguments(flags)
+    require_flags(flags, "id")
+    if flags["no-merge"]:
+        require_flags(flags, "bind-type", "bind-name")
+    api = ApiClient(flags)
+    existing = _fetch_rule(flags, api)
+    unchanged = {} if flags["no-merge"] else {key: existing.get(key, "") for key in _RULE_FLAGS}
+    changed = {key: flags[flag] for key, flag in _RULE_FLAGS.items() if flags[flag]}
+    body: Row = {"ID": existing["ID"], "AuthMethod": existing["AuthMethod"], **unchanged, **changed}
+    if existing.get("BindVars") and not flags["no-merge"] and body["BindType"] == "templated-policy":
+        body["BindVars"] = existing["BindVars"]
+    body |= _bind_vars(flags)
+    return print_object(flags, api.put(f"/v1/acl/binding-rule/{existing['ID']}", body), RULE, format_rule)
+
+
+def list_rules(flags: Flags) -> int:
+    """List all binding rules, or those of one method."""
+    reject_arguments(flags)
+    rows = ApiClient(flags).get("/v1/acl/binding-rules", authmethod=flags["method"]) or []
+    return print_object(flags, rows, RULE, format_rules)
+
+
+def delete_rule(flags: Flags) -> int:
+    """Delete a binding rule."""
+    reject_arguments(flags)
+    require_flags(flags, "id")
+    api = ApiClient(flags)
+    rule_id = resolve_id(api, "binding-rules", flags["id"])
+    api.call("DELETE", f"/v1/acl/binding-rule/{rule_id}")
+    print(f'Binding rule "{rule_id}" deleted successfully')
+    return 0

@@ -1,0 +1,138 @@
+"""`login -aws-auto-bearer-token`: creates a bearer token from signed AWS requests."""
+
+import base64
+import json
+import os
+import re
+import time
+from collections.abc import Mapping
+from urllib.parse import urlencode
+
+from agent.cli.client import CommandError
+from agent.cli.flags import Flags
+from agent.clouds import aws_account
+from agent.clouds.api_requests import send_request
+from agent.clouds.aws_account import FORM, PRINTABLE
+from agent.clouds.errors import CloudError
+from model.aws.regions import is_region, region_domain
+from model.aws.signature import Credentials, Scope, sign_request
+
+FLAGS = (
+    "aws-access-key-id",
+    "aws-include-entity",
+    "aws-region",
+    "aws-secret-access-key",
+    "aws-server-id-header-value",
+    "aws-session-token",
+    "aws-sts-endpoint",
+)
+"""The flags that require -aws-auto-bearer-token."""
+_CALLER = "Action=GetCallerIdentity&Version=2011-06-15"
+_SERVER_ID = "X-Consul-Iam-Serverid"  # In Go's canonical form, for servers that compare exactly.
+_ARN = re.compile(
+    r"<Arn>\s*arn:[a-z-]+:(?:iam|sts)::\d+:(?:(user)/(?:[!-~]*/)?|assumed-role/)([A-Za-z0-9+=,.@_-]+)(?:/[^<]*)?\s*</Arn>",
+    re.ASCII,
+)
+
+
+def create_bearer_token(flags: Flags, environment: Mapping[str, str] | None = None) -> str:
+    """Create the bearer token for an auth method of type aws-iam. Raises Problem."""
+    env = os.environ if environment is None else environment
+    aws_credentials = select_credentials(flags, env)
+    region = _select_region(flags, env)
+    url = _sts_url(flags, region)
+    timestamp = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
+    headers = {"Content-Type": FORM}
+    server_id = flags["aws-server-id-header-value"]
+    if server_id:
+        if not PRINTABLE.fullmatch(server_id):
+            raise CommandError("Invalid -aws-server-id-header-value: it must have printable ASCII only")
+        headers[_SERVER_ID] = server_id
+    scope = Scope("sts", region)
+    if flags["aws-include-entity"]:
+        signed_headers = sign_request(aws_credentials, scope, "POST", url, headers, _CALLER.encode(), timestamp)
+        headers |= _entity_headers(aws_credentials, region, server_id, _fetch_identity(url, signed_headers), timestamp)
+    signed_headers = sign_request(aws_credentials, scope, "POST", url, headers, _CALLER.encode(), timestamp)
+    return json.dumps(
+        {
+            "iam_http_request_method": "POST",
+            "iam_request_url": _encode_base64(url),
+            "iam_request_body": _encode_base64(_CALLER),
+            "iam_request_headers": _encode_base64(_encode_headers(signed_headers)),
+        }
+    )
+
+
+def _sts_url(flags: Flags, region: str) -> str:
+    url = flags["aws-sts-endpoint"] or f"https://sts.{region}.{region_domain(region)}/"
+    if "://" not in url:
+        url = f"https://{url}"
+    if not url.startswith(("https://", "http://")):
+        raise CommandError("Invalid -aws-sts-endpoint: it must be a URL of https or http")
+    return str(url)
+
+
+def _encode_base64(text: str) -> str:
+    return base64.b64encode(text.encode()).decode()
+
+
+def _encode_headers(headers: dict[str, str]) -> str:
+    # The host follows from the URL.
+    return json.dumps({name: [value] for name, value in headers.items() if name != "Host"}, separators=(",", ":"))
+
+
+def _entity_headers(
+    aws_credentials: Credentials, region: str, server_id: str, caller: tuple[str, str], timestamp: str
+) -> dict[str, str]:
+    """Return a signed request for the role or user itself, as headers of the main request."""
+    kind, name = caller
+    action, field = ("GetUser", "UserName") if kind == "user" else ("GetRole", "RoleName")
+    body = urlencode({"Action": action, field: name, "Version": "2010-05-08"})
+    # IAM is global in each partition, with a fixed region for signatures.
+    url, signing_region = "https://iam.amazonaws.com/", "us-east-1"
+    if region.startswith("cn-"):
+        url, signing_region = "https://iam.cn-north-1.amazonaws.com.cn/", "cn-north-1"
+    elif region.startswith("us-gov-"):
+        url, signing_region = "https://iam.us-gov.amazonaws.com/", "us-gov-west-1"
+    headers = {"Content-Type": FORM, **({_SERVER_ID: server_id} if server_id else {})}
+    signed_headers = sign_request(
+        aws_credentials, Scope("iam", signing_region), "POST", url, headers, body.encode(), timestamp
+    )
+    values = {"Method": "POST", "Url": url, "Headers": _encode_headers(signed_headers), "Body": body}
+    return {f"X-Consul-Iam-Getentity-{name}": value for name, value in values.items()}
+
+
+def _fetch_identity(url: str, headers: dict[str, str]) -> tuple[str, str]:
+    """Query AWS for the owner of the credentials: "user" or "role", and its name. Raises Problem."""
+    try:
+        response = send_request(url, headers, _CALLER.encode())
+    except CloudError as error:
+        raise CommandError(str(error)) from None
+    match = _ARN.search(response.decode("utf-8", "replace"))
+    if match is None:
+        raise CommandError(f"Error asking {url}: the answer tells of no IAM role or user")
+    return "user" if match[1] else "role", match[2]
+
+
+# Credentials and region
+
+
+def select_credentials(flags: Flags, env: Mapping[str, str]) -> Credentials:
+    """Return the credentials in the flags, or those that AWS's own tools would use. Raises Problem."""
+    key, secret, session = flags["aws-access-key-id"], flags["aws-secret-access-key"], flags["aws-session-token"]
+    try:
+        if key or secret or session:
+            if not (key and secret):
+                raise CommandError("Flags -aws-access-key-id and -aws-secret-access-key must be set together")
+            return aws_account.validate_credentials(key, secret, session)
+        region = _select_region(flags, env)
+        return aws_account.find_credentials({**env, "AWS_REGION": region}, _sts_url(flags, region))
+    except CloudError as error:
+        raise CommandError(str(error)) from None
+
+
+def _select_region(flags: Flags, env: Mapping[str, str]) -> str:
+    region = flags["aws-region"] or aws_account.find_region(env) or "us-east-1"
+    if not is_region(region) and not flags["aws-sts-endpoint"]:
+        raise CommandError(f"Invalid AWS region {region!r}")
+    return str(region)

@@ -1,0 +1,58 @@
+"""`acl bootstrap` and `acl set-agent-token`."""
+
+import contextlib
+import sys
+from typing import Any
+
+from agent.cli.client import ApiClient, ApiError
+from agent.cli.commands.acl.common import print_object, read_value
+from agent.cli.commands.acl.output import TOKEN, format_token
+from agent.cli.flags import Flags, check_argument_count, check_format, fail
+
+AGENT_TOKENS = ("default", "agent", "recovery", "replication", "config_file_service_registration", "dns")
+_PATHS = {"recovery": "agent_recovery"}
+
+
+def bootstrap(flags: Flags) -> int:
+    """Create the first token."""
+    check_format(flags)  # Checked first, so that the token is not lost.
+    problem = check_argument_count(flags, 1)
+    if problem:
+        return fail(problem)
+    body: dict[str, Any] | None = None
+    if flags.arguments:
+        # Not the secret itself: command lines are visible to other users.
+        source = flags.arguments[0]
+        secret = read_value(source if source == "-" else f"@{source}", "the token's secret").strip()
+        if not secret:
+            return fail(f"Error loading the token's secret: {source} is empty")
+        body = {"BootstrapSecret": secret}
+    return print_object(flags, ApiClient(flags).put("/v1/acl/bootstrap", body), TOKEN, format_token)
+
+
+def set_agent_token(flags: Flags) -> int:
+    """Set a token of the running agent."""
+    if len(flags.arguments) != 2:
+        return fail(f"Error: set-agent-token takes a type and a token (got {len(flags.arguments)} arguments)")
+    kind, secret = flags.arguments
+    if kind not in AGENT_TOKENS:
+        return fail(f"Error: unknown token type {kind!r}; known are {', '.join(AGENT_TOKENS)}")
+    api = ApiClient(flags)
+    api.put(f"/v1/agent/token/{_PATHS.get(kind, kind)}", {"Token": secret})
+    print(f'ACL token "{kind}" set successfully')
+    if kind == "agent":
+        _warn_of_other_node(api, flags, secret)
+    return 0
+
+
+def _warn_of_other_node(api: ApiClient, flags: Flags, secret: str) -> None:
+    """Warn if the agent's new token may not write the agent's node, as one that was made for another node."""
+    as_agent = ApiClient(Flags({**flags.values, "token": secret, "token-file": ""}, [], []))
+    with contextlib.suppress(ApiError):  # Without a leader, nobody can tell.
+        node = api.get("/v1/agent/self")["Config"]["NodeName"]
+        question = [{"Resource": "node", "Access": "write", "Segment": node}]
+        answers = as_agent.call("POST", "/v1/internal/acl/authorize", body=question)
+        if not answers[0]["Allow"]:
+            print(
+                f"Warning: this token may not write the node {node}, so the agent cannot register it", file=sys.stderr
+            )

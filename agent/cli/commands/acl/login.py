@@ -1,0 +1,130 @@
+"""`login` and `logout`: exchange credentials of other systems for tokens."""
+
+import contextlib
+import os
+import sys
+from pathlib import Path
+from typing import Any
+
+from agent.cli.client import ApiClient, ApiError, CommandError
+from agent.cli.flags import FALSE, TRUE, Flags, check_argument_count, fail
+from agent.cli.output_files import write_files
+from model.go.errors import go_text
+
+MAX_CREDENTIAL = 1 << 20
+TYPES = ("", "jwt", "kubernetes", "aws-iam", "aws", "oidc")
+"""The valid values of -type."""
+LOGOUT_SUFFIX = ".oidc-logout"
+"""Added to the name of a token's file for the one with the URL for logging out at its OpenID provider."""
+
+
+def login(flags: Flags) -> int:
+    """Exchange a credential for a token, which is written to a file."""
+    problem = check_argument_count(flags)
+    if problem:
+        return fail(problem)
+    if flags["type"] not in TYPES:
+        return fail(f"Invalid -type {flags['type']!r}: known are {', '.join(TYPES[1:])}")
+    for name in ("method", "token-sink-file"):
+        if not flags[name]:
+            return fail(f"Missing required '-{name}' flag")
+    token = _log_in_by_browser(flags) if flags["type"] == "oidc" else _log_in_by_credential(flags)
+    sink = flags["token-sink-file"]
+    files: dict[Path, bytes | None] = {Path(sink): token["SecretID"].encode()}
+    if (url := token.get("IDPLogoutURL")) or os.path.exists(sink + LOGOUT_SUFFIX):  # That of an earlier login goes.
+        files[Path(sink + LOGOUT_SUFFIX)] = url.encode() if url else None
+    try:
+        write_files(files, 0o600)
+    except OSError as error:
+        return fail(f"Error writing token to file sink: {go_text(error)}")
+    return 0
+
+
+def _log_in_by_browser(flags: Flags) -> Any:
+    from agent.cli.commands.acl.oidc import log_in
+
+    if flags["bearer-token-file"] or flags["aws-auto-bearer-token"]:
+        raise CommandError("Cannot use a bearer token with -type=oidc, which logs in in a browser")
+    return log_in(flags)
+
+
+def _log_in_by_credential(flags: Flags) -> Any:
+    body = {"AuthMethod": flags["method"], "BearerToken": _read_credential(flags), "Meta": flags["meta"]}
+    return ApiClient(flags).call("POST", "/v1/acl/login", body=body)
+
+
+def _read_credential(flags: Flags) -> str:
+    """Return the bearer token for the auth method. Raises Problem."""
+    from agent.cli.commands.acl.aws_login import FLAGS, create_bearer_token
+
+    file = flags["bearer-token-file"]
+    if flags["aws-auto-bearer-token"]:
+        if file:
+            raise CommandError("Cannot use '-bearer-token-file' flag with '-aws-auto-bearer-token'")
+        return create_bearer_token(flags)
+    if any(flags[name] for name in FLAGS):
+        raise CommandError("Missing '-aws-auto-bearer-token' flag")
+    if not file:
+        raise CommandError("Missing required '-bearer-token-file' flag")
+    return read_bearer_token(file)
+
+
+def read_bearer_token(file: str) -> str:
+    """Return the credential in a file. Raises CommandError."""
+    try:
+        token = Path(file).read_bytes()[:MAX_CREDENTIAL].decode().strip()
+    except (OSError, UnicodeDecodeError) as error:
+        raise CommandError(f"Error reading bearer token file: {go_text(error)}") from None
+    if not token:
+        raise CommandError(f"No bearer token found in {file}")
+    return token
+
+
+def logout(flags: Flags) -> int:
+    """Destroy the current token, and show where to log out at its OpenID provider."""
+    problem = check_argument_count(flags)
+    if problem:
+        return fail(problem)
+    api, opens_browser = ApiClient(flags), _opens_browser(flags)
+    try:
+        api.call("POST", "/v1/acl/logout")
+    except ApiError as error:
+        if error.status in (401, 403):  # The session at the provider outlives a token that has expired.
+            _log_out_at_provider(api.token_file, opens_browser)
+        raise
+    _log_out_at_provider(api.token_file, opens_browser)
+    return 0
+
+
+def _opens_browser(flags: Flags) -> bool:
+    if flags["open-browser"] is not None:
+        return bool(flags["open-browser"])
+    value = os.environ.get("CONSUL_LOGOUT_OPEN_BROWSER", "")
+    if value not in ("", *TRUE, *FALSE):
+        raise CommandError(f"Invalid CONSUL_LOGOUT_OPEN_BROWSER {value!r}: it must be true or false")
+    return value in TRUE
+
+
+def _log_out_at_provider(token_file: str, opens_browser: bool) -> None:
+    """Print the URL that a login has saved beside a token's file, if any, and delete it. Raises CommandError."""
+    if not token_file:
+        return
+    file = Path(token_file + LOGOUT_SUFFIX)
+    try:
+        url = file.read_text(errors="replace").strip()
+    except FileNotFoundError:
+        return
+    except OSError as error:
+        raise CommandError(f"Error reading the identity provider logout URL: {go_text(error)}") from None
+    if not url.startswith("https://") or not url.isprintable():
+        raise CommandError(f"Error reading the identity provider logout URL: {file} contains no https URL")
+    print(f"To also end your identity provider session, open the following URL in a browser:\n    {url}", flush=True)
+    with contextlib.suppress(OSError):  # The directory may be read-only.
+        file.unlink()
+    if opens_browser:
+        from agent.cli.commands.acl.oidc import open_browser
+
+        if open_browser(url):
+            print("Opened the identity provider logout URL in your default browser.")
+        else:
+            print("No browser could be opened.", file=sys.stderr)

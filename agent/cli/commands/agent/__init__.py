@@ -1,0 +1,1 @@
+"""Commands that start, inspect and manage a single agent and its membership."""

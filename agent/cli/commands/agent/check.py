@@ -1,0 +1,180 @@
+"""`check`: whether the agent, its host and its cluster are well, and how to cure what is not."""
+
+from __future__ import annotations
+
+import json
+import socket
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any
+
+from agent.cli.client import ApiClient, ApiError, CommandError
+from agent.cli.flags import Flags, fail
+from agent.cli.terminal import printable
+from model.errors import AUDIT_UNAVAILABLE
+
+if TYPE_CHECKING:
+    from agent.diagnostics.preinstall import KubernetesFacts
+
+SYMBOLS = {"ok": "✓", "warning": "!", "fault": "✗"}
+TIMEOUT = 30.0
+"""Seconds for the agent's response; its probes take a few."""
+DATA_DIR = "/var/lib"
+"""The file system on which packages keep an agent's data."""
+CONNECT_TIMEOUT = 3.0
+
+
+def check(flags: Flags) -> int:
+    """Print one line for each subject; returns 1 if anything is at fault."""
+    if flags["format"] not in ("pretty", "json"):
+        return fail(f"Unknown format: {flags['format']}\n\nAvailable formats are: json, pretty")
+    if not flags["pre"] and (flags.arguments or flags["kubernetes"]):
+        return fail("Addresses and -kubernetes are for checks before an installation: add -pre")
+    if flags["kubernetes"]:
+        findings = _check_kubernetes(flags["kubeconfig"])
+    elif flags["pre"]:
+        findings = _check_host(flags.arguments)
+    else:
+        findings = _check_agent(flags)
+    is_healthy = all(finding["Result"] != "fault" for finding in findings)
+    if flags["format"] == "json":
+        print(json.dumps({"Healthy": is_healthy, "Findings": findings}, indent=4, ensure_ascii=False))
+    else:
+        _print_findings(findings)
+    return 0 if is_healthy else 1
+
+
+def _print_findings(findings: list[dict[str, str]]) -> None:
+    width = max(len(finding["Subject"]) for finding in findings)
+    for finding in findings:
+        print(f"{SYMBOLS[finding['Result']]} {finding['Subject']:<{width}}  {printable(finding['Text'])}")
+        if finding["Advice"]:
+            print(f"  {'':<{width}}  → {printable(finding['Advice'])}")
+    counts = [(sum(finding["Result"] == result for finding in findings), result) for result in ("fault", "warning")]
+    summary = ", ".join(f"{count} {result}{'s' * (count != 1)}" for count, result in counts if count)
+    print(f"\n{summary or 'All is well.'}")
+
+
+def _check_agent(flags: Flags) -> list[dict[str, str]]:
+    """Ask the agent. That it does not answer is a finding, too; raises ApiError when it refuses."""
+    api = ApiClient(flags, timeout=TIMEOUT)
+    params = {"snapshot-service": flags["snapshot-service"]}
+    try:
+        findings: list[dict[str, str]] = api.call("GET", "/v1/internal/ui/check", params)["Findings"]
+    except ApiError as error:
+        _, is_audit_failure, reason = str(error).partition(AUDIT_UNAVAILABLE)
+        if is_audit_failure:  # This request is no exception.
+            from agent.diagnostics.checkup import judge_audit_failure
+
+            return [judge_audit_failure(f"all requests are refused{reason.removesuffix(')')}").document()]
+        if error.status:
+            raise
+        reason, _, advice = str(error).partition("\n")
+        text = f"no agent answers at {api.address}: {reason.rpartition(': ')[2]}"
+        return [{"Result": "fault", "Subject": "agent", "Text": text, "Advice": advice.partition(". ")[2]}]
+    return findings
+
+
+def _to_documents(findings: Iterable[Any]) -> list[dict[str, str]]:
+    return [finding.document() for finding in findings]
+
+
+def _check_host(others: list[str]) -> list[dict[str, str]]:
+    """Check this host, and the way to others at which agents run or will run."""
+    import shutil
+
+    from agent.config.addresses import find_advertise_address
+    from agent.config.settings import ConfigError, Ports
+    from agent.diagnostics.preinstall import HostFacts, judge_host
+
+    address = address_problem = ""
+    try:
+        address = find_advertise_address("0.0.0.0")
+    except ConfigError as error:
+        address_problem = str(error).partition(". ")[0]
+    ports = Ports()
+    names = ("server", "serf_lan", "serf_wan", "http", "dns", "grpc", "grpc_tls")
+    taken_ports = {name: port for name in names if (port := getattr(ports, name)) > 0 and not _is_free(port)}
+    failures = {host: _find_connection_error(host, ports.serf_lan) for host in others}
+    facts = HostFacts(
+        name=socket.gethostname(),
+        address=address,
+        address_problem=address_problem,
+        taken_ports=taken_ports,
+        free_disk=shutil.disk_usage(DATA_DIR).free,
+        disk=DATA_DIR,
+        free_memory=_measure_memory(),
+        unreachable={host: reason for host, reason in failures.items() if reason},
+        reachable=[host for host, reason in failures.items() if not reason],
+    )
+    return _to_documents(judge_host(facts))
+
+
+def _is_free(port: int) -> bool:
+    """Return whether a port can be opened on this host, for TCP and UDP."""
+    for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM):
+        with socket.socket(socket.AF_INET, kind) as probe:
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, int(kind == socket.SOCK_STREAM))
+            try:
+                probe.bind(("0.0.0.0", port))
+            except OSError:
+                return False
+    return True
+
+
+def _find_connection_error(host: str, port: int) -> str:
+    """Return why a host cannot be reached. One that refuses the connection can: no agent runs there yet."""
+    from model.go.errors import go_text
+
+    try:
+        with socket.create_connection((host, port), CONNECT_TIMEOUT):
+            return ""
+    except ConnectionRefusedError:
+        return ""
+    except TimeoutError:
+        return f"port {port} does not respond; a firewall may drop the packets"
+    except (OSError, UnicodeError) as error:
+        return go_text(error) if isinstance(error, OSError) else "this is no host name"
+
+
+def _measure_memory() -> int | None:
+    """Return the bytes of memory that programs can still get; None when the system does not tell."""
+    try:
+        with open("/proc/meminfo", encoding="ascii") as file:
+            return next((int(line.split()[1]) << 10 for line in file if line.startswith("MemAvailable:")), None)
+    except OSError:
+        return None
+
+
+def _check_kubernetes(kubeconfig: str) -> list[dict[str, str]]:
+    """Check the cluster to which `kubectl` leads. Raises Problem when it cannot be asked."""
+    import asyncio
+
+    from agent.diagnostics.preinstall import judge_kubernetes
+    from kubernetes_controller.client.api import KubernetesError
+    from kubernetes_controller.client.kubeconfig import AccessError
+
+    try:
+        facts = asyncio.run(_inspect_kubernetes(kubeconfig))
+    except (AccessError, KubernetesError) as error:
+        raise CommandError(f"Error asking Kubernetes: {error}") from None
+    return _to_documents(judge_kubernetes(facts))
+
+
+async def _inspect_kubernetes(kubeconfig: str) -> KubernetesFacts:
+    import yaml
+
+    from agent.diagnostics.preinstall import KubernetesFacts
+    from kubernetes_controller.client.api import KubernetesApi
+    from kubernetes_controller.client.kubeconfig import find_access
+    from kubernetes_controller.manifests import manifests
+    from kubernetes_controller.manifests.chart import MIN_KUBERNETES
+    from kubernetes_controller.manifests.values import Values
+    from kubernetes_controller.preinstall import inspect_cluster
+
+    documents = [document for document in yaml.safe_load_all(manifests(Values())) if document]
+    api = KubernetesApi(find_access(kubeconfig))
+    try:
+        report = await inspect_cluster(api, documents)
+    finally:
+        await api.close()
+    return KubernetesFacts(report.version, MIN_KUBERNETES, report.ready_nodes, report.forbidden)

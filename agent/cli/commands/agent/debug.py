@@ -1,0 +1,166 @@
+"""`debug`: records data of an agent for a while and saves it as one archive, for support."""
+
+import json
+import os
+import shutil
+import tarfile
+import tempfile
+import threading
+import time
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from agent.cli.child_process import StopRequested, handle_stop_signals
+from agent.cli.client import ApiClient, ApiError
+from agent.cli.flags import Flags, check_argument_count, fail
+from model.go.durations import SECOND, format_duration
+from model.go.errors import go_text
+
+MIN_DURATION = 10 * SECOND
+MIN_INTERVAL = 5 * SECOND
+STATIC_TARGETS = {
+    "agent": "/v1/agent/self",
+    "host": "/v1/agent/host",
+    "members": "/v1/agent/members",
+}
+"""The targets that are captured once, with their paths."""
+TARGETS = (*STATIC_TARGETS, "logs", "metrics")
+ALIASES = {"cluster": "members"}
+"""Alternative names of targets."""
+PROFILES = "pprof"
+"""A target of Consul that lictor does not support: profiles of Go programs."""
+
+
+def debug(flags: Flags) -> int:
+    """Capture and save the selected targets; failed ones are reported and left out."""
+    problem = _check_flags(flags)
+    if problem:
+        return fail(problem)
+    requested = _requested_targets(flags)
+    targets = sorted(target for target in TARGETS if target in requested)
+    output = Path(flags["output"] or f"lictor-debug-{time.strftime('%Y-%m-%dT%H-%M-%SZ', time.gmtime())}")
+    result = output.with_name(f"{output.name}.tar.gz") if flags["archive"] else output
+    if not flags["archive"] and result.exists():
+        return fail(f"Output directory already exists: {result}")
+    api = ApiClient(flags)
+    version = api.get("/v1/agent/self")["Config"]["Version"]
+    print("==> Starting debugger and capturing static information...")
+    rows = [
+        ("Agent Version", version),
+        ("Interval", format_duration(flags["interval"])),
+        ("Duration", format_duration(flags["duration"])),
+        ("Output", result),
+        ("Capture", ", ".join(targets)),
+    ]
+    print("\n".join(f"{name:>18}: '{value}'" for name, value in rows), flush=True)
+    if PROFILES in requested:
+        print("Profiles of Go programs (pprof) cannot be captured: lictor is none", flush=True)
+    try:
+        with tempfile.TemporaryDirectory(dir=output.parent, prefix=f".{output.name}-") as temporary_directory:
+            bundle = Path(temporary_directory) / output.name
+            bundle.mkdir()
+            index = {"AgentVersion": version, "Interval": rows[1][1], "Duration": rows[2][1], "Targets": targets}
+            _write_json(bundle / "index.json", index)
+            _capture(api, flags, targets, bundle)
+            _save_bundle(bundle, result, flags["archive"])
+    except OSError as error:
+        return fail(f"Error writing {result}: {go_text(error)}")
+    print(f"Saved debug {'archive' if flags['archive'] else 'directory'}: {result}")
+    return 0
+
+
+def _requested_targets(flags: Flags) -> list[str]:
+    return [ALIASES.get(target, target) for target in flags["capture"]] or list(TARGETS)
+
+
+def _check_flags(flags: Flags) -> str:
+    """Return an error in the command line; "" if there is none."""
+    if flags.arguments:
+        return check_argument_count(flags)
+    if flags["duration"] < MIN_DURATION:
+        return f"duration must be at least {format_duration(MIN_DURATION)}"
+    if flags["interval"] < MIN_INTERVAL:
+        return f"interval must be at least {format_duration(MIN_INTERVAL)}"
+    if flags["interval"] > flags["duration"]:
+        formatted = format_duration(flags["interval"]), format_duration(flags["duration"])
+        return f"the interval ({formatted[0]}) must not be longer than the duration ({formatted[1]})"
+    unknown = sorted(set(_requested_targets(flags)) - {*TARGETS, PROFILES})
+    if unknown:
+        return f"invalid target for -capture: {', '.join(unknown)}; known are {', '.join((*TARGETS, PROFILES))}"
+    return ""
+
+
+def _write_json(path: Path, value: Any) -> None:
+    path.write_text(json.dumps(value, indent="\t", ensure_ascii=False) + "\n")
+
+
+def _capture_static(api: ApiClient, target: str, bundle: Path) -> None:
+    _write_json(bundle / f"{target}.json", api.get(STATIC_TARGETS[target]))
+
+
+def _capture(api: ApiClient, flags: Flags, targets: list[str], bundle: Path) -> None:
+    """Capture static targets once and the others repeatedly; ends early after a signal to stop."""
+    for target in targets:
+        if target in STATIC_TARGETS:
+            _capture_target(target, partial(_capture_static, api, target, bundle))
+    dynamic_targets = [target for target in targets if target not in STATIC_TARGETS]
+    deadline = time.monotonic() + flags["duration"] / SECOND
+    finished = threading.Event()
+    if "logs" in dynamic_targets:
+        threading.Thread(target=_follow_log, args=(api, bundle / "consul.log", finished), daemon=True).start()
+    try:
+        with handle_stop_signals():
+            while (remaining := deadline - time.monotonic()) > 0:
+                if "metrics" in dynamic_targets:
+                    _capture_target("metrics", lambda: _append_metrics(api, bundle / "metrics.json"))
+                time.sleep(min(remaining, flags["interval"] / SECOND))
+    except StopRequested:
+        print("Interrupted, saving what was recorded", flush=True)
+    finally:
+        finished.set()
+
+
+def _capture_target(target: str, capture: Callable[[], None]) -> None:
+    try:
+        capture()
+    except ApiError as error:
+        print(f"Could not capture {target}: {error}", flush=True)
+
+
+def _append_metrics(api: ApiClient, path: Path) -> None:
+    """Append the metrics as one line of JSON."""
+    line = json.dumps(api.get("/v1/agent/metrics"), ensure_ascii=False)
+    with path.open("a") as file:
+        file.write(line + "\n")
+
+
+def _follow_log(api: ApiClient, path: Path, finished: threading.Event) -> None:
+    """Copy the agent's log into a file until `finished` is set; runs in a separate thread."""
+    try:
+        with path.open("wb", buffering=0) as file:
+            with api.open("GET", "/v1/agent/monitor", {"loglevel": "DEBUG"}) as response:
+                while not finished.is_set() and response.status == 200 and (line := response.readline()):
+                    file.write(line)
+            if response.status != 200:
+                file.write(f"the agent answered {response.status}\n".encode())
+    except (ApiError, OSError) as error:
+        if not finished.is_set():
+            print(f"Stopped capturing logs: {error}", flush=True)
+
+
+def _save_bundle(bundle: Path, result: Path, archive: bool) -> None:
+    """Move the bundle to its destination atomically. Raises OSError."""
+    if not archive:
+        result.mkdir(parents=True)
+        try:
+            shutil.copytree(bundle, result, dirs_exist_ok=True)
+        except BaseException:
+            shutil.rmtree(result, ignore_errors=True)
+            raise
+        return
+    draft = bundle.with_name("draft.tar.gz")
+    with tarfile.open(draft, "w:gz") as file:
+        file.add(bundle, arcname=bundle.name)
+    os.replace(draft, result)

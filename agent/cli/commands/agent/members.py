@@ -1,0 +1,99 @@
+"""`members`, `join`, `leave`, `force-leave`, `info`, `reload`."""
+
+from agent.cli.client import ApiClient, ApiError
+from agent.cli.commands import COMMANDS
+from agent.cli.flags import Flags, fail, format_columns
+from agent.cli.help import format_command_help
+from model.go.regexp import RegexpError, compile_regexp
+
+_STATUS = {0: "none", 1: "alive", 2: "leaving", 3: "left", 4: "failed"}
+
+
+def members(flags: Flags) -> int:
+    """List the members; exit code 2 when none matches."""
+    try:
+        status_pattern = compile_regexp(flags["status"])
+    except RegexpError as error:
+        return fail(f"Failed to compile status regexp: {error}")
+    matches = ApiClient(flags).get(
+        "/v1/agent/members", wan="1" if flags["wan"] else None, segment=flags["segment"] or None, filter=flags["filter"]
+    )
+    matches = [member for member in matches if status_pattern.matches(_STATUS.get(member["Status"], ""))]
+    if not matches:
+        if flags["wan"] and flags["status"] == ".*" and not flags["filter"]:
+            fail("This agent is a client, which is not in the WAN pool: ask a server, with -http-addr")
+        return 2
+    matches.sort(key=lambda member: (member["Tags"].get("role") != "consul", member["Name"]))
+    rows = []
+    for member in matches:
+        tags = dict(member["Tags"])
+        host = f"[{member['Addr']}]" if ":" in member["Addr"] else member["Addr"]
+        address, status = f"{host}:{member['Port']}", _STATUS.get(member["Status"], "none")
+        if flags["detailed"]:
+            tags.setdefault("ap", "default")
+            tags["segment"] = tags.get("segment") or "<all>"
+            rows.append([member["Name"], address, status, ",".join(f"{key}={tags[key]}" for key in sorted(tags))])
+            continue
+        role = {"node": "client", "consul": "server"}.get(tags.get("role", ""), "unknown")
+        build = tags.get("build", "< 0.3").partition(":")[0]
+        segment = "<all>" if role == "server" else tags.get("segment") or "<default>"
+        pool = [build, tags.get("vsn", ""), tags.get("dc", ""), "default", segment]
+        rows.append([member["Name"], address, status, role, *pool])
+    head = ["Node", "Address", "Status"]
+    head += ["Tags"] if flags["detailed"] else ["Type", "Build", "Protocol", "DC", "Partition", "Segment"]
+    print("\n".join(format_columns([head, *rows])))
+    return 0
+
+
+def join(flags: Flags) -> int:
+    """Join the cluster at each address; returns 1 when none could be reached."""
+    if not flags.arguments:
+        return fail("At least one address to join must be specified.")
+    api = ApiClient(flags)
+    joined = 0
+    for address in flags.arguments:
+        try:
+            api.put(f"/v1/agent/join/{address}", wan="1" if flags["wan"] else None)
+            joined += 1
+        except ApiError as error:
+            fail(f"Error joining address '{address}': {error}")
+    if not joined:
+        return fail("Failed to join any nodes.")
+    print(f"Successfully joined cluster by contacting {joined} nodes.")
+    return 0
+
+
+def leave(flags: Flags) -> int:
+    """Make the agent leave and stop."""
+    if flags.arguments:
+        print(format_command_help("leave", COMMANDS["leave"]))
+        return fail("Error: leave takes no arguments")
+    ApiClient(flags).put("/v1/agent/leave")
+    print("Graceful leave complete")
+    return 0
+
+
+def force_leave(flags: Flags) -> int:
+    """Mark a failed member as left."""
+    if len(flags.arguments) != 1:
+        return fail("A single node name must be specified to force leave.")
+    params = {"prune": flags["prune"], "wan": "1" if flags["wan"] else None}
+    ApiClient(flags).put(f"/v1/agent/force-leave/{flags.arguments[0]}", **params)
+    return 0
+
+
+def info(flags: Flags) -> int:
+    """Print the agent's statistics in sections."""
+    stats = ApiClient(flags).get("/v1/agent/self")["Stats"]
+    for section in sorted(stats):
+        print(f"{section}:")
+        for key in sorted(stats[section]):
+            print(f"\t{key} = {stats[section][key]}")
+    return 0
+
+
+def reload(flags: Flags) -> int:
+    """Reload the agent's configuration."""
+    ApiClient(flags).put("/v1/agent/reload")
+    print("Configuration reload triggered")
+    return 0

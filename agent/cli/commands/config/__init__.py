@@ -1,0 +1,1 @@
+"""Commands for configuration entries and documents: `config …`."""

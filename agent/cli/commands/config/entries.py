@@ -1,0 +1,117 @@
+"""`config`: configuration entries."""
+
+import json
+import sys
+from typing import Any
+
+from agent.cli.client import ApiClient, ApiError, CommandError
+from agent.cli.commands.config.documents import read_documents
+from agent.cli.flags import Flags, fail
+from agent.cli.terminal import printable
+
+_PERMISSIVE = "allowenablingpermissivemutualtls"
+_SINGLETON_NAMES = {"mesh": "mesh", "proxy-defaults": "global"}
+"""Names of entries that exist only once, so that files may omit them."""
+
+
+def _kind_and_name(body: dict[str, Any]) -> tuple[str, str]:
+    fields = {key.lower(): value for key, value in body.items()}
+    kind = str(fields.get("kind") or "")
+    return kind, str(fields.get("name") or _SINGLETON_NAMES.get(kind, ""))
+
+
+def write(flags: Flags) -> int:
+    """Write an entry."""
+    if len(flags.arguments) != 1:
+        return fail("Must provide exactly one positional argument to specify the config entry to write")
+    documents = read_documents(flags.arguments[0])
+    if len(documents) != 1 or not documents[0].is_entry or flags["dry-run"]:
+        from agent.cli.commands.config.apply import write_documents  # Its imports are long.
+
+        if flags["cas"]:
+            raise CommandError("Error: -cas requires a single entry, and does not support documents")
+        return write_documents(flags, documents)
+    body = documents[0].value
+    params = {"cas": str(flags["modify-index"])} if flags["cas"] else None
+    is_written = ApiClient(flags).call("PUT", "/v1/config", params, body)
+    kind, name = _kind_and_name(body)
+    if not is_written:
+        return fail(f"Config entry not updated: {kind}/{name}")
+    print(f"Config entry written: {kind}/{name}")
+    if kind == "mesh" and any(
+        key.lower().replace("_", "") == _PERMISSIVE and value is True for key, value in body.items()
+    ):
+        print("Warning: services may now let callers in without TLS (MutualTLSMode = permissive)", file=sys.stderr)
+    return 0
+
+
+def read(flags: Flags) -> int:
+    """Show an entry."""
+    if not flags["kind"]:
+        return fail("Must specify the -kind parameter")
+    if not flags["name"]:
+        return fail("Must specify the -name parameter")
+    entry = f"{flags['kind']}/{flags['name']}"
+    try:
+        entry_body = ApiClient(flags).get(f"/v1/config/{entry}")
+    except ApiError as error:
+        return fail(f"Error reading config entry {entry}: {error}")
+    entry_body.pop("Hash", None)
+    if entry_body.get("Protocol") == "":
+        del entry_body["Protocol"]
+    for path in entry_body.get("Expose", {}).get("Paths") or ():
+        path.setdefault("ParsedFromCheck", False)
+    leading_fields = {key: entry_body[key] for key in ("Kind", "Name") if key in entry_body}
+    print(json.dumps(leading_fields | entry_body, indent=4, ensure_ascii=False))
+    return 0
+
+
+def list_entries(flags: Flags) -> int:
+    """List the names of a kind's entries, or all documents."""
+    if flags["documents"]:
+        for document in ApiClient(flags).get("/v1/config-documents"):
+            source = f" of {document['Source']}" if document["Source"] else ""
+            entry_names = ", ".join(document["Entries"] or ()) or "no entries"
+            print(printable(f"{document['Kind']} {document['Namespace']}/{document['Name']}{source}: {entry_names}"))
+        return 0
+    if not flags["kind"]:
+        return fail("Must specify the -kind parameter")
+    filters = {"filter": flags["filter"]} if flags["filter"] else {}
+    for entry in ApiClient(flags).get(f"/v1/config/{flags['kind']}", **filters):
+        print(printable(entry.get("Name", "mesh")))
+    return 0
+
+
+def delete(flags: Flags) -> int:
+    """Delete an entry."""
+    kind, name = flags["kind"], flags["name"]
+    if flags["filename"]:
+        if kind or name:
+            return fail("Must specify either -filename, or -kind and -name, not both")
+        documents = read_documents(flags["filename"])
+        if len(documents) != 1 or not documents[0].is_entry:
+            from agent.cli.commands.config.apply import delete_documents  # Its imports are long.
+
+            return delete_documents(flags, documents)
+        kind, name = _kind_and_name(documents[0].value)
+    if not kind:
+        return fail("Must specify the -kind parameter")
+    if not name:
+        return fail("Must specify the -name parameter")
+    if flags["cas"] and not flags["modify-index"]:
+        return fail("Must specify a -modify-index greater than 0 with -cas")
+    if flags["modify-index"] and not flags["cas"]:
+        return fail("Cannot specify -modify-index without -cas")
+    params = {"cas": str(flags["modify-index"])} if flags["cas"] else None
+    try:
+        is_deleted = ApiClient(flags).call("DELETE", f"/v1/config/{kind}/{name}", params)
+    except ApiError as error:
+        if "referenced by" not in str(error) or params is not None:
+            raise
+        from agent.cli.commands.config.apply import delete_with_documents  # Its imports are long.
+
+        return delete_with_documents(flags, kind, name, error)
+    if is_deleted is False:
+        return fail(f"Config entry not deleted: {kind}/{name}")
+    print(f"Config entry deleted: {kind}/{name}")
+    return 0

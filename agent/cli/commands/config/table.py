@@ -1,0 +1,152 @@
+"""The flags and help texts of the commands in this package."""
+
+from agent.cli.command import TENANT, Command, Flag
+
+_KINDS = (
+    "|api-gateway|exported-services|file-system-certificate|http-route|ingress-gateway|inline-certificate|jwt-provider"
+    "|mesh|proxy-defaults|service-defaults|service-intentions|service-resolver|service-router|service-splitter|tcp-route"
+    "|terminating-gateway|"
+)
+_KIND = Flag("kind", "Kind of the entry, such as service-defaults.", names=_KINDS)
+_NAME = Flag("name", "Name of the entry: a service, global for proxy-defaults, or mesh for mesh.", names="entry")
+_CAS = Flag("cas", "Check-and-set: change the entry only if its index is still -modify-index.", "bool", False)
+_INDEX = Flag("modify-index", "ModifyIndex that you last read, for -cas.", "count", 0)
+_STRICT = Flag("strict", "Write nothing if a part of a document has no counterpart.", "bool", False)
+
+GROUPS = {
+    "config": (
+        "Manages configuration entries",
+        """
+Reads and writes the entries that configure services and the mesh for the whole cluster.
+
+    $ lictor config write web.hcl
+    $ lictor config read -kind=service-defaults -name=web
+""",
+    ),
+}
+
+COMMANDS: dict[str, Command] = {
+    "config apply": Command(
+        ".apply",
+        "apply",
+        "Makes the cluster's configuration entries match a directory",
+        (
+            Flag("dry-run", "Show what would change, without changing it.", "bool", False),
+            Flag("exit-code", "With -dry-run: exit with 2 if something would change.", "bool", False),
+            Flag("force", "Replace entries of another -owner, and denials that were written by hand.", "bool", False),
+            Flag(
+                "owner",
+                "Name of the directory. Directories that are applied separately need different names.",
+                default="default",
+            ),
+            Flag(
+                "prune",
+                "Remove entries that an earlier apply wrote and the directory no longer contains.",
+                "bool",
+                False,
+            ),
+            _STRICT,
+        ),
+        """
+Reads all files in a directory and its subdirectories (HCL, JSON, YAML), with entries or with documents for `lictor
+config write`. It shows how they differ from the cluster's entries and writes the differences, in an order in which the
+entries always fit together.
+
+-prune removes only what an earlier apply with the same -owner wrote; such entries have applied-by in their Meta. The
+exit code is 0 if the cluster now has the directory's entries. It is 1 if there is an error in them, and then nothing is
+written.
+
+    $ lictor config apply -dry-run entries/
+    $ lictor config apply -prune -owner=shop entries/
+""",
+        "DIRECTORY",
+        TENANT,
+        "Error applying config entries",
+        ("file",),
+    ),
+    "config delete": Command(
+        ".entries",
+        "delete",
+        "Deletes a configuration entry",
+        (
+            _CAS,
+            Flag("filename", "File with the entry or documents, instead of -kind and -name.", names="file"),
+            _INDEX,
+            _KIND,
+            _NAME,
+        ),
+        """
+Deletes an entry. It is no error if the entry does not exist.
+
+    $ lictor config delete -kind=service-defaults -name=web
+    $ lictor config delete -filename=web.hcl
+    $ lictor config delete -kind=service-defaults -name=web -cas -modify-index=26
+""",
+        "",
+        TENANT,
+        "Error deleting config entry",
+    ),
+    "config list": Command(
+        ".entries",
+        "list_entries",
+        "Lists the configuration entries of a kind",
+        (
+            Flag("documents", "List documents of other meshes, instead of entries.", "bool", False),
+            Flag("filter", "Only entries that match this expression; for service-defaults only."),
+            _KIND,
+        ),
+        """
+Lists the names of all entries of a kind. With -documents, it lists the documents of other meshes, and the entries that
+each of them creates.
+
+    $ lictor config list -kind=service-defaults -filter='Protocol == http'
+    $ lictor config list -documents
+""",
+        "",
+        TENANT,
+        "Error listing config entries",
+    ),
+    "config read": Command(
+        ".entries",
+        "read",
+        "Shows a configuration entry",
+        (_KIND, _NAME),
+        """
+Prints an entry as JSON, with its indexes.
+
+    $ lictor config read -kind=proxy-defaults -name=global
+""",
+        "",
+        TENANT,
+        "Error reading config entry",
+    ),
+    "config write": Command(
+        ".entries",
+        "write",
+        "Writes a configuration entry",
+        (
+            _CAS,
+            Flag("dry-run", "Show the entries that the documents result in, without writing them.", "bool", False),
+            Flag("force", "Let documents replace entries that were written by hand.", "bool", False),
+            _INDEX,
+            _STRICT,
+        ),
+        """
+Writes the entry in a file (HCL, JSON or YAML), or from standard input if the file is -. It replaces the entry of the
+same kind and name. With -cas, nothing is written if the entry has changed, and the exit code is 1.
+
+The file may also contain documents of other meshes: Istio's VirtualService, DestinationRule, Gateway, ServiceEntry,
+AuthorizationPolicy, PeerAuthentication and RequestAuthentication; SMI's TrafficSplit, TrafficTarget and HTTPRouteGroup;
+the Gateway API's Gateway, HTTPRoute, GRPCRoute and TCPRoute; and the custom resources of consul-k8s. They are
+translated into entries with the same effect, and parts without a counterpart are reported.
+
+    $ lictor config write web.hcl
+    $ lictor config write -cas -modify-index=26 web.hcl
+    $ lictor config write -dry-run virtual-service.yaml
+""",
+        "FILE",
+        TENANT,
+        "Error writing config entry",
+        ("file",),
+    ),
+}

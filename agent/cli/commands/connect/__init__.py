@@ -1,0 +1,1 @@
+"""Commands for the mesh: `connect …`, `explain`, `intention …`, `peering …` and `troubleshoot …`."""

@@ -1,0 +1,107 @@
+"""`explain`: why a service can or cannot call another, based on an agent's data or on a directory of entries."""
+
+import json
+import time
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, BinaryIO
+
+from agent.cli.client import ApiClient, ApiError, CommandError, error_from_response
+from agent.cli.commands.config.documents import read_directory
+from agent.cli.flags import Flags, check_format
+from agent.cli.terminal import printable
+from http_client.response import Head
+from mesh.explain.api_cluster import ApiRefusal, InvalidResponse, explain_with
+from mesh.explain.entries import EntriesOnly
+from mesh.explain.explain import explain as explain_call
+from mesh.explain.facts import Call
+from mesh.explain.findings import Explanation, Level
+from mesh.explain.requests import Request
+from model.go.regexp import RegexpError
+
+EXIT_CODES = {"yes": 0, "no": 1, "partly": 1, "unknown": 2}
+"""Exit codes by result."""
+VERDICTS = {
+    "yes": "works",
+    "no": "fails",
+    "partly": "works for some calls only",
+    "unknown": "nothing seen here hinders it, but not everything could be seen",
+}
+SYMBOLS = {Level.FAULT: "✗", Level.PARTIAL: "✗", Level.HIDDEN: "?", Level.WARNING: "!", Level.NOTE: "·"}
+
+
+class _Client(ApiClient):
+    """Lets an explanation handle the errors for which the agent gives a reason, such as that it knows no server."""
+
+    def request(
+        self, method: str, path: str, params: Mapping[str, Any] | None = None, body: bytes | BinaryIO | None = None
+    ) -> tuple[int, bytes, Head]:
+        try:
+            return super().request(method, path, params, body)
+        except ApiError as error:
+            if not error.status:
+                raise
+            raise ApiRefusal(error.status, str(error).replace("\n", ": ").encode()) from None
+
+
+def explain(flags: Flags) -> int:
+    """Explain one call."""
+    if len(flags.arguments) != 2 or not all(flags.arguments):
+        raise CommandError("Error: command requires exactly two arguments: the calling and the called service")
+    check_format(flags)
+    source, destination = flags.arguments
+    call = Call(source, destination, _parse_request(flags), flags["peer"], flags["source-peer"])
+    try:
+        if flags["from"]:
+            explanation = explain_call(call, EntriesOnly(read_entries(flags["from"])), time.time())
+        else:
+            explanation = explain_with(_Client(flags), call, time.time())
+    except ApiRefusal as error:
+        raise error_from_response(error.status, error.body) from None
+    except InvalidResponse as error:
+        raise ApiError(str(error)) from None
+    except RegexpError as error:
+        raise CommandError(f"Error: an entry has an expression that proxies do not understand: {error}") from None
+    print(
+        json.dumps(explanation.document(), indent=4, ensure_ascii=False)
+        if flags["format"] == "json"
+        else _format_explanation(explanation, bool(flags["from"]))
+    )
+    return EXIT_CODES[explanation.works]
+
+
+def _parse_request(flags: Flags) -> Request | None:
+    """Return the request in the flags; None to explain all calls."""
+    if not (flags["path"] or flags["method"] or flags["header"]):
+        return None
+    path = flags["path"] or "/"
+    if not path.startswith("/"):
+        raise CommandError(f"Error: -path must begin with /, not {path!r}")
+    headers = {}
+    for text in flags["header"]:
+        name, colon, value = text.partition(":")
+        if not colon or not name.strip():
+            raise CommandError(f'Error: -header must be "name: value", not {text!r}')
+        headers[name.strip().lower()] = value.strip()
+    return Request(path, (flags["method"] or "GET").upper(), headers)
+
+
+def _format_explanation(explanation: Explanation, entries_only: bool) -> str:
+    verdict = VERDICTS[explanation.works]
+    if entries_only and explanation.works == "yes":
+        verdict = "nothing in these entries hinders it"
+    lines = [f"{explanation.source} → {explanation.destination}: {verdict}"]
+    for finding in explanation.findings:
+        lines.append(f"  {SYMBOLS[finding.level]} {printable(finding.text)}")
+        if finding.advice and finding.level != Level.NOTE:
+            lines.append(f"      {printable(finding.advice)}")
+    return "\n".join(lines)
+
+
+def read_entries(directory: str) -> dict[tuple[str, str], Any]:
+    """Return the entries in the files below a directory, including those from documents. Raises Problem."""
+    from agent.cli.commands.config.apply import translate_documents  # Its imports are long.
+
+    if not Path(directory).is_dir():
+        raise CommandError(f"Error: -from: {directory} is not a directory")
+    return {item.key: item.entry for item in translate_documents(read_directory(directory)).entries}

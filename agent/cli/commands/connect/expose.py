@@ -1,0 +1,88 @@
+"""`connect expose`: adds a service to an ingress gateway, and allows the gateway to call it."""
+
+from typing import Any
+
+from agent.cli.client import ApiClient, ApiError, CommandError
+from agent.cli.commands.discovery.services import MAX_PORT
+from agent.cli.flags import Flags, check_argument_count, fail
+
+PROTOCOLS = ("tcp", "http", "http2", "grpc")
+KIND = "ingress-gateway"
+
+
+def expose(flags: Flags) -> int:
+    """Add the service to the gateway's entry (compare-and-set), and create an intention."""
+    problem = check_argument_count(flags) or _check_flags(flags)
+    if problem:
+        return fail(f"Error: {problem}")
+    api = ApiClient(flags)
+    gateway, service = flags["ingress-gateway"], flags["service"]
+    entry = _fetch_entry(api, gateway)
+    index = entry.pop("ModifyIndex", 0)
+    for name in ("CreateIndex", "Hash"):
+        entry.pop(name, None)
+    if add_service(entry, flags["port"], flags["protocol"], service, flags["host"]):
+        print(f'Updating service definition for "{service}" on listener with port {flags["port"]}')
+    if not api.call("PUT", "/v1/config", {"cas": str(index)}, entry):
+        return fail(f"Error writing config entry for ingress service {gateway!r}: it has changed meanwhile; try again")
+    print(f'Successfully updated config entry for ingress service "{gateway}"')
+    _ensure_intention(api, gateway, service)
+    return 0
+
+
+def _check_flags(flags: Flags) -> str:
+    for name in ("ingress-gateway", "service"):
+        if not flags[name]:
+            return f"A {name} name must be given via the -{name} flag."
+    if not 0 < flags["port"] <= MAX_PORT:
+        return "A port must be provided via the -port flag."
+    if flags["protocol"] not in PROTOCOLS:
+        return f"Protocol {flags['protocol']!r} is not known; it must be one of {', '.join(PROTOCOLS)}"
+    return ""
+
+
+def _fetch_entry(api: ApiClient, gateway: str) -> dict[str, Any]:
+    """Return the gateway's configuration entry, or a new one. Raises ApiError."""
+    try:
+        entry: dict[str, Any] = api.get(f"/v1/config/{KIND}/{gateway}")
+    except ApiError as error:
+        if error.status != 404:
+            raise
+        return {"Kind": KIND, "Name": gateway}
+    return entry
+
+
+def add_service(entry: dict[str, Any], port: int, protocol: str, service: str, hosts: list[str]) -> bool:
+    """Add the service to a port of a gateway's entry; returns whether it existed already. Raises Problem."""
+    listeners = entry["Listeners"] = list(entry.get("Listeners") or ())
+    new_service: dict[str, Any] = {"Name": service, **({"Hosts": hosts} if hosts else {})}
+    for listener in listeners:
+        if listener["Port"] != port:
+            continue
+        if listener["Protocol"] != protocol:
+            raise CommandError(
+                f"Error: port {port} is conflicting: it is served as {listener['Protocol']}, not {protocol}"
+            )
+        services = listener["Services"] = list(listener.get("Services") or ())
+        for position, existing in enumerate(services):
+            if existing["Name"] == service:
+                services[position] = {**existing, **new_service}
+                return True
+        services.append(new_service)
+        return False
+    listeners.append({"Port": port, "Protocol": protocol, "Services": [new_service]})
+    return False
+
+
+def _ensure_intention(api: ApiClient, gateway: str, service: str) -> None:
+    """Create an intention that allows the gateway to call the service, unless there is one. Raises ApiError."""
+    exact = {"source": gateway, "destination": service}
+    try:
+        api.call("GET", "/v1/connect/intentions/exact", exact)
+    except ApiError as error:
+        if error.status != 404:
+            raise
+        api.call("PUT", "/v1/connect/intentions/exact", exact, {"Action": "allow"})
+        print(f'Successfully set up intention for "{gateway}" -> "{service}"')
+    else:
+        print(f'Intention already exists for "{gateway}" -> "{service}"')

@@ -1,0 +1,142 @@
+"""`peering …`: connections to other clusters."""
+
+import base64
+import contextlib
+import json
+import sys
+from typing import Any
+from urllib.parse import urlsplit
+
+from agent.cli.client import ApiClient, ApiError, CommandError
+from agent.cli.flags import Flags, check_format, fail, format_columns
+from agent.cli.terminal import printable
+from model.go.errors import format_address
+
+
+def _require_name(flags: Flags) -> str:
+    if not flags["name"]:
+        raise CommandError("Missing the required -name flag")
+    return str(flags["name"])
+
+
+def _format_compact_json(value: Any) -> str:
+    return json.dumps(value, separators=(",", ":"), ensure_ascii=False)
+
+
+def list_all(flags: Flags) -> int:
+    """List the peers."""
+    check_format(flags)
+    peers = ApiClient(flags).get("/v1/peerings") or []
+    if flags["format"] == "json":
+        print(_format_compact_json(peers))
+    elif not peers:
+        print("There are no peering connections.")
+    else:
+        rows = [["Name", "State", "Imported Svcs", "Exported Svcs", "Meta"]]
+        for peer in sorted(peers, key=lambda item: str(item["Name"])):
+            meta = ",".join(f"{key}={value}" for key, value in sorted((peer.get("Meta") or {}).items()))
+            rows.append([peer["Name"], peer["State"], *_count_services(peer), meta])
+        print("\n".join(format_columns(rows)))
+    return 0
+
+
+def _count_services(peer: dict[str, Any]) -> list[str]:
+    status = peer.get("StreamStatus") or {}
+    return [str(len(status.get(key) or ())) for key in ("ImportedServices", "ExportedServices")]
+
+
+def read(flags: Flags) -> int:
+    """Show a peer."""
+    name = _require_name(flags)
+    check_format(flags)
+    peer = ApiClient(flags).get(f"/v1/peering/{name}")
+    print(_format_compact_json(peer) if flags["format"] == "json" else "\n".join(map(printable, _format_peer(peer))))
+    return 0
+
+
+def _format_peer(peer: dict[str, Any]) -> list[str]:
+    status = peer.get("StreamStatus") or {}
+    imported, exported = _count_services(peer)
+    lines = [f"{'Name:':<14}{peer['Name']}", f"{'ID:':<14}{peer['ID']}", f"{'State:':<14}{peer['State']}"]
+    if peer.get("Meta"):
+        lines += ["Meta:", *(f"    {key}={value}" for key, value in sorted(peer["Meta"].items()))]
+    lines += [
+        "",
+        f"{'Peer ID:':<23}{peer.get('PeerID', '')}",
+        f"{'Peer Server Name:':<23}{peer.get('PeerServerName', '')}",
+        f"{'Peer CA Pems:':<23}{len(peer.get('PeerCAPems') or ())}",
+        *(f"    {address}" for address in peer.get("PeerServerAddresses") or ()),
+        "",
+        f"Imported Services: {imported}",
+        f"Exported Services: {exported}",
+        "",
+        *(
+            f"{f'Last {event}:':<19}{status.get(f'Last{event}') or '<nil>'}"
+            for event in ("Heartbeat", "Send", "Receive")
+        ),
+        "",
+        f"Create Index: {peer['CreateIndex']}",
+        f"Modify Index: {peer['ModifyIndex']}",
+    ]
+    return lines
+
+
+def exported_services(flags: Flags) -> int:
+    """List the services that are exported to a peer."""
+    name = _require_name(flags)
+    check_format(flags)
+    status = ApiClient(flags).get(f"/v1/peering/{name}").get("StreamStatus") or {}
+    services = status.get("ExportedServices") or []
+    if flags["format"] == "json":
+        print(_format_compact_json(services))
+    else:
+        print("\n".join(map(printable, services)) or f"There are no services exported to {name}.")
+    return 0
+
+
+def delete(flags: Flags) -> int:
+    """Delete the connection to a peer."""
+    name = _require_name(flags)
+    ApiClient(flags).call("DELETE", f"/v1/peering/{name}")
+    print(f"Successfully submitted peering connection, {name}, for deletion")
+    return 0
+
+
+def generate_token(flags: Flags) -> int:
+    """Create a token with which another cluster can connect."""
+    name = _require_name(flags)
+    check_format(flags)
+    addresses = [address for text in flags["server-external-addresses"] for address in text.split(",") if address]
+    body = {"PeerName": name, "Meta": flags["meta"], "ServerExternalAddresses": addresses}
+    api = ApiClient(flags)
+    result = api.call("POST", "/v1/peering/token", body=body)
+    print(_format_compact_json(result) if flags["format"] == "json" else result["PeeringToken"], flush=True)
+    if not addresses:
+        _warn_of_loopback(api, result["PeeringToken"])
+    return 0
+
+
+def _warn_of_loopback(api: ApiClient, token: str) -> None:
+    """Warn if a token leads to this agent, and the agent accepts peers from its own host only."""
+    with contextlib.suppress(ApiError):  # Without agent:read, nobody can tell.
+        settings = api.get("/v1/agent/self").get("DebugConfig") or {}
+        hosts = [urlsplit(url).hostname or "" for url in settings.get("GRPCTLSAddrs") or ()]
+        own_address = format_address(settings.get("AdvertiseAddrLAN", ""), settings.get("GRPCTLSPort", 0))
+        servers = json.loads(base64.b64decode(token)).get("ServerAddresses") or ()
+        if own_address in servers and all(host == "::1" or host.startswith("127.") for host in hosts):
+            print(
+                f"Warning: other clusters cannot reach {own_address}, because this agent serves gRPC with TLS on "
+                "loopback only. Set addresses.grpc_tls on the servers.",
+                file=sys.stderr,
+            )
+
+
+def establish(flags: Flags) -> int:
+    """Connect to the cluster that created a token."""
+    name = _require_name(flags)
+    if not flags["peering-token"]:
+        return fail("Missing the required -peering-token flag")
+    body = {"PeerName": name, "PeeringToken": flags["peering-token"], "Meta": flags["meta"]}
+    ApiClient(flags).call("POST", "/v1/peering/establish", body=body)
+    print(f"Successfully established peering connection with {name}")
+    return 0

@@ -1,0 +1,138 @@
+"""`connect proxy` and `connect ca`."""
+
+from __future__ import annotations
+
+import json
+import os
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from agent.cli.client import ApiClient, CommandError
+from agent.cli.flags import Flags, check_argument_count, fail
+from model.go.errors import go_text
+
+if TYPE_CHECKING:
+    from agent.cli.commands.connect.unregistered_proxy import ProxyRegistration
+    from connect_proxy.source import AgentSource
+
+
+def proxy(flags: Flags) -> int:
+    """Run the proxy of a service until SIGTERM: a registered one, or one described by the flags."""
+    from agent.telemetry.logs import configure_logging
+
+    upstreams = _parse_upstreams(flags)
+    if check_argument_count(flags):
+        return fail("Should have no non-flag arguments.")
+    try:
+        configure_logging(flags["log-level"], flags["log-json"])
+    except ValueError as error:
+        return fail(str(error))
+    api = ApiClient(flags)
+    print("==> Consul Connect proxy starting...", flush=True)
+    registration = None
+    proxy_reference: str | dict[str, Any] = flags["proxy-id"] or os.environ.get("CONNECT_PROXY_ID", "")
+    sidecar_for = flags["sidecar-for"] or os.environ.get("CONNECT_SIDECAR_FOR", "")
+    try:
+        if sidecar_for and not flags["proxy-id"]:
+            proxy_reference = find_sidecar(api, sidecar_for)
+        if proxy_reference:
+            print(f"    Configuration mode: Agent API\n              Proxy ID: {proxy_reference}")
+        else:
+            from agent.cli.commands.connect.unregistered_proxy import ProxyRegistration, compose_description
+
+            proxy_reference = compose_description(flags, upstreams)
+            if flags["register"]:
+                registration = ProxyRegistration(api, proxy_reference, flags["register-id"])
+    except CommandError as problem:
+        return fail(f"==> Error preparing configuration: {problem}")
+
+    import uvloop
+
+    from connect_proxy.source import AgentSource
+
+    print("\n==> Log data will now stream in as it occurs:\n", flush=True)
+    tls = api.tls_options() if api.base.startswith("https:") else None
+    source = AgentSource(
+        api.address, proxy_reference, api.token, tls.context if tls else None, tls.server_name if tls else ""
+    )
+    metrics = None
+    if flags["prometheus-addr"]:
+        host, _, port = flags["prometheus-addr"].rpartition(":")
+        if not host or not port.isdigit():
+            return fail(f"-prometheus-addr: must be address:port, not {flags['prometheus-addr']!r}")
+        metrics = host.strip("[]"), int(port)
+    return uvloop.run(_run_proxy(source, float(flags["drain"]), metrics, registration))
+
+
+def _parse_upstreams(flags: Flags) -> list[dict[str, Any]]:
+    """Parse the upstreams in the flags. Raises Problem."""
+    if not flags["upstream"]:
+        return []  # Registered proxies do not need that module in memory.
+    from agent.cli.commands.connect.unregistered_proxy import parse_upstream
+
+    return [parse_upstream(text) for text in flags["upstream"]]
+
+
+async def _run_proxy(
+    source: AgentSource, drain: float, metrics: tuple[str, int] | None, registration: ProxyRegistration | None
+) -> int:
+    """Run the proxy; an unregistered one is registered for that time if requested."""
+    import asyncio
+
+    from connect_proxy.runner import run_proxy
+
+    if registration is None:
+        return await run_proxy(source, drain, metrics)
+    registration_task = asyncio.get_running_loop().create_task(registration.keep_registered())
+    try:
+        return await run_proxy(source, drain, metrics)
+    finally:
+        registration_task.cancel()
+        await registration.remove()
+
+
+def find_sidecar(api: ApiClient, service_id: str) -> str:
+    """Return the ID of the only proxy that is registered for a service. Raises Problem, ApiError."""
+    matches = [
+        service["ID"]
+        for service in api.get("/v1/agent/services").values()
+        if service.get("Kind") == "connect-proxy"
+        and service.get("Proxy", {}).get("DestinationServiceID", "").lower() == service_id.lower()
+    ]
+    if not matches:
+        raise CommandError(f"No sidecar proxy registered for {service_id}")
+    if len(matches) > 1:
+        joined = "\n  ".join(sorted(matches))
+        raise CommandError(f"More than one sidecar proxy registered for {service_id}.\nUse -proxy-id:\n  {joined}")
+    return str(matches[0])
+
+
+def get_ca_config(flags: Flags) -> int:
+    """Show the CA's configuration."""
+    configuration = ApiClient(flags).get("/v1/connect/ca/configuration")
+    ordered = {
+        key: configuration[key] for key in ("Provider", "Config", "State") if key in configuration
+    } | configuration
+    ordered["Config"] = dict(sorted((configuration.get("Config") or {}).items()))
+    print(json.dumps(ordered, indent="\t", ensure_ascii=False))
+    return 0
+
+
+def set_ca_config(flags: Flags) -> int:
+    """Change the CA's configuration."""
+    from model.go.json import match_fields, parse_json
+    from model.parsers.config_json import decode_text
+
+    if not flags["config-file"]:
+        return fail("The -config-file flag is required")
+    try:
+        body = parse_json(decode_text(Path(flags["config-file"]).read_bytes()).encode())
+    except (OSError, ValueError) as error:
+        return fail(f"Error reading config file: {go_text(error)}")
+    if not isinstance(body, dict):
+        return fail("Error reading config file: it must be an object with Provider and Config")
+    if flags["force-without-cross-signing"]:
+        body = match_fields(body, "ForceWithoutCrossSigning") | {"ForceWithoutCrossSigning": True}
+    ApiClient(flags).put("/v1/connect/ca/configuration", body)
+    print("Configuration updated!")
+    return 0

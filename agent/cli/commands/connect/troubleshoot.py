@@ -1,0 +1,170 @@
+"""`troubleshoot`: diagnoses this host's Envoy and its upstreams, and finds open ports of a host."""
+
+import json
+import os
+import socket
+from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime
+from ipaddress import ip_address
+from typing import Any
+from urllib.parse import urlsplit
+
+from agent.cli.client import ApiClient, ApiError, CommandError, add_brackets
+from agent.cli.flags import Flags, check_argument_count, format_columns
+from agent.cli.terminal import printable
+from http_client.blocking import send
+from http_client.request import Request
+from http_client.response import ExchangeError
+from mesh.envoy.inspection import CheckResult, Dump, Upstream, check_certificates, check_stats
+from mesh.explain.facts import ProxyState
+from model.go.json import JsonError, from_json
+
+PORTS = (8300, 8301, 8302, 8500, 8501, 8502, 8503, 8600)
+"""The usual TCP ports of an agent."""
+TIMEOUT = 5.0
+"""Seconds for one connection or response."""
+MAX_RESPONSE = 1 << 28
+"""The maximum bytes of a response from Envoy."""
+
+
+def _reject_arguments(flags: Flags) -> None:
+    if problem := check_argument_count(flags):
+        raise CommandError(problem)
+
+
+def upstreams(flags: Flags) -> int:
+    """List the upstreams of an Envoy."""
+    _reject_arguments(flags)
+    known_upstreams = list(_fetch_dump(flags["envoy-admin-endpoint"]).upstreams())
+    explicit = [item for item in known_upstreams if not item.addresses]
+    redirected = [item for item in known_upstreams if item.addresses]
+    print(f"==> Upstreams (explicit upstreams only) ({len(explicit)})\n")
+    for item in explicit:
+        print(printable(f"  {item.name}"))
+    print(f"==> Upstream IPs (transparent proxy only) ({len(redirected)})")
+    rows = [["IPs", "Virtual", "Cluster Names"]]
+    for item in redirected:
+        is_virtual = "true" if item.is_virtual else "false"
+        rows.append([", ".join(item.addresses), is_virtual, ", ".join(sorted(item.clusters))])
+    print("\n".join(format_columns(rows)))
+    print(
+        "If you cannot find the upstream address or cluster for a transparent proxy upstream:\n"
+        "- Check intentions: transparent proxies reach only what intentions allow.\n"
+        "- Look up the name that you call (such as db.virtual.consul): its address must be among those above."
+    )
+    return 0
+
+
+def proxy(flags: Flags) -> int:
+    """Diagnose the connection to one upstream."""
+    _reject_arguments(flags)
+    name, address = flags["upstream-envoy-id"], flags["upstream-ip"]
+    if not name and not address:
+        raise CommandError(
+            "-upstream-envoy-id OR -upstream-ip is required.\n"
+            "Please run `lictor troubleshoot upstreams` to find the corresponding upstream."
+        )
+    if address:
+        try:
+            address = str(ip_address(address))
+        except ValueError:
+            raise CommandError(f"-upstream-ip: {address!r} is not an IP address") from None
+    endpoint = flags["envoy-admin-endpoint"]
+    dump = _fetch_dump(endpoint)
+    print("==> Validation")
+    _print_line(check_certificates(_query_admin(endpoint, "/certs"), datetime.now(UTC)))
+    stats = _query_admin(endpoint, "/stats?format=json&filter=update_rejected|upstream_cx_connect_fail")
+    for line in check_stats(stats, _fetch_proxy_state(flags, dump.proxy_id)):
+        _print_line(line)
+    matches = [item for item in dump.upstreams() if (_matches_name(item, name) if name else address in item.addresses)]
+    if not matches:
+        advice = ("Check that the upstream is declared, or allowed by an intention", "Run troubleshoot upstreams")
+        _print_line(CheckResult(False, f'No listener for upstream "{name or address}" found', advice))
+    lines = [line for upstream in matches for line in dump.check_upstream(upstream)]
+    for line in lines:
+        _print_line(line)
+    if matches and all(line.well for line in lines):
+        _print_line(CheckResult(True, "Upstream resources are valid"))
+    print(
+        "If you are still experiencing issues, you can:\n"
+        "-> Ask `lictor explain SOURCE DESTINATION`, which looks at intentions and checks, too\n"
+        "-> If using transparent proxy, ensure DNS resolution is to the same IP you have verified here"
+    )
+    return 0
+
+
+def _matches_name(upstream: Upstream, name: str) -> bool:
+    return upstream.name == name and not upstream.addresses
+
+
+def _print_line(line: CheckResult) -> None:
+    print(f" {'✓' if line.well else '!'} {printable(line.text)}")
+    if not line.well:
+        for hint in line.advice:
+            print(f"   -> {hint}")
+
+
+def _fetch_proxy_state(flags: Flags, proxy_id: str) -> ProxyState | None:
+    """Return the agent's data on the proxy; None if it is unavailable, as the checks work without it."""
+    try:
+        return from_json(
+            ProxyState, ApiClient(flags).get(f"/v1/agent/connect/proxy-status/{proxy_id}"), unknown="ignore"
+        )
+    except (ApiError, JsonError):
+        return None
+
+
+def _fetch_dump(endpoint: str) -> Dump:
+    return Dump(_query_admin(endpoint, "/config_dump?include_eds"), _query_admin(endpoint, "/clusters?format=json"))
+
+
+def _query_admin(endpoint: str, path: str) -> Any:
+    """Send a request to Envoy's admin interface. Raises Problem."""
+    host, colon, port = endpoint.removeprefix("http://").rstrip("/").rpartition(":")
+    if not colon or not host or not port.isdigit():
+        raise CommandError(f"-envoy-admin-endpoint: must be address:port, not {endpoint!r}")
+    request = Request("GET", f"http://{host}:{port}{path}")
+    try:
+        with send(request, TIMEOUT) as response:
+            if response.status != 200:
+                raise CommandError(f"Envoy at {endpoint} answers {path} with status {response.status}")
+            return json.loads(response.read(MAX_RESPONSE))
+    except (ExchangeError, ValueError, RecursionError) as error:
+        raise CommandError(f"Envoy at {endpoint} cannot be asked: {error}") from None
+
+
+def ports(flags: Flags) -> int:
+    """Report which TCP ports of a host are open."""
+    _reject_arguments(flags)
+    host = flags["host"] or _parse_host(os.environ.get("CONSUL_HTTP_ADDR", ""))
+    if not host:
+        raise CommandError("-host or the environment variable CONSUL_HTTP_ADDR is required")
+    selected_ports: tuple[int, ...] = PORTS
+    if flags["ports"]:
+        texts = [text.strip() for text in flags["ports"].split(",")]
+        if invalid := [text for text in texts if not (text.isdigit() and 0 < int(text) < 65536)]:
+            raise CommandError(f"-ports: {invalid[0]!r} is not a port")
+        selected_ports = tuple(dict.fromkeys(map(int, texts)))
+    with ThreadPoolExecutor(16) as pool:
+        for port, is_open in zip(
+            selected_ports, pool.map(lambda port: _is_open(host, port), selected_ports), strict=True
+        ):
+            state = "open" if is_open else "closed, unreachable, or the connection timed out"
+            print(f"TCP: Port {port} on {host} is {state}.")
+    return 0
+
+
+def _parse_host(address: str) -> str:
+    """Return the host in an agent's address, with or without port and scheme."""
+    try:
+        return urlsplit(add_brackets(address if "://" in address else f"http://{address}")).hostname or ""
+    except ValueError as error:
+        raise CommandError(f"CONSUL_HTTP_ADDR: {error}") from None
+
+
+def _is_open(host: str, port: int) -> bool:
+    try:
+        with socket.create_connection((host, port), TIMEOUT):
+            return True
+    except (OSError, UnicodeError):  # The latter for what can be no name of a host.
+        return False

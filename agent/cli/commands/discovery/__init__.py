@@ -1,0 +1,1 @@
+"""Commands for discovery: `catalog …`, `services …`, `event`, `exec`, `maint`, `rtt` and `watch`."""

@@ -1,0 +1,42 @@
+"""`maint`: turns maintenance mode of the node or a service on and off."""
+
+from agent.cli.client import ApiClient
+from agent.cli.flags import Flags, fail
+from agent.cli.terminal import printable
+
+"""The oldest and the newest supported protocol between agents; the oldest is used."""
+
+
+def maint(flags: Flags) -> int:
+    """Enable, disable or show maintenance."""
+    enable, disable = flags["enable"], flags["disable"]
+    if enable and disable:
+        return fail("Only one of -enable or -disable may be provided")
+    if not (enable or disable) and (flags["reason"] or flags["service"]):
+        return fail("-reason and -service need -enable or -disable")
+    if flags["reason"] and disable:
+        return fail("Reason may only be provided with -enable")
+    api = ApiClient(flags)
+    if not enable and not disable:
+        return _print_maintenance(api)
+    params = {"enable": "true" if enable else "false", "reason": flags["reason"]}
+    word = "enabled" if enable else "disabled"
+    if flags["service"]:
+        api.call("PUT", f"/v1/agent/service/maintenance/{flags['service']}", params)
+        print(f'Service maintenance is now {word} for "{flags["service"]}"')
+    else:
+        api.call("PUT", "/v1/agent/maintenance", params)
+        print(f"Node maintenance is now {word}")
+    return 0
+
+
+def _print_maintenance(api: ApiClient) -> int:
+    checks = api.get("/v1/agent/checks")
+    node = api.get("/v1/agent/self")["Config"]["NodeName"]
+    for check in checks.values():
+        if check["CheckID"] == "_node_maintenance":
+            print(f"Node:\n  Name:   {node}\n  Reason: {printable(check['Notes'])}\n")
+    for check in checks.values():
+        if check["CheckID"].startswith("_service_maintenance:"):
+            print(f"Service:\n  ID:     {printable(check['ServiceID'])}\n  Reason: {printable(check['Notes'])}\n")
+    return 0

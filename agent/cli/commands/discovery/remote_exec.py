@@ -1,0 +1,175 @@
+"""`exec`: runs a command on many nodes. The job is stored in the KV store, and announced by an event.
+
+See `agent.remote_exec` for the agents' side.
+"""
+
+import base64
+import json
+import sys
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from agent.cli.child_process import StopRequested, handle_stop_signals
+from agent.cli.client import ApiClient, ApiError, CommandError, error_from_response
+from agent.cli.flags import Flags, fail
+from agent.cli.terminal import printable
+from model.go.durations import SECOND, format_duration
+from model.go.regexp import RegexpError, compile_regexp
+
+SESSION_TTL = 15
+NODE_FAILED_EXIT_CODE = 2
+
+
+class JobResults:
+    """The results of the nodes so far."""
+
+    def __init__(self, prefix: str, verbose: bool) -> None:
+        self._prefix = prefix
+        self._verbose = verbose
+        self._seen: set[str] = set()
+        self.acknowledged: set[str] = set()
+        self.codes: dict[str, int] = {}
+
+    def process_rows(self, rows: list[dict[str, Any]]) -> bool:
+        """Print new results among the job's keys; returns whether there were any."""
+        new_rows = [row for row in rows if row["Key"] not in self._seen and row["Key"].startswith(self._prefix)]
+        for row in sorted(new_rows, key=_sort_key):
+            self._seen.add(row["Key"])
+            node, slash, kind = row["Key"][len(self._prefix) :].partition("/")
+            if slash:
+                self._print_result(printable(node), kind, base64.b64decode(row["Value"] or ""))
+        return bool(new_rows)
+
+    def _print_result(self, node: str, kind: str, value: bytes) -> None:
+        if kind == "ack":
+            self.acknowledged.add(node)
+            if self._verbose:
+                print(f"==> {node}: acknowledged", flush=True)
+        elif kind == "exit":
+            text = value.decode("ascii", "replace")
+            self.codes[node] = int(text) if text.lstrip("-").isdigit() else 1
+            print(f"==> {node}: finished with exit code {self.codes[node]}", flush=True)
+        elif kind.startswith("out/") and value:
+            for line in value.decode("utf-8", "replace").split("\n"):
+                print(f"    {node}: {line}".rstrip(), flush=True)
+
+
+def _sort_key(row: dict[str, Any]) -> tuple[bool, str]:
+    return row["Key"].endswith("/exit"), row["Key"]
+
+
+def execute(flags: Flags) -> int:
+    """Run the command in the arguments on the nodes; returns 2 when it failed on one of them."""
+    job = _compose_job(flags)
+    if isinstance(job, str):
+        return fail(job)
+    problem = check_filters(flags)
+    if problem:
+        return fail(problem)
+    api = ApiClient(flags)
+    started = time.monotonic()
+    try:
+        with handle_stop_signals(), _open_session(api, flags) as session:
+            code = _run_job(api, flags, session, job)
+    except StopRequested:
+        return fail("Interrupted; commands that have started on nodes continue")
+    if flags["verbose"]:
+        print(f"    Completed in {time.monotonic() - started:.2f} seconds")
+    return code
+
+
+def check_filters(flags: Flags) -> str:
+    """Return an error in -node, -service or -tag; "" if there is none."""
+    for name in ("node", "service", "tag"):
+        try:
+            compile_regexp(flags[name])
+        except RegexpError as error:
+            return f"Failed to compile the {name} filter regexp: {error}"
+    if flags["tag"] and not flags["service"]:
+        return "Cannot provide a tag filter without a service filter"
+    return ""
+
+
+def _compose_job(flags: Flags) -> dict[str, Any] | str:
+    """Return the job for the nodes, or an error in the arguments."""
+    if not flags.arguments:
+        return "Must specify a command to execute"
+    job: dict[str, Any] = {"Command": "", "Args": None, "Script": None, "Wait": flags["wait"]}
+    if flags.arguments == ["-"]:
+        script = sys.stdin.buffer.read()
+        if not script.strip():
+            return "The script on standard input is empty"
+        return {**job, "Script": base64.b64encode(script).decode()}
+    if flags["shell"]:
+        return {**job, "Command": " ".join(flags.arguments)}
+    return {**job, "Args": flags.arguments}
+
+
+@contextmanager
+def _open_session(api: ApiClient, flags: Flags) -> Iterator[str]:
+    """Keep a session alive for the block; deletes it and its keys afterwards."""
+    body: dict[str, Any] = {"Name": "Remote Exec", "TTL": f"{SESSION_TTL}s", "Behavior": "delete"}
+    if flags["datacenter"]:
+        servers = api.get("/v1/health/service/consul", passing=True)
+        if not servers:
+            raise CommandError(f"datacenter {flags['datacenter']} has no healthy server to hold the session")
+        body |= {"Node": servers[0]["Node"]["Node"]}
+    session = str(api.put("/v1/session/create", body)["ID"])
+    finished = threading.Event()
+
+    def keep_alive() -> None:
+        while not finished.wait(SESSION_TTL / 2):
+            try:
+                api.put(f"/v1/session/renew/{session}")
+            except ApiError:
+                return
+
+    threading.Thread(target=keep_alive, daemon=True).start()
+    if flags["verbose"]:
+        print(f"Created remote execution session: {session}", flush=True)
+    try:
+        yield session
+    finally:
+        finished.set()
+        try:
+            api.put(f"/v1/session/destroy/{session}")
+            api.call("DELETE", f"/v1/kv/{flags['prefix']}/{session}/", {"recurse": True})
+        except ApiError as error:
+            print(f"Failed to tidy up: {error}", file=sys.stderr)
+
+
+def _run_job(api: ApiClient, flags: Flags, session: str, job: dict[str, Any]) -> int:
+    job_prefix = f"{flags['prefix']}/{session}/"
+    api.put(f"/v1/kv/{job_prefix}job", json.dumps(job).encode())
+    if flags["verbose"]:
+        print("Uploaded remote execution spec", flush=True)
+    time.sleep(flags["wait-repl"] / SECOND)
+    filters = {name: flags[name] for name in ("node", "service", "tag")}
+    payload = json.dumps({"Prefix": flags["prefix"], "Session": session}).encode()
+    event = api.call("PUT", "/v1/event/fire/_rexec", filters, payload)["ID"]
+    if flags["verbose"]:
+        print(f"Fired remote execution event: {event}", flush=True)
+    results = JobResults(job_prefix, flags["verbose"])
+    _collect_results(api, job_prefix, results, flags["wait"])
+    print(f"{len(results.codes)} / {len(results.acknowledged)} node(s) completed / acknowledged")
+    failed = any(results.codes.values()) or results.acknowledged - set(results.codes)
+    return NODE_FAILED_EXIT_CODE if failed else 0
+
+
+def _collect_results(api: ApiClient, job_prefix: str, results: JobResults, quiet_period: int) -> None:
+    """Process results until none has arrived for `quiet_period` nanoseconds."""
+    index = 0
+    deadline = time.monotonic_ns() + quiet_period
+    while (remaining := deadline - time.monotonic_ns()) > 0:
+        params = {"recurse": True, "index": str(index) if index else None, "wait": format_duration(remaining)}
+        status, body, headers = api.request("GET", f"/v1/kv/{job_prefix}", params)
+        if status not in (200, 404):
+            raise error_from_response(status, body)
+        text = headers.get("X-Consul-Index", "")
+        reply_index = int(text) if text.isdigit() else 0
+        index = reply_index if reply_index >= index else 0
+        if results.process_rows(json.loads(body) if status == 200 else []):
+            deadline = time.monotonic_ns() + quiet_period

@@ -1,0 +1,122 @@
+"""`services list`, `services register` and `services deregister`."""
+
+import os
+import re
+import sys
+from typing import Any
+
+from agent.cli.client import ApiClient, ApiError, CommandError
+from agent.cli.flags import Flags, fail, format_columns
+from model.go.text import go_quote
+
+DESCRIPTION_FLAGS = ("address", "id", "kind", "meta", "name", "port", "socket", "tag", "tagged-address")
+"""The flags that describe a service without a file."""
+MAX_PORT = 65535
+MAX_REASON = 100
+"""Characters of a check's output that are shown."""
+_SEVERITY = ("passing", "warning", "critical")
+_FORM = 'A service is defined by {"service": {"name": ...}}'
+_LABEL = re.compile(r"[0-9A-Za-z-]{1,63}")
+"""A name that fits into a DNS name."""
+
+
+def _read_definitions(paths: list[str]) -> list[dict[str, Any]]:
+    """Read the services defined in files and directories, as an agent does. Raises Problem."""
+    from agent.config.load import read_services
+    from agent.config.settings import ConfigError
+
+    definitions: list[dict[str, Any]] = []
+    for name in paths:
+        if not os.path.exists(name) and not name.endswith((".json", ".hcl")):
+            raise CommandError(f"Error: there is no file {name}. To name a service: -id={name} or -name={name}")
+        is_config = os.path.isdir(name) or name.endswith((".json", ".hcl"))
+        try:
+            services = read_services([("config-file", name)], "" if is_config else "hcl")
+        except ConfigError as error:
+            hint = f"\n{_FORM}" if "invalid config key name\n" in str(error) else ""
+            raise CommandError(f"Error: {str(error).rstrip()}{hint}") from None
+        if not services:  # No mistake, as in Consul: scripts pass whole folders of configuration files.
+            print(f"{name} defines no service. {_FORM}", file=sys.stderr)
+        definitions.extend(services)
+    return definitions
+
+
+def _definition_from_flags(flags: Flags) -> dict[str, Any]:
+    body: dict[str, Any] = {
+        "Name": flags["name"],
+        "ID": flags["id"],
+        "Kind": flags["kind"],
+        "Address": flags["address"],
+        "Port": flags["port"],
+        "SocketPath": flags["socket"],
+        "Tags": flags["tag"],
+    }
+    body["Meta"] = flags["meta"]
+    body["TaggedAddresses"] = {
+        name: _parse_tagged_address(name, address) for name, address in flags["tagged-address"].items()
+    }
+    return {key: value for key, value in body.items() if value}
+
+
+def _parse_tagged_address(name: str, text: str) -> dict[str, Any]:
+    """Parse ADDRESS, ADDRESS:PORT or [ADDRESS]:PORT. Raises Problem."""
+    host, colon, port = text.rpartition(":")
+    if not colon or (":" in host and not host.startswith("[")):
+        host, port = text, "0"
+    if not host or not port.isdigit() or not port.isascii() or int(port) > MAX_PORT:
+        raise CommandError(f"Error: -tagged-address={name}={text}: it must be NAME=ADDRESS:PORT")
+    return {"Address": host.removeprefix("[").removesuffix("]"), "Port": int(port)}
+
+
+def list_services(flags: Flags) -> int:
+    """List the agent's services with their health, and why one is not well."""
+    api = ApiClient(flags)
+    services, checks = api.get("/v1/agent/services"), api.get("/v1/agent/checks")
+    rows = [["ID", "Service", "Address", "Status", "Reason"]]
+    for identifier, service in sorted(services.items()):
+        own_checks = [check for check in checks.values() if check["ServiceID"] in ("", identifier)]
+        worst = max(own_checks, key=lambda check: _SEVERITY.index(check["Status"]), default={"Status": "passing"})
+        reason = "" if worst["Status"] == "passing" else worst.get("Output") or worst.get("Notes") or worst["Name"]
+        address = service["SocketPath"] if service.get("SocketPath") else f"{service['Address']}:{service['Port']}"
+        rows.append([identifier, service["Service"], address, worst["Status"], " ".join(reason.split())[:MAX_REASON]])
+    if len(rows) == 1:
+        print("This agent has no services. `lictor services register` adds one.", file=sys.stderr)
+        return 0
+    print("\n".join(format_columns(rows)))
+    return 0
+
+
+def register(flags: Flags) -> int:
+    """Register the services in files, or one described by flags."""
+    if not flags.arguments and not flags["name"]:
+        return fail("Service registration requires at least one argument or flags with a -name.")
+    if flags.arguments and any(flags[name] for name in DESCRIPTION_FLAGS):
+        return fail("Service registration requires arguments or flags, not both.")
+    definitions = _read_definitions(flags.arguments) if flags.arguments else [_definition_from_flags(flags)]
+    api = ApiClient(flags)
+    for definition in definitions:
+        api.put("/v1/agent/service/register", definition)
+        name = str(definition.get("Name", ""))
+        print(f"Registered service: {name}")
+        if not _LABEL.fullmatch(name):
+            print(f"Warning: DNS cannot find {go_quote(name)}: use letters, digits and hyphens", file=sys.stderr)
+    return 0
+
+
+def deregister(flags: Flags) -> int:
+    """Deregister the services in files, or the one with an ID."""
+    if not flags.arguments and not flags["id"]:
+        return fail("Service deregistration requires at least one argument or -id.")
+    if flags.arguments and flags["id"]:
+        return fail("Service deregistration requires arguments or -id, not both.")
+    definitions = _read_definitions(flags.arguments) if flags.arguments else [{"ID": flags["id"]}]
+    api = ApiClient(flags)
+    for definition in definitions:
+        name = definition.get("Name", "")
+        identifier = definition.get("ID") or name
+        try:
+            api.put(f"/v1/agent/service/deregister/{identifier}")
+        except ApiError as error:
+            return fail(f"Error deregistering service {go_quote(name)}: {error}")
+        print(f"Deregistered service: {identifier}")
+    return 0

@@ -1,0 +1,86 @@
+"""`watch`: prints a view of the cluster once, or runs a command after each change.
+
+`agent.config.definitions.watch_types` defines the queries; this module runs them as blocking queries.
+"""
+
+import json
+import sys
+import time
+from typing import Any
+
+from agent.cli.child_process import StopRequested, handle_stop_signals, run_with_input
+from agent.cli.client import ApiClient, ApiError, error_from_response
+from agent.cli.flags import Flags, fail
+from agent.config.definitions.watch_types import TYPES, InvalidWatch, WatchQuery, create_query, next_index
+from model.go.errors import go_text
+
+RETRY_INTERVAL = 5.0
+MAX_RETRY_INTERVAL = 180.0
+POLL_INTERVAL = 1.0
+"""Seconds between requests whose responses have no index for blocking queries."""
+
+
+# The loop
+
+
+def _send_query(api: ApiClient, query: WatchQuery, index: int) -> tuple[Any, int]:
+    params = {**query.params, "index": str(index) if index else None}
+    status, body, headers = api.request("GET", query.path, params)
+    if status not in (200, 404):
+        raise error_from_response(status, body)
+    text = headers.get("X-Consul-Index", "")
+    document = json.loads(body) if status == 200 else None
+    return query.convert(document), int(text) if text.isdigit() else 0
+
+
+def watch(flags: Flags) -> int:
+    """Print the result of a query, or run a command after each change."""
+    names = {name for _, parameter_names in TYPES.values() for name in parameter_names}
+    parameters = {name: flags[name] for name in names if flags[name]}
+    try:
+        query = create_query(flags["type"], parameters)
+    except InvalidWatch as error:
+        return fail(str(error))
+    api = ApiClient(flags)
+    if not flags.arguments:
+        try:
+            result, _ = _send_query(api, query, 0)
+        except (ApiError, ValueError) as error:
+            return fail(f"Error querying Consul agent: {error}")
+        print(json.dumps(result, indent=4, ensure_ascii=False))
+        return 0
+    try:
+        with handle_stop_signals():
+            return _run_on_changes(api, query, flags)
+    except StopRequested:
+        return 0
+
+
+def _run_on_changes(api: ApiClient, query: WatchQuery, flags: Flags) -> int:
+    """Run the command with each new result until it fails."""
+    index, failures = 0, 0
+    last: Any = _run_on_changes  # Differs from every result.
+    while True:
+        try:
+            result, reply_index = _send_query(api, query, index)
+        except (ApiError, ValueError) as error:
+            failures += 1
+            pause = min(RETRY_INTERVAL * failures**2, MAX_RETRY_INTERVAL)
+            print(f"Watch (type: {flags['type']}) errored: {error}, retry in {pause:g}s", file=sys.stderr, flush=True)
+            time.sleep(pause)
+            index = 0
+            continue
+        failures = 0
+        index = next_index(index, reply_index, query.resets)
+        if not reply_index:
+            time.sleep(POLL_INTERVAL)
+        if result == last:
+            continue
+        last = result
+        data = json.dumps(result, separators=(",", ":"), ensure_ascii=False).encode() + b"\n"
+        try:
+            code = run_with_input(flags.arguments, flags["shell"], {"CONSUL_INDEX": str(reply_index)}, data)
+        except OSError as error:
+            return fail(f"Error executing handler: {go_text(error, 'fork/exec')}")
+        if code:
+            return fail(f"Error executing handler: exit status {code}")

@@ -1,0 +1,223 @@
+"""`kubernetes`: prints manifests, injects proxies offline, and runs the processes in the cluster."""
+
+import asyncio
+import json
+import logging
+import os
+import sys
+from collections.abc import Coroutine
+from pathlib import Path
+from typing import Any, NoReturn
+
+from agent.cli.errors import CommandError
+from agent.cli.flags import Flags, check_argument_count, fail, write_bytes
+from agent.cli.output_files import write_files
+from model.go.errors import format_address, go_text
+from rpc.contexts import trusting_context
+
+
+def manifests(flags: Flags) -> int:
+    """Print the manifests of an installation."""
+    from kubernetes_controller.manifests import manifests
+    from kubernetes_controller.manifests.values import InvalidValue, Values
+
+    if problem := check_argument_count(flags):
+        return fail(problem)
+    settings = {name.replace("-", "_"): value for name, value in flags.values.items()}
+    for name in [name for name, value in settings.items() if isinstance(value, list)]:
+        settings[f"{name}{'es' if name.endswith('s') else 's'}"] = tuple(settings.pop(name))
+    try:
+        print(manifests(Values(**settings)), end="")
+    except InvalidValue as error:
+        return fail(f"Error: {error}")
+    return 0
+
+
+def chart(flags: Flags) -> int:
+    """Write the installation as a Helm chart."""
+    from agent.config.version import VERSION
+    from kubernetes_controller.manifests.chart import compose_chart
+
+    if len(flags.arguments) != 1:
+        return fail("Expected one argument: the directory for the chart")
+    directory = Path(flags.arguments[0])
+    try:
+        files = {directory / name: text.encode() for name, text in compose_chart(VERSION).items()}
+        write_files(files, make_directories=True)
+    except OSError as error:
+        raise CommandError(f"Error writing {directory}: {go_text(error)}") from None
+    print(f"Wrote the chart lictor {VERSION} to {directory}")
+    return 0
+
+
+def _create_injection(flags: Flags, ca: str) -> Any:
+    from kubernetes_controller.manifests.values import PROXIES
+    from kubernetes_controller.pods.annotations import Defaults
+    from kubernetes_controller.pods.injection import Injection
+
+    values = flags.values
+    if flags["proxies"] not in PROXIES:
+        raise CommandError(f"-proxies: must be one of {', '.join(PROXIES)}, not {flags['proxies']!r}")
+    defaults = Defaults(
+        inject=values.get("inject-all", True),
+        proxies=flags["proxies"],
+        transparent=bool(flags["transparent"]),
+        metrics=values.get("metrics", False),
+    )
+    return Injection(
+        image=flags["image"],
+        servers=flags["servers"],
+        http_port=flags["http-port"],
+        grpc_port=flags["grpc-port"],
+        datacenter=flags["datacenter"],
+        ca=ca,
+        auth_method=flags["auth-method"],
+        defaults=defaults,
+    )
+
+
+def _read_file(path: str) -> str:
+    """Read a file. Raises Problem."""
+    try:
+        return Path(path).read_text()
+    except (OSError, ValueError) as error:
+        raise CommandError(f"Error reading {path}: {go_text(error)}") from None
+
+
+def inject(flags: Flags) -> int:
+    """Print documents with injected proxies, as the webhook would return them."""
+    import yaml
+
+    from kubernetes_controller.pods.offline_injection import InjectError, inject_documents
+
+    if problem := check_argument_count(flags):
+        return fail(problem)
+    if not flags["f"]:
+        return fail("-f is required: a file with documents, or - for standard input")
+    if not flags["servers"]:
+        return fail("-servers is required: where Pods reach the servers")
+    injection = _create_injection(flags, _read_file(flags["ca-file"]) if flags["ca-file"] else "")
+    texts = [sys.stdin.read() if name == "-" else _read_file(name) for name in flags["f"]]
+    try:
+        documents, notes = inject_documents(texts, injection)
+    except InjectError as error:
+        return fail(f"Error: {error}")
+    for note in notes:
+        print(note, file=sys.stderr)
+    text = yaml.safe_dump_all(documents, sort_keys=False, explicit_start=True, allow_unicode=True, width=120)
+    write_bytes(text.encode())  # An escape sequence would change a value of plain YAML.
+    return 0
+
+
+def controller(flags: Flags) -> int:
+    """Run the controller until SIGTERM."""
+    from agent.telemetry.logs import configure_logging
+    from kubernetes_controller.client.kubeconfig import AccessError, find_access
+    from kubernetes_controller.controller import Settings
+    from kubernetes_controller.pods.access_control import load_reviewer
+    from kubernetes_controller.services.registrations import Options
+
+    if problem := check_argument_count(flags):
+        return fail(problem)
+    configure_logging(flags["log-level"], flags["log-json"])
+    ca = _read_file(flags["ca-file"]) if flags["ca-file"] else ""
+    token = _read_file(flags["token-file"]).strip() if flags["token-file"] else ""
+    try:
+        access = find_access(flags["kubeconfig"])
+        token_reviewer = (
+            load_reviewer(Path(flags["token-review"]), flags["api-url"] or access.url)
+            if flags["token-review"]
+            else None
+        )
+    except (AccessError, OSError) as error:
+        return fail(f"Error: {error}")
+    if flags["namespace"]:
+        access = access._replace(namespace=flags["namespace"])
+    settings = Settings(
+        injection=_create_injection(flags, ca),
+        options=Options(sync=flags["sync"], tag=flags["sync-tag"], prefix=flags["sync-prefix"]),
+        decides_transparency=flags["transparent"] is None,
+        listen=("", flags["port"]),
+        reviewer=token_reviewer,
+        show_in=flags["show-in"],
+        gateways=flags["gateways"],
+        peering=flags["peering"],
+    )
+    scheme = "https" if ca else "http"
+    urls = [f"{scheme}://{format_address(host, flags['http-port'])}" for host in flags["servers"].split(",")]
+    return _run_until_signal(_run_controller(access, urls, ca, f"server.{flags['datacenter']}.consul", token, settings))
+
+
+async def _run_controller(access: Any, urls: list[str], ca: str, server_name: str, token: str, settings: Any) -> None:
+    from kubernetes_controller.client.api import KubernetesApi
+    from kubernetes_controller.cluster import ClusterApi
+    from kubernetes_controller.controller import Controller
+
+    tls = trusting_context(pem=ca) if ca else None
+    cluster = ClusterApi(urls, tls, server_name if ca else "", token)
+    await Controller(KubernetesApi(access), cluster, settings).run()
+
+
+def _run_until_signal(coroutine: Coroutine[Any, Any, None]) -> int:
+    """Run until the coroutine ends or a signal arrives."""
+    import signal
+
+    import uvloop
+
+    async def run_task() -> None:
+        task = asyncio.ensure_future(coroutine)
+        for number in (signal.SIGTERM, signal.SIGINT):
+            asyncio.get_running_loop().add_signal_handler(number, task.cancel)
+        try:
+            await task
+        except asyncio.CancelledError:
+            logging.getLogger("lictor.kubernetes").info("stopped")
+
+    uvloop.run(run_task())
+    return 0
+
+
+def server(flags: Flags) -> int:
+    """Become a server of the cluster, in a Pod of the StatefulSet."""
+    from kubernetes_controller import server_settings
+    from kubernetes_controller.client.api import KubernetesApi, KubernetesError
+    from kubernetes_controller.client.kubeconfig import AccessError, find_access
+    from kubernetes_controller.manifests.values import SECRET
+    from kubernetes_controller.secrets import ensure_secret
+
+    environment = [os.environ.get(name, "") for name in ("POD_NAME", "POD_NAMESPACE", "POD_IP")]
+    if not all(environment):
+        return fail("POD_NAME, POD_NAMESPACE and POD_IP must be set: this command is for Pods of the manifests")
+    pod = server_settings.PodIdentity(*environment)
+
+    async def fetch_secrets() -> dict[str, str]:
+        api = KubernetesApi(find_access(flags["kubeconfig"]))
+        try:
+            return await ensure_secret(
+                api, pod.namespace, SECRET, server_settings.generate_secrets, server_settings.TOKEN
+            )
+        finally:
+            await api.close()
+
+    try:
+        secret_values = asyncio.run(fetch_secrets())
+    except (AccessError, KubernetesError) as error:
+        return fail(f"Error: cannot read the Secret {SECRET}: {error}")
+    directory = Path(flags["config-dir"])
+    pair = server_settings.create_server_certificate(secret_values, pod, flags["datacenter"])
+    settings = server_settings.agent_config(
+        secret_values, pod, flags["expect"], flags["datacenter"], str(directory), flags["data-dir"]
+    )
+    files = {
+        "ca.pem": secret_values[server_settings.CA],
+        "server.pem": pair.certificate,
+        "server-key.pem": pair.key,
+        "server.json": json.dumps(settings),
+    }
+    write_files({directory / name: text.encode() for name, text in files.items()}, 0o600)
+    return _exec_lictor(["agent", "-config-file", str(directory / "server.json"), *flags.arguments])
+
+
+def _exec_lictor(words: list[str]) -> NoReturn:
+    """Replace this process by another command of lictor."""
+    os.execv(sys.executable, [sys.executable, "-P", "-m", "lictor", *words])

@@ -1,0 +1,173 @@
+"""`kubernetes node-proxy` and `join-node`: one Envoy for all Pods of a node, and how a Pod joins it."""
+
+import asyncio
+import contextlib
+import functools
+import json
+import os
+import shutil
+import signal
+import socket
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+from agent.cli.commands.connect.envoy import check_version, find_binary
+from agent.cli.commands.kubernetes.pod_login import PodIdentity, PodLogin, ServerPool
+from agent.cli.commands.kubernetes.pod_proxy import ADMIN_PORT, READY_PORT, current_pod, read_file
+from agent.cli.errors import ApiError, CommandError
+from agent.cli.flags import Flags, fail
+from kubernetes_controller.nodes.netns_listeners import SOCKET_NAME
+from kubernetes_controller.nodes.pod_registry import JoinRequest, PodRegistry, ProxyIdentity
+from kubernetes_controller.nodes.proxy import ACCEPTED, DRAIN_TIME, EnvoyAdmin, NodeProxy
+from kubernetes_controller.nodes.proxy import READY as RUNS
+from kubernetes_controller.nodes.relay import XdsRelay
+from kubernetes_controller.pods.injection import USER
+from mesh.envoy.bootstrap.config import Address, Bootstrap, compose_bootstrap
+from model.go.errors import format_address, go_text
+from rpc.addresses import has_ipv6
+from rpc.contexts import trusting_context
+
+MIN_VERSION = (1, 40)
+"""The oldest Envoy that does not crash when the network of a Pod is removed."""
+CONCURRENCY = "2"
+"""Envoy's worker threads: each has sockets for all Pods."""
+XDS_SOCKET = "xds"
+"""The name of the socket from which Envoy gets its configuration."""
+RETRY_INTERVAL = 0.25
+"""Seconds between two attempts to join."""
+JOIN_TIMEOUT = 60.0
+"""Seconds after which a Pod that is not served yet joins again, with the current token of its account."""
+
+
+def run(flags: Flags) -> int:
+    """Run the proxy of all Pods of this node until SIGTERM."""
+    node = os.environ.get("NODE_NAME", "")
+    if not node or not flags["servers"]:
+        return fail(f"{'-servers' if node else 'NODE_NAME'} must be set: this command is for Pods of the manifests")
+    state = Path(flags["state"])
+    try:
+        state.mkdir(mode=0o700, parents=True, exist_ok=True)
+        if os.geteuid() == 0 and state.stat().st_uid != USER:
+            state.chmod(0o700)
+            os.chown(state, USER, USER)
+    except OSError as error:
+        return fail(f"Error: -state: {go_text(error)}")
+    if os.geteuid() == 0:
+        _drop_privileges()
+    from agent.telemetry.logs import configure_logging
+
+    configure_logging(flags["log-level"], False)
+    return asyncio.run(_serve(flags, f"{node}-virtual", state))
+
+
+def _drop_privileges() -> None:
+    """Continue as the user that transparent proxies exclude, with only the capability to enter Pods' networks."""
+    user = ["--reuid", str(USER), "--regid", str(USER), "--clear-groups"]
+    rights = ["--inh-caps=-all,+sys_admin", "--ambient-caps=-all,+sys_admin", "--no-new-privs"]
+    setpriv = shutil.which("setpriv")
+    if setpriv is None:
+        raise CommandError("setpriv is missing: install util-linux")
+    os.execv(setpriv, [setpriv, *user, *rights, sys.executable, "-P", "-m", "lictor", *sys.argv[1:]])
+
+
+async def _serve(flags: Flags, node: str, state: Path) -> int:
+    servers = ServerPool(flags, flags["ca-file"])
+
+    def login(visitor: JoinRequest) -> "_LoginAttempt":
+        pod = PodIdentity(visitor.namespace, visitor.name, visitor.uid, node)
+        return _LoginAttempt(PodLogin(servers, pod, visitor.auth_method, lambda: visitor.credential))
+
+    tls = trusting_context(flags["ca-file"]) if flags["ca-file"] else None
+    server_addresses = [format_address(name, flags["grpc-port"]) for name in servers.names]
+    relay = XdsRelay(server_addresses, tls, f"server.{flags['datacenter']}.consul")
+    networks = Path(flags["networks"])
+    members = PodRegistry(state, networks, node, has_ipv6(), login)
+    with tempfile.TemporaryDirectory() as temporary_directory:
+        command = _compose_command(flags, node, Path(temporary_directory))
+        await relay.listen(f"{temporary_directory}/{XDS_SOCKET}")
+        proxy_task = asyncio.create_task(NodeProxy(networks, members, relay, EnvoyAdmin(ADMIN_PORT)).run(command))
+        for number in (signal.SIGTERM, signal.SIGINT):
+            asyncio.get_running_loop().add_signal_handler(number, proxy_task.cancel)
+        try:
+            return await proxy_task or 1  # The proxy never ends by itself.
+        except asyncio.CancelledError:
+            return 0
+        except OSError as error:
+            return fail(f"Error: {go_text(error)}")
+
+
+def _compose_command(flags: Flags, node: str, directory: Path) -> list[str]:
+    """Return the command that runs Envoy, with its configuration in a directory. Raises Problem."""
+    binary = find_binary(flags["envoy-binary"])
+    check_version(binary, MIN_VERSION)
+    metrics = {"envoy_prometheus_bind_addr": f"0.0.0.0:{flags['metrics-port']}"} if flags["metrics-port"] else {}
+    settings = Bootstrap(
+        proxy_id=f"node-{node}",
+        service="node",
+        datacenter=flags["datacenter"],
+        agent=Address(f"{directory}/{XDS_SOCKET}", 0),
+        admin=Address("127.0.0.1", ADMIN_PORT),
+        settings=metrics,
+        whole_host=True,
+        ready=Address("0.0.0.0", READY_PORT),
+    )
+    file = directory / "envoy.json"
+    file.write_text(json.dumps(compose_bootstrap(settings)))
+    words = ["--config-path", str(file), "--disable-hot-restart", "--drain-time-s", str(DRAIN_TIME)]
+    if "--concurrency" not in flags.arguments:
+        words += ["--concurrency", CONCURRENCY]
+    # Envoy must not outlive this process, which admits Pods.
+    return ["setpriv", "--pdeathsig", "KILL", binary, *words, *flags.arguments]
+
+
+class _LoginAttempt:
+    """Implements `kubernetes_controller.nodes.pod_registry.Login`."""
+
+    def __init__(self, login: PodLogin) -> None:
+        self._login = login
+
+    def __call__(self) -> ProxyIdentity | str:
+        waits_for = self._login.pending_step
+        try:
+            registration = self._login.attempt()
+        except (ApiError, CommandError) as error:
+            return f"{waits_for}: {error}"
+        return (
+            ProxyIdentity(registration["ID"], self._login.token)
+            if registration is not None
+            else self._login.pending_step
+        )
+
+
+def join(flags: Flags) -> int:
+    """Join the proxy of this Pod's node, and wait until it serves the Pod, however long that takes."""
+    pod = current_pod()
+    credential = functools.partial(read_file, flags["bearer-token-file"]) if flags["auth-method"] else str
+    last_message = ""
+    while True:
+        try:
+            visitor = {
+                "namespace": pod.namespace,
+                "name": pod.name,
+                "uid": pod.uid,
+                "auth_method": flags["auth-method"],
+                "credential": credential(),
+            }
+            with contextlib.closing(socket.socket(socket.AF_UNIX)) as connection:
+                connection.settimeout(JOIN_TIMEOUT)
+                connection.connect(SOCKET_NAME)
+                connection.sendall(json.dumps(visitor).encode() + b"\n")
+                replies = connection.makefile("rb")
+                if replies.readline() == ACCEPTED and replies.readline() == RUNS:
+                    return 0
+                text = "the proxy of this node went away"
+        except TimeoutError:
+            text = "the proxy of this node does not serve this Pod yet: `kubectl describe pod` says why"
+        except (OSError, CommandError) as error:
+            text = f"waiting for the proxy of this node: {go_text(error) if isinstance(error, OSError) else error}"
+        if text != last_message:
+            last_message = text
+            print(text, file=sys.stderr, flush=True)
+        time.sleep(RETRY_INTERVAL)

@@ -1,0 +1,132 @@
+"""Logs a Pod in with its service account, and finds its proxy in the catalog.
+
+Kept small, since it is loaded in every Pod until Envoy takes over.
+"""
+
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from agent.cli.client import ApiClient
+from agent.cli.errors import ApiError, CommandError
+from agent.cli.flags import Flags
+from model.errors import ACL_DISABLED, ACL_NOT_FOUND
+from model.go.errors import format_address
+
+
+class PodIdentity(NamedTuple):
+    """Identifies a Pod."""
+
+    namespace: str
+    name: str
+    uid: str
+    node: str
+    """The name of its node in the catalog."""
+
+
+class ServerPool:
+    """The HTTP API of the servers, with failover."""
+
+    def __init__(self, flags: Flags, ca_file: str) -> None:
+        self.names = [name.strip() for name in flags["servers"].split(",") if name.strip()]
+        self._port = flags["http-port"]
+        self._tls = {"ca-file": ca_file, "tls-server-name": f"server.{flags['datacenter']}.consul"} if ca_file else {}
+
+    def request(self, method: str, path: str, token: str = "", body: Any = None, **query: Any) -> Any:
+        """Send a request to the first available server. Raises ApiError, Problem."""
+        error: Exception = CommandError("no servers found")
+        for name in list(self.names):
+            address = f"{'https' if self._tls else 'http'}://{format_address(name, self._port)}"
+            api = ApiClient(Flags({**self._tls, "http-addr": address, "token": token}, [], []), {}, timeout=30)
+            try:
+                return api.call(method, path, query, body=body)
+            except ApiError as api_error:
+                error = api_error
+                if api_error.status:
+                    break
+                self.names = [*self.names[1:], self.names[0]]  # Several Pods' threads may do this at the same time.
+        raise error
+
+
+class PodLogin:
+    """The login of one Pod, and the search for its proxy."""
+
+    def __init__(
+        self,
+        servers: ServerPool,
+        pod: PodIdentity,
+        auth_method: str,
+        credential: Callable[[], str],
+        service: str = "",
+        number: int = 0,
+    ) -> None:
+        """`credential` returns the token of the service account, or raises Problem. Without an auth method, ACLs are
+        disabled. `service` and `number` distinguish several proxies of the same Pod.
+        """
+        self._servers = servers
+        self._pod = pod
+        self._auth_method = auth_method
+        self._credential = credential
+        self._service = service
+        self._number = number
+        self._identities: set[str] = set()
+        """The services that the token may be."""
+        self._has_renewed = False
+        self.token = ""
+
+    @property
+    def pending_step(self) -> str:
+        """Describes the condition that must become true next."""
+        if self._auth_method and not self.token:
+            return "the Pod's service account may log in"
+        return "the Pod is in the catalog; if it stays out, `kubectl describe pod` says why"
+
+    def attempt(self) -> dict[str, Any] | None:
+        """Return the proxy's row with central defaults; None: it is not registered yet. Raises ApiError, Problem."""
+        if self._auth_method and not self.token:
+            try:
+                self.token = self._log_in()
+            except ApiError as error:
+                if ACL_DISABLED not in str(error):
+                    raise
+                self._auth_method = ""  # Manifests cannot know that of servers that run elsewhere.
+        pod = self._pod
+        query_filter = f'Kind != "" and Meta["pod-uid"] == "{pod.uid}"'
+        if self._service:
+            query_filter += f' and Proxy.DestinationServiceName == "{self._service}"'
+        path = f"/v1/catalog/node-services/{pod.node}"
+        try:
+            result = (
+                self._servers.request("GET", path, self.token, **{"filter": query_filter, "merge-central-config": ""})
+                or {}
+            )
+        except ApiError as error:
+            if self.token and ACL_NOT_FOUND in str(error):
+                # The token was deleted, by an operator or by a controller that knows only the Pod's predecessor.
+                self.token = ""
+            raise
+        registration: dict[str, Any] | None = next(iter(result.get("Services") or ()), None)
+        if registration is not None and self.token:
+            self._renew_early_token(registration)
+        return registration
+
+    def _renew_early_token(self, registration: dict[str, Any]) -> None:
+        """Log in once more if the token may lack rights.
+
+        They come before the registration, but perhaps after the login: a Pod may be several services, and a gateway
+        has a role, too.
+        """
+        service = (registration.get("Proxy") or {}).get("DestinationServiceName")
+        is_early = service not in self._identities if service else registration.get("Kind", "").endswith("-gateway")
+        if is_early and not self._has_renewed:
+            self._has_renewed = True
+            early_token, self.token = self.token, self._log_in()
+            self._servers.request("POST", "/v1/acl/logout", early_token)
+
+    def _log_in(self) -> str:
+        """Log in; returns the token. Its metadata lets the controller delete it after the Pod's end."""
+        pod = self._pod
+        meta = {"pod": f"{pod.namespace}/{pod.name}", "pod-uid": pod.uid, "proxy": str(self._number)}
+        body = {"AuthMethod": self._auth_method, "BearerToken": self._credential(), "Meta": meta}
+        token = self._servers.request("POST", "/v1/acl/login", body=body)
+        self._identities = {identity["ServiceName"] for identity in token.get("ServiceIdentities") or ()}
+        return str(token["SecretID"])

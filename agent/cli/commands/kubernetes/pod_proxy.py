@@ -1,0 +1,131 @@
+"""`kubernetes proxy`: becomes the Envoy of a Pod. Kept small, since it runs in every Pod until Envoy replaces it."""
+
+import functools
+import json
+import os
+import sys
+import tempfile
+import time
+from pathlib import Path
+from typing import Any
+
+from agent.cli.commands.connect.envoy import exec_envoy, find_binary
+from agent.cli.commands.kubernetes.pod_login import PodIdentity, PodLogin, ServerPool
+from agent.cli.errors import ApiError, CommandError
+from agent.cli.flags import Flags, fail
+from mesh.envoy.bootstrap.config import Address, Bootstrap, BootstrapError, compose_bootstrap
+from model.go.errors import go_text
+
+READY_PORT = 21000
+ADMIN_PORT = 19000
+RETRY_INTERVAL = 0.5
+"""The initial seconds between two attempts, growing to the maximum below."""
+MAX_RETRY_INTERVAL = 5.0
+
+
+def run(flags: Flags) -> int:
+    """Log in as the Pod's service account, wait until the Pod is in the catalog, and become its Envoy."""
+    pod = current_pod()
+    if not flags["servers"]:
+        return fail("-servers must be set: this command is for Pods that lictor has changed")
+    binary = find_binary(flags["envoy-binary"])
+    authority = read_file(flags["ca-file"]) if flags["ca-file"] else os.environ.get("CONSUL_CACERT_PEM", "")
+    with tempfile.TemporaryDirectory() as temporary_directory:
+        ca_file = ""
+        if authority:
+            ca_file = str(Path(temporary_directory, "ca.pem"))
+            Path(ca_file).write_text(authority)
+        servers = ServerPool(flags, ca_file)
+        credential = functools.partial(read_file, flags["bearer-token-file"])
+        login = PodLogin(servers, pod, flags["auth-method"], credential, flags["service"], flags["number"])
+        proxy = _wait_for_registration(login)
+    settings = proxy["Proxy"].get("Config") or {}
+    metrics_port, slash, metrics_path = flags["service-metrics"].partition("/")
+    if flags["service-metrics"] and not (metrics_port.isdigit() and 0 < int(metrics_port) < 65536 and slash):
+        return fail("-service-metrics must be a port with a path, such as 8080/metrics")
+    server_addresses = tuple(Address(host, flags["grpc-port"]) for host in servers.names)
+    try:
+        bootstrap = compose_bootstrap(
+            Bootstrap(
+                proxy_id=proxy["ID"],
+                service=proxy["Proxy"].get("DestinationServiceName") or proxy["Service"],
+                datacenter=flags["datacenter"],
+                agent=server_addresses[0],
+                more_agents=server_addresses[1:],
+                admin=Address("127.0.0.1", ADMIN_PORT + flags["number"]),
+                settings=settings,
+                token=login.token,
+                node=pod.node,
+                agent_ca=authority or None,
+                metrics_path=flags["metrics-path"],
+                service_metrics=Address("127.0.0.1", int(metrics_port)) if metrics_port else None,
+                service_metrics_path=f"/{metrics_path}",
+                ready=Address("::" if ":" in proxy.get("Address", "") else "0.0.0.0", READY_PORT + flags["number"]),
+            )
+        )
+    except BootstrapError as error:
+        return fail(f"Error: the proxy's settings are invalid: {error}")
+    words = list(flags.arguments)
+    # A successor runs in another Pod.
+    for option, *value in (["--disable-hot-restart"], ["--drain-time-s", "5"]):
+        if option not in words:
+            words += [option, *value]
+    return exec_envoy(binary, json.dumps(bootstrap), words)
+
+
+def current_pod() -> PodIdentity:
+    """Return the Pod of this process. Raises Problem."""
+    pod = {name: os.environ.get(name, "") for name in ("POD_NAMESPACE", "POD_NAME", "POD_UID", "NODE_NAME")}
+    missing = [name for name, value in pod.items() if not value]
+    if missing:
+        raise CommandError(f"{', '.join(missing)} must be set: this command is for Pods that lictor has changed")
+    return PodIdentity(pod["POD_NAMESPACE"], pod["POD_NAME"], pod["POD_UID"], f"{pod['NODE_NAME']}-virtual")
+
+
+def read_file(file: str) -> str:
+    """Read a file of one of the Pod's volumes. Raises CommandError, as the kubelet may still be writing it."""
+    try:
+        return Path(file).read_text().strip()
+    except OSError as error:
+        raise CommandError(f"Error reading {file}: {go_text(error)}") from None
+
+
+def _wait_for_registration(login: PodLogin) -> dict[str, Any]:
+    """Return the Pod's proxy, once it is in the catalog."""
+    last_message, retry_interval = "", RETRY_INTERVAL
+    while True:
+        waits_for = login.pending_step
+        try:
+            if registration := login.attempt():
+                return registration
+            text = f"waiting until {login.pending_step}"
+        except (ApiError, CommandError) as error:
+            text = f"waiting until {waits_for}: {error}"
+        if text != last_message:
+            last_message = text
+            print(text, file=sys.stderr, flush=True)
+        time.sleep(retry_interval)
+        retry_interval = min(1.5 * retry_interval, MAX_RETRY_INTERVAL)
+
+
+def await_proxy(flags: Flags) -> int:
+    """Wait until the proxy with this number and those before it run.
+
+    There is no timeout: a Pod that started without its proxy would have no network, and replace Pods that work.
+    """
+    for number in range(flags["number"] + 1):
+        while not any(_is_ready(f"{host}:{READY_PORT + number}") for host in ("127.0.0.1", "[::1]")):
+            time.sleep(0.1)
+    return 0
+
+
+def _is_ready(address: str) -> bool:
+    from http_client.blocking import send
+    from http_client.request import Request
+    from http_client.response import ExchangeError
+
+    try:
+        with send(Request("GET", f"http://{address}/ready"), 2) as response:
+            return response.status == 200
+    except ExchangeError:
+        return False

@@ -1,0 +1,253 @@
+"""The flags and help texts of the commands in this package."""
+
+from agent.cli.command import Command, Flag
+
+F = Flag
+_SERVERS = (
+    F("servers", "Names or addresses of the servers, separated by commas."),
+    F("http-port", "HTTPS port of the servers.", "count", 8501),
+    F("grpc-port", "gRPC port of the servers, which configures Envoy.", "count", 8503),
+    F("datacenter", "Datacenter of the servers.", default="dc1"),
+)
+_LOGIN = F("auth-method", "Auth method for the service accounts of Pods.")
+_METHOD = F(
+    "auth-method",
+    "Auth method for the service accounts of Pods. Kubernetes clusters with the same servers need one each.",
+    default="kubernetes",
+)
+_CA = F("ca-file", "File with the servers' CA certificates. Without it, the connection uses no TLS.", names="file")
+_KUBECONFIG = F(
+    "kubeconfig", "Kubeconfig file. By default, the Pod's service account, or kubectl's file.", names="file"
+)
+_TRANSPARENT = F(
+    "transparent",
+    "Redirect all connections of Pods through their proxies, unless an annotation disables it. Without this flag, new "
+    "installations do so where Pods would run with it.",
+    "bool",
+    None,
+)
+_METRICS = F("metrics", "Serve the metrics of all proxies for Prometheus, at port 20200.", "bool", False)
+_GATEWAYS = F("gateways", "Run Gateways of the Gateway API with lictor's class.", "bool", False)
+_PEERING = F(
+    "peering", "Let PeeringAcceptors and PeeringDialers take effect. It needs access to all Secrets.", "bool", False
+)
+_SERVICE_TYPES = "|ClusterIP|NodePort|LoadBalancer|"
+_SHOW = F("show-in", "Namespace in which to create Services for the catalog's other services.")
+_BEARER = F(
+    "bearer-token-file",
+    "File with the token of the Pod's service account.",
+    default="/var/run/secrets/lictor/token",
+    names="file",
+)
+_NUMBER = F("number", "Number of this proxy in the Pod, from 0; each listens at different ports.", "count", 0)
+_PROXIES = F(
+    "proxies",
+    "Where proxies run: pod (one in each Pod), node (one for all Pods of a node), or both (chosen by annotations).",
+    default="pod",
+    names="|pod|node|both|",
+)
+_IMAGE = F("image", "Image of lictor.", default="lictor")
+
+GROUPS = {
+    "kubernetes": (
+        "Connects Kubernetes with the cluster",
+        """
+Installs lictor in Kubernetes, registers Pods in the catalog, and adds their proxies.
+
+    $ lictor kubernetes manifests | kubectl apply -f -
+    $ lictor kubernetes inject -servers=10.0.0.1 -f shop.yaml | kubectl apply -f -
+""",
+    ),
+}
+
+COMMANDS: dict[str, Command] = {
+    "kubernetes manifests": Command(
+        ".controller",
+        "manifests",
+        "Prints the manifests of an installation",
+        (
+            F("api-url", "Address at which servers outside the cluster reach the API server, to verify Pods."),
+            _METHOD,
+            F("controllers", "Number of controllers.", "count", 2),
+            F("datacenter", "Name of the datacenter.", default="dc1"),
+            F("gateway-replicas", "Number of Pods of each mesh, ingress and terminating gateway.", "count", 1),
+            _GATEWAYS,
+            _IMAGE,
+            F("ingress-gateway", "Name of an ingress gateway to run.", "list"),
+            F("ingress-port", "Port of the ingress gateways' Services. By default, 8080 and 8443.", "list"),
+            F("ingress-service", "Type of the ingress gateways' Services.", default="ClusterIP", names=_SERVICE_TYPES),
+            F("inject-all", "Add a proxy to every Pod unless its annotation disables it.", "bool", False),
+            F("mesh-gateway", "Run a mesh gateway, through which other clusters call this one.", "bool", False),
+            F("mesh-gateway-address", "HOST:PORT at which other clusters reach it. By default, that of its Service."),
+            F("mesh-gateway-service", "Type of its Service.", default="LoadBalancer", names=_SERVICE_TYPES),
+            _METRICS,
+            F("namespace", "Namespace of the installation.", default="lictor"),
+            _PEERING,
+            _PROXIES,
+            F("server-address", "Address of a server outside the cluster, with -servers=0.", "list"),
+            F("servers", "Number of servers in the cluster, each on its own node; 0: none.", "count", 3),
+            _SHOW,
+            F("storage", "Size of each server's disk.", default="10Gi"),
+            F("storage-class", "Storage class of the servers' disks. By default, the cluster's."),
+            F("sync", "Also register Services outside the mesh in the catalog.", "bool", False),
+            F("terminating-gateway", "Name of a terminating gateway to run.", "list"),
+            F("terminating-secret", "Secret whose files terminating gateways have in /consul/userconfig/NAME.", "list"),
+            _TRANSPARENT,
+        ),
+        about="""
+Prints everything that an installation consists of: read it, store it in Git, or pipe it into kubectl. It contains no
+secrets; the first server creates them in the cluster. To remove the installation, delete the same manifests.
+
+    $ lictor kubernetes manifests | kubectl apply -f -
+    $ lictor kubernetes manifests | kubectl delete --ignore-not-found -f -
+""",
+    ),
+    "kubernetes chart": Command(
+        ".controller",
+        "chart",
+        "Writes the installation as a Helm chart",
+        arguments="DIRECTORY",
+        about="""
+The chart contains the manifests of `lictor kubernetes manifests`. Its values have the names of consul-k8s.
+
+    $ lictor kubernetes chart lictor-chart
+    $ helm install lictor ./lictor-chart --namespace lictor --create-namespace --set server.replicas=1
+""",
+    ),
+    "kubernetes inject": Command(
+        ".controller",
+        "inject",
+        "Adds proxies to the Pods in manifests, as the webhook does",
+        (
+            F("f", "File with manifests, or - for standard input.", "list", names="file"),
+            _IMAGE,
+            *_SERVERS,
+            _CA,
+            _LOGIN,
+            _PROXIES,
+            F("transparent", "Redirect all connections of Pods, unless an annotation disables it.", "bool", False),
+        ),
+        about="""
+Use this if you may not install webhooks. It adds proxies to Pods, Deployments and the like, unless the annotation
+consul.hashicorp.com/connect-inject disables it, and prints all other manifests unchanged.
+
+    $ lictor kubernetes inject -servers=10.0.0.1 -ca-file=ca.crt -auth-method=kubernetes -f shop.yaml > injected.yaml
+""",
+    ),
+    "kubernetes controller": Command(
+        ".controller",
+        "controller",
+        "Runs the controller, which adds proxies to Pods and keeps the catalog up to date",
+        (
+            F(
+                "api-url",
+                "Address at which the servers reach the API server. By default, the one that this command uses.",
+            ),
+            _CA,
+            _GATEWAYS,
+            F("inject-all", "Add a proxy to every Pod unless its annotation disables it.", "bool", False),
+            _IMAGE,
+            _KUBECONFIG,
+            F("log-json", "Log as JSON.", "bool", False),
+            F("log-level", "Lowest level to log.", default="info", names="|trace|debug|info|warn|error|"),
+            _METRICS,
+            F("namespace", "Namespace of the controller's own objects. By default, that of its Pod."),
+            _PEERING,
+            F("port", "Port of the webhook.", "count", 8443),
+            _PROXIES,
+            *_SERVERS,
+            _SHOW,
+            F("sync", "Also register Services outside the mesh in the catalog.", "bool", False),
+            F("sync-prefix", "Prefix for the names of such Services in the catalog."),
+            F("sync-tag", "Tag of such Services in the catalog.", default="k8s"),
+            F("token-file", "File with a management token.", names="file"),
+            F("token-review", "Directory with the service account that may verify the tokens of Pods.", names="file"),
+            _TRANSPARENT,
+            _METHOD,
+        ),
+        about="""
+The manifests run this command. If several controllers run, all serve the webhook, and one updates the catalog.
+""",
+    ),
+    "kubernetes server": Command(
+        ".controller",
+        "server",
+        "Runs a server of the cluster in a Pod",
+        (
+            F("config-dir", "Directory for keys and configuration.", default="/tmp", names="file"),
+            F("data-dir", "Directory for data.", default="/data", names="file"),
+            F("datacenter", "Name of the datacenter.", default="dc1"),
+            F("expect", "Number of servers.", "count", 3),
+            _KUBECONFIG,
+        ),
+        arguments="[flags of lictor agent]",
+        child=True,
+        about="""
+The manifests run this command. The first server creates the certificate authority for TLS, the gossip key and the first
+token, and stores them in a Secret.
+""",
+    ),
+    "kubernetes proxy": Command(
+        ".pod_proxy",
+        "run",
+        "Runs the proxy of a Pod",
+        (
+            *_SERVERS,
+            _LOGIN,
+            _BEARER,
+            F(
+                "ca-file",
+                "File with the servers' CA certificates. By default, CONSUL_CACERT_PEM has them.",
+                names="file",
+            ),
+            F("envoy-binary", "Envoy's binary. By default, the installed one.", names="file"),
+            F("metrics-path", "Path for Prometheus.", default="/metrics"),
+            _NUMBER,
+            F("service-metrics", "Port and path of the Pod's own metrics, to append to the proxy's."),
+            F("service", "Name of the service, in a Pod with several services."),
+        ),
+        arguments="[flags of Envoy]",
+        child=True,
+        about="""
+Pods with a proxy run this command. It logs in with the Pod's service account, waits until the Pod is in the catalog,
+and then runs Envoy.
+""",
+    ),
+    "kubernetes node-proxy": Command(
+        ".node_proxy",
+        "run",
+        "Runs the proxy of all Pods of a node",
+        (
+            *_SERVERS,
+            _CA,
+            F("envoy-binary", "Envoy's binary. By default, the installed one.", names="file"),
+            F("log-level", "Lowest level to log.", default="info", names="|trace|debug|info|warn|error|"),
+            F("metrics-port", "Port for Prometheus, with the metrics of all these proxies; 0: none.", "count", 0),
+            F("networks", "Directory with the Pods' network namespaces.", default="/var/run/netns", names="file"),
+            F(
+                "state",
+                "Directory that stores the Pods for the next process.",
+                default="/run/lictor-proxy",
+                names="file",
+            ),
+        ),
+        arguments="[flags of Envoy]",
+        child=True,
+        about="""
+The manifests run this command on each node with -proxies=node. Each Pod has its own identity, and listeners in its own
+network.
+""",
+    ),
+    "kubernetes join-node": Command(
+        ".node_proxy",
+        "join",
+        "Connects this Pod to the proxy of its node, and waits until that serves it",
+        (_LOGIN, _BEARER),
+    ),
+    "kubernetes await-proxy": Command(
+        ".pod_proxy",
+        "await_proxy",
+        "Waits until the proxies of this Pod run",
+        (F("number", "Number of the last proxy to wait for, from 0.", "count", 0),),
+    ),
+}

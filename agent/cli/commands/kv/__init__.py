@@ -1,0 +1,1 @@
+"""Commands for the key-value store: `kv …` and `lock`."""

@@ -1,0 +1,349 @@
+"""`kv`."""
+
+import base64
+import json
+import math
+import os
+import re
+import sys
+import time
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import Any, TypeVar
+
+from agent.cli.client import ApiClient, ApiError, CommandError, error_from_response
+from agent.cli.flags import Flags, check_argument_count, fail, write_bytes
+from agent.cli.terminal import printable
+from model.errors import RETRY_IN, TOO_MANY_WRITES
+from model.go.errors import go_text
+
+T = TypeVar("T")
+MAX_LIMIT_WAIT = 120
+"""Seconds for which one request of many waits for a rate limit."""
+MAX_INPUT = 1 << 29
+"""The maximum bytes read from a file or standard input."""
+_EXPORTED_FIELDS = (
+    *("key", "flags", "value", "expiration_time", "namespace", "partition"),
+    *("createindex", "modifyindex", "lockindex", "session", "expirationtime"),
+)
+"""The fields of `kv export` and of the HTTP API's rows, in lower case."""
+
+
+def parse_key(flags: Flags, optional: bool = False) -> str:
+    """Return the key in the arguments, without a leading slash. Raises Problem."""
+    problem = check_argument_count(flags, 1)
+    if problem:
+        raise CommandError(f"Error! {problem}")
+    if not flags.arguments:
+        if optional:
+            return ""
+        raise CommandError("Error! Missing KEY argument")
+    return flags.arguments[0].removeprefix("/")
+
+
+def query_keys(api: ApiClient, key: str, params: dict[str, Any]) -> Any:
+    """Return the rows of a query for keys; None when there are none. Raises ApiError."""
+    status, body, _ = api.request("GET", f"/v1/{'kv-history' if params.get('at') else 'kv'}/{key}", params)
+    if status == 404 and not (body and params.get("at")):  # With a text, the agent does not know the history.
+        return None
+    if status != 200:
+        raise error_from_response(status, body)
+    return json.loads(body)
+
+
+def fits_path(key: str) -> bool:
+    """Return whether a URL can name a key. The agent redirects unclean paths, and refuses control characters."""
+    *folders, name = key.split("/")
+    has_controls = any(character < " " or character == "\x7f" for character in key)
+    return not has_controls and name not in (".", "..") and not {"", ".", ".."}.intersection(folders)
+
+
+def _encode_transaction(operation: dict[str, Any]) -> bytes:
+    return json.dumps([{"KV": operation}]).encode()
+
+
+def transact(api: ApiClient, **operation: Any) -> bool:
+    """Change any key by a transaction; return False if its index did not match. Raises ApiError."""
+    status, body, _ = api.request("PUT", "/v1/txn", {}, _encode_transaction(operation))
+    if status == 409 and b"index is stale" in body:
+        return False
+    if status != 200:
+        raise error_from_response(status, body)
+    return True
+
+
+def retry_while_limited(send: Callable[[], T]) -> T:
+    """Repeat a request that a rate limit refuses, after the time that the server names. Raises ApiError."""
+    waited = 0
+    while True:
+        try:
+            return send()
+        except ApiError as error:
+            advice = re.search(rf"{RETRY_IN}([0-9]{{1,9}})s", str(error))
+            pause = max(1, int(advice[1])) if advice else 1
+            if (error.status != 429 and TOO_MANY_WRITES not in str(error)) or waited + pause > MAX_LIMIT_WAIT:
+                raise
+            if not waited:
+                print(f"Waiting for a rate limit: {error}", file=sys.stderr)
+        time.sleep(pause)
+        waited += pause
+
+
+def _write_values(*parts: bytes) -> None:
+    """Write keys and values as they are for a script, and as text for a terminal."""
+    if sys.stdout.isatty():
+        print(b"".join(parts).decode("utf-8", "surrogateescape"), end="")
+    else:
+        write_bytes(*parts)
+
+
+def _decode_value(pair: dict[str, Any], as_base64: bool) -> bytes:
+    text = pair["Value"] or ""
+    return text.encode() if as_base64 else base64.b64decode(text)
+
+
+def _encode_text(text: str) -> bytes:
+    return text.encode("utf-8", "surrogatepass")
+
+
+def _format_details(pair: dict[str, Any], as_base64: bool) -> bytes:
+    rows = [(name, pair[name]) for name in ("CreateIndex", "Flags", "Key", "LockIndex", "ModifyIndex")]
+    if "ExpirationTime" in pair:
+        rows.append(("ExpirationTime", pair["ExpirationTime"]))
+    rows.append(("Session", pair.get("Session") or "-"))
+    lines = [_encode_text(f"{name:<16} {item}\n") for name, item in rows]
+    return b"".join([*lines, f"{'Value':<16} ".encode(), _decode_value(pair, as_base64), b"\n"])
+
+
+def get(flags: Flags) -> int:
+    """Show a key, or all keys with a prefix."""
+    key = parse_key(flags, optional=flags["keys"] or flags["recurse"])
+    api = ApiClient(flags)
+    if flags["keys"]:
+        if flags["at"]:
+            return fail("Error! Only one of -at and -keys can be given")
+        names = query_keys(api, key, {"keys": True, "separator": flags["separator"]}) or []
+        _write_values(*(_encode_text(f"{name}\n") for name in names))
+        return 0
+    if flags["recurse"]:
+        pairs = query_keys(api, key, {"recurse": True, "at": flags["at"]}) or []
+        if flags["detailed"]:
+            _write_values(b"\n".join(_format_details(pair, flags["base64"]) for pair in pairs))
+        else:
+            _write_values(
+                *(_encode_text(f"{pair['Key']}:") + _decode_value(pair, flags["base64"]) + b"\n" for pair in pairs)
+            )
+        return 0
+    if not key:
+        return fail("Error! Missing KEY argument")
+    rows = query_keys(api, key, {"at": flags["at"]})
+    if not rows:
+        return fail(f"Error! No key exists at: {key}")
+    if flags["detailed"]:
+        _write_values(_format_details(rows[0], flags["base64"]))
+    else:
+        _write_values(_decode_value(rows[0], flags["base64"]), b"\n")
+    return 0
+
+
+def _read_data(text: str) -> bytes:
+    """Return the content of an argument: the text itself, a file (@name), or standard input (-). Raises Problem."""
+    if text == "-":
+        data = sys.stdin.buffer.read(MAX_INPUT + 1)
+    elif text.startswith("@"):
+        try:
+            with Path(text[1:]).open("rb") as file:
+                data = file.read(MAX_INPUT + 1)
+        except (OSError, ValueError) as error:
+            raise CommandError(f"Error! Failed to read file: {go_text(error)}") from None
+    else:
+        data = os.fsencode(text)
+    if len(data) > MAX_INPUT:
+        raise CommandError(f"Error! The data is larger than {MAX_INPUT} bytes")
+    return data
+
+
+def put(flags: Flags) -> int:
+    """Write a key."""
+    problem = check_argument_count(flags, 2)
+    if problem:
+        return fail(f"Error! {problem}")
+    key = flags.arguments[0] if flags.arguments else ""
+    if not key:
+        return fail("Error! Missing KEY argument")
+    if key.startswith("/"):
+        return fail(f"Error! Invalid key {key!r}: keys must not begin with a slash")
+    if (flags["acquire"] or flags["release"]) and not flags["session"]:
+        return fail("Error! Missing -session (required with -acquire and -release)")
+    if flags["acquire"] and flags["release"]:
+        return fail("Error! Only one of -acquire and -release can be given")
+    data = _read_data(flags.arguments[1]) if len(flags.arguments) == 2 else b""
+    if flags["base64"]:
+        from model.go.json import decode_base64
+        from model.parsers.config_json import decode_text
+
+        try:
+            data = decode_base64(decode_text(data).strip())
+        except ValueError as error:
+            return fail(f"Error! Cannot base 64 decode data: {error}")
+    params: dict[str, Any] = {"flags": flags["flags"] or None, "ttl": flags["ttl"] and f"{flags['ttl']}ns"}
+    success, failure = "Data written to", f"Did not write to {key}"
+    if flags["cas"]:
+        params["cas"] = str(flags["modify-index"])
+        failure = f"Did not write to {key}: CAS failed"
+    elif flags["acquire"]:
+        params["acquire"] = flags["session"]
+        success, failure = "Lock acquired on", "Did not acquire lock"
+    elif flags["release"]:
+        params["release"] = flags["session"]
+        success, failure = "Lock released on", "Did not release lock"
+    if not ApiClient(flags).call("PUT", f"/v1/kv/{key}", params, data):
+        return fail(f"Error! {failure}")
+    print(f"Success! {success}: {key}")
+    if len(flags.arguments) == 1 and not params.keys() & {"acquire", "release"}:
+        print("The value is empty, because no DATA was given.", file=sys.stderr)
+    return 0
+
+
+def delete(flags: Flags) -> int:
+    """Delete a key, or all keys with a prefix."""
+    key = parse_key(flags, optional=flags["recurse"])
+    if not key and not flags["recurse"]:
+        return fail("Error! Missing KEY argument")
+    if flags["recurse"] and flags["cas"]:
+        return fail("Cannot specify both -cas and -recurse!")
+    if flags["cas"] and not flags["modify-index"]:
+        return fail("Must specify -modify-index with -cas!")
+    if flags["modify-index"] and not flags["cas"]:
+        return fail("Cannot specify -modify-index without -cas!")
+    params: dict[str, Any] = {"recurse": flags["recurse"]}
+    if flags["cas"]:
+        params["cas"] = str(flags["modify-index"])
+    if not ApiClient(flags).call("DELETE", f"/v1/kv/{key}", params):
+        return fail(f"Error! Did not delete key {key}: CAS failed")
+    print(f"Success! Deleted keys with prefix: {key}" if flags["recurse"] else f"Success! Deleted key: {key}")
+    return 0
+
+
+def export(flags: Flags) -> int:
+    """Print keys as JSON."""
+    key = parse_key(flags, optional=True)
+    if flags["format"] != "json":
+        return fail(f"Unknown format {flags['format']!r}: it must be json")
+    pairs = query_keys(ApiClient(flags), key, {"recurse": True}) or []
+    rows = [{"key": pair["Key"], "flags": pair["Flags"], "value": pair["Value"] or ""} for pair in pairs]
+    for row, pair in zip(rows, pairs, strict=True):
+        if "ExpirationTime" in pair:
+            row["expiration_time"] = pair["ExpirationTime"]
+    print(json.dumps(rows, indent="\t", ensure_ascii=False))
+    return 0
+
+
+def import_(flags: Flags) -> int:
+    """Import keys from JSON: the argument itself, a file (@name), or standard input (-)."""
+    from model.go.json import parse_json
+    from model.parsers.config_json import decode_text
+
+    problem = check_argument_count(flags, 1)
+    if problem or not flags.arguments:
+        return fail(f"Error! {problem or 'Missing DATA argument'}")
+    try:
+        document = parse_json(decode_text(_read_data(flags.arguments[0])).encode(), allow_trailing=False)
+    except ValueError as error:
+        return fail(f"Cannot unmarshal data: {error}")
+    pairs = [_parse_import_entry(number, row, flags["prefix"]) for number, row in enumerate(_require_list(document))]
+    api = ApiClient(flags)
+    if pairs:
+        _check_import(api, pairs)
+    for done, pair in enumerate(pairs):
+        try:
+            is_written = retry_while_limited(partial(_import_key, api, *pair))
+        except (ApiError, KeyboardInterrupt):
+            progress = f"The import stopped at {printable(pair[0])}, after {done} of {len(pairs)} keys"
+            print(f"{progress}. It is safe to repeat it.", file=sys.stderr)
+            raise
+        if is_written:
+            print(f"Imported: {printable(pair[0])}")
+        else:
+            print(f"Skipped, because it has expired: {printable(pair[0])}", file=sys.stderr)
+    return 0
+
+
+def _check_import(api: ApiClient, pairs: list[tuple[str, int, bytes, float | None]]) -> None:
+    """Raise CommandError for a key that the agent is known to refuse."""
+    try:
+        settings = api.get("/v1/agent/self").get("DebugConfig") or {}
+    except ApiError as error:
+        if not error.status:
+            raise
+        settings = {}  # The token may write keys without agent:read.
+    max_value = settings.get("KVMaxValueSize") or math.inf
+    max_transaction = max(max_value, settings.get("TxnMaxReqLen") or 0)
+    for name, number, value, expiration in pairs:
+        if expiration is not None and expiration < time.time():
+            continue
+        if len(value) > max_value:
+            problem = f"its value has {len(value)} bytes, and limits.kv_max_value_size allows {max_value}"
+        elif fits_path(name):
+            continue
+        elif expiration is not None:
+            problem = "no URL can name this key, so it cannot have an expiration_time"
+        elif len(_encode_transaction(_set_operation(name, number, value))) > max_transaction:
+            problem = f"this key needs a transaction, and limits.txn_max_req_len allows {max_transaction} bytes"
+        else:
+            continue
+        raise CommandError(f"Error! Nothing was imported: {printable(name)}: {problem}")
+
+
+def _set_operation(name: str, number: int, value: bytes) -> dict[str, Any]:
+    return {"Verb": "set", "Key": name, "Flags": number, "Value": base64.b64encode(value).decode()}
+
+
+def _import_key(api: ApiClient, name: str, number: int, value: bytes, expiration: float | None) -> bool:
+    """Write a key unless it has expired; returns whether it was written. Raises ApiError."""
+    ttl = None if expiration is None else math.floor(expiration - time.time())
+    if ttl is not None and ttl < 1:
+        return False
+    if fits_path(name):
+        api.call("PUT", f"/v1/kv/{name}", {"flags": number or None, "ttl": ttl and f"{ttl}s"}, value)
+    else:
+        transact(api, **_set_operation(name, number, value))
+    return True
+
+
+def _require_list(document: Any) -> list[Any]:
+    if document is None:
+        return []
+    if not isinstance(document, list):
+        raise CommandError("Cannot unmarshal data: it must be a list of objects with key, flags and value")
+    return document
+
+
+def _parse_import_entry(number: int, row: Any, prefix: str) -> tuple[str, int, bytes, float | None]:
+    """Parse one key of an import, with its flags, value and Unix time of expiry. Raises CommandError."""
+    from model.go.json import decode_base64, match_fields
+    from model.go.time import GoTime
+
+    error_prefix = f"Cannot unmarshal data: entry {number}"
+    if not isinstance(row, dict):
+        raise CommandError(f"{error_prefix} is not an object")
+    fields = match_fields(row, "key", "flags", "value")
+    key, flags, value = fields.get("key"), fields.get("flags", 0), fields.get("value", "")
+    if not isinstance(key, str) or not key:
+        raise CommandError(f"{error_prefix}: key must be a non-empty string")
+    if not isinstance(flags, int) or isinstance(flags, bool) or not 0 <= flags < 1 << 64:
+        raise CommandError(f"{error_prefix} ({key}): flags must be an integer from 0 to 2^64-1, not {flags!r:.40}")
+    if not isinstance(value, str):
+        raise CommandError(f"{error_prefix} ({key}): value must be a base64 string")
+    try:
+        content = decode_base64(value)
+    except ValueError as error:
+        raise CommandError(f"{error_prefix} ({key}): value is not base64: {error}") from None
+    if not content and (unknown := [name for name in fields if name.lower() not in _EXPORTED_FIELDS]):
+        print(f"Warning: entry {number} ({key}) has no value; its field {unknown[0]!r} is ignored.", file=sys.stderr)
+    try:
+        expiration = GoTime.parse(str(row["expiration_time"])).unix if row.get("expiration_time") else None
+    except ValueError as error:
+        raise CommandError(f"{error_prefix} ({key}): expiration_time is not a time: {error}") from None
+    return (f"{prefix.rstrip('/')}/{key}" if prefix else key), flags, content, expiration

@@ -1,0 +1,1 @@
+"""`migrate check`: what changes when a cluster moves from Consul, or back to it."""

@@ -1,0 +1,205 @@
+"""`migrate check`: examines a running Consul and its files for differences to lictor, or the other way round."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import tempfile
+from collections.abc import Callable, Iterable
+from pathlib import Path
+from typing import Any, BinaryIO, cast
+
+import msgpack
+
+from agent.cli.client import ApiClient
+from agent.cli.commands.migrate import findings as migration_findings
+from agent.cli.commands.migrate import return_findings
+from agent.cli.commands.migrate.findings import DIFFERS, MUST, UNKNOWN, Finding
+from agent.cli.commands.operator.snapshot import download
+from agent.cli.errors import ApiError
+from agent.cli.flags import Flags, fail
+from agent.cli.terminal import printable, printable_lines
+from model.go.errors import go_text
+from model.structs.config_rpc import CONFIG_ENTRY_KINDS
+from server.raft.errors import RaftError, StorageFailed
+from server.raft.hashicorp.state_import import check_import
+from server.snapshot_archive import read_archive
+
+_TITLES = {MUST: "Change before you move", DIFFERS: "Different in lictor", UNKNOWN: "Could not be checked"}
+_RETURN_TITLES = {
+    MUST: "Change before you return to Consul",
+    DIFFERS: "Lost or without effect in Consul",
+    UNKNOWN: "Could not be checked",
+}
+_VERDICTS = ("Nothing needs a change.", "Not everything could be checked.", "Some settings need a change first.")
+"""By exit code."""
+_UNSUPPORTED_STATUSES = (404, 500)
+"""The status codes of features that a Consul version lacks."""
+
+
+def check(flags: Flags) -> int:
+    """Collect and print findings; the exit code tells whether a migration is possible."""
+    if flags["format"] not in ("pretty", "json"):
+        return fail(f"Unknown format: {flags['format']}\n\nAvailable formats are: json, pretty")
+    if flags["back"] or flags["snapshot"]:
+        return _check_return(flags)
+    if flags["offline"] and not flags.arguments and not flags["data-dir"]:
+        return fail("With -offline, name configuration files or a -data-dir")
+    findings: list[Finding] = []
+    consul_info: dict[str, Any] = {}
+    if not flags["offline"]:
+        try:
+            findings += _check_cluster(ApiClient(flags), consul_info)
+        except ApiError as error:
+            if error.status or not (flags.arguments or flags["data-dir"]):
+                raise
+            advice = "Name another address with -http-addr. With -offline, only files are checked."
+            findings.append(Finding(UNKNOWN, "cluster", str(error).partition("\n")[0], advice))
+    findings += _check_files(flags.arguments, flags["config-format"])
+    if flags["data-dir"]:
+        findings += _check_data(Path(flags["data-dir"]), consul_info)
+    code = migration_findings.exit_code(findings)
+    losses = _find_losses(flags) if "Program" in consul_info else []
+    if flags["format"] == "json":
+        report = {"Ready": code == 0, "Consul": consul_info, "Findings": _to_rows(findings)}
+        print(json.dumps(report | ({"Back": _to_rows(losses)} if losses else {}), indent=4))
+        return code
+    for name, value in consul_info.items():
+        print(f"{name + ':':<13}{printable(str(value))}")
+    _print_findings(findings, _TITLES)
+    if losses:
+        print("\nFor a return to Consul, which decides the exit code only with -back:")
+        _print_findings(losses, _RETURN_TITLES)
+    print(f"\n{'For the move to lictor: ' if losses else ''}{_VERDICTS[code]}")
+    return code
+
+
+def _check_return(flags: Flags) -> int:
+    """Print what a return to Consul would lose; the exit code is 2 if that includes a restriction."""
+    if flags.arguments or flags["data-dir"] or (flags["offline"] and not flags["snapshot"]):
+        return fail("-back checks a running cluster or a -snapshot, and no other files")
+    losses = _find_losses(flags)
+    code = migration_findings.exit_code(losses)
+    if flags["format"] == "json":
+        print(json.dumps({"Ready": code == 0, "Findings": _to_rows(losses)}, indent=4))
+    else:
+        _print_findings(losses, _RETURN_TITLES)
+        print(f"\n{_VERDICTS[code]}" if losses else "Consul 1.16 supports all of this state.")
+    return code
+
+
+def _find_losses(flags: Flags) -> list[Finding]:
+    """Check the named snapshot, or a new one of the cluster."""
+    try:
+        with open(flags["snapshot"], "rb") if flags["snapshot"] else tempfile.TemporaryFile() as archive:
+            if not flags["snapshot"]:
+                download(ApiClient(flags), archive)
+                archive.seek(0)
+            with read_archive(archive)[1] as state:
+                return list(return_findings.check_snapshot(cast(BinaryIO, state)))
+    except ApiError as error:
+        advice = "A snapshot needs a token with acl:write." if error.status == 403 else ""
+        return [Finding(UNKNOWN, "snapshot", str(error).partition("\n")[0], advice)]
+    except OSError as error:
+        return [Finding(UNKNOWN, "snapshot", go_text(error))]
+    except (ValueError, TypeError, msgpack.exceptions.UnpackException) as error:
+        return [Finding(UNKNOWN, "snapshot", f"cannot be read: {error}")]
+
+
+def _to_rows(findings: list[Finding]) -> list[dict[str, str]]:
+    return [{key.capitalize(): value for key, value in finding._asdict().items()} for finding in findings]
+
+
+def _print_findings(findings: list[Finding], titles: dict[str, str]) -> None:
+    for level, title in titles.items():
+        matching = [finding for finding in findings if finding.level == level]
+        if matching:
+            print(f"\n{title}")
+        for finding in matching:
+            print(f"  {printable(finding.subject)}: {printable_lines(finding.text)}")
+            if finding.advice:
+                print(f"      {finding.advice}")
+
+
+def _check_cluster(api: ApiClient, consul_info: dict[str, Any]) -> list[Finding]:
+    """Check a running agent and its cluster. Raises ApiError when the agent is unreachable."""
+    agent_info = api.get("/v1/agent/self")
+    config = agent_info.get("Config") or {}
+    consul_info["Version"], consul_info["Datacenter"] = config.get("Version", ""), config.get("Datacenter", "")
+    if release := agent_info.get("Stats", {}).get("build", {}).get("lictor"):
+        consul_info["Program"] = f"lictor {release}: this agent has moved already"
+    findings = list(migration_findings.check_agent(agent_info))
+
+    def check_path(
+        path: str, judge: Callable[[Any], Iterable[Finding]], ignored_statuses: tuple[int, ...] = ()
+    ) -> None:
+        try:
+            findings.extend(judge(api.get(path) or []))
+        except ApiError as error:
+            if error.status not in ignored_statuses:
+                findings.append(Finding(UNKNOWN, path, str(error), "Use a token that may read everything."))
+
+    members = api.get("/v1/agent/members")
+    consul_info["Servers"] = sum((member.get("Tags") or {}).get("role") == "consul" for member in members)
+    findings += migration_findings.check_members(members)
+    check_path("/v1/connect/ca/configuration", migration_findings.check_ca, _UNSUPPORTED_STATUSES)
+    for kind in (*CONFIG_ENTRY_KINDS, "sameness-group"):
+        check_path(f"/v1/config/{kind}", _for_each(migration_findings.check_entry), (400, *_UNSUPPORTED_STATUSES))
+    check_path("/v1/acl/auth-methods", migration_findings.check_auth_methods, (401,))
+    policy_rows: list[dict[str, Any]] = []
+
+    def collect_policies(policies: list[dict[str, Any]]) -> tuple[Finding, ...]:
+        policy_rows.extend(policies)
+        return ()
+
+    check_path("/v1/acl/policies", collect_policies, (401,))  # 401: ACLs are disabled.
+    for policy in policy_rows:
+        check_path(f"/v1/acl/policy/{policy['ID']}", migration_findings.check_policy)
+    check_path(
+        "/v1/agent/checks", lambda checks: migration_findings.check_health_checks(checks.values() if checks else ())
+    )
+    return findings
+
+
+def _for_each(check_row: Callable[[Any], Iterable[Finding]]) -> Callable[[Any], list[Finding]]:
+    return lambda rows: [finding for row in rows for finding in check_row(row)]
+
+
+def _check_files(names: list[str], config_format: str) -> list[Finding]:
+    """Check configuration files as an agent of lictor would."""
+    if not names:
+        return []
+    from agent.config.settings import ConfigError
+    from agent.preflight import check_files
+
+    sources = [("config-dir" if os.path.isdir(name) else "config-file", name) for name in names]
+    try:
+        warnings, start_errors = check_files(sources, config_format)
+    except ConfigError as error:
+        return [Finding(MUST, "configuration files", str(error))]
+    return [
+        *(Finding(MUST, "configuration files", start_error) for start_error in start_errors),
+        *(_judge_warning(warning) for warning in warnings),
+    ]
+
+
+def _judge_warning(warning: str) -> Finding:
+    """Return the finding for an agent's warning; settings of Consul Enterprise that divide a cluster must go."""
+    match = re.match(r"configuration key (segments?|partition) ", warning)
+    if match is not None:
+        return Finding(MUST, match[1], "is set in the configuration files", migration_findings.ENTERPRISE_ADVICE)
+    return Finding(DIFFERS, "configuration files", warning)
+
+
+def _check_data(data_dir: Path, consul_info: dict[str, Any]) -> list[Finding]:
+    """Check whether the state of a stopped server can be imported."""
+    try:
+        consul_info["Data"] = check_import(data_dir)
+    except StorageFailed as error:
+        return [Finding(UNKNOWN, str(data_dir), str(error))]
+    except RaftError as error:
+        return [Finding(MUST, str(data_dir), str(error))]
+    except OSError as error:
+        return [Finding(UNKNOWN, str(data_dir), go_text(error))]
+    return []

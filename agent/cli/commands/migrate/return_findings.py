@@ -1,0 +1,129 @@
+"""Lists what would stop working if Consul 1.16 restored a snapshot. Pure."""
+
+from collections.abc import Iterator
+from typing import Any, BinaryIO
+
+from agent.cli.commands.migrate.findings import DIFFERS, MUST, Finding
+from mesh.documents.submissions import DOCUMENTS
+from model.codec.wire import Wire, from_wire
+from model.commands import CommandType
+from model.compat.consul_support import ENTRY_KINDS, RECORD_TYPES, find_unsupported
+from model.feature_gates import RESTRICT_PROXY_CODE
+from model.go.json import decode_json
+from model.structs.acl import ACLAuthMethod, ACLBindingRule, ACLRole, ACLToken
+from model.structs.catalog_rpc import RegisterRequest
+from model.structs.config_rpc import CONFIG_ENTRY_KINDS, ConfigEntryRequest, kind_of
+from model.structs.kv import DirEntry
+from model.structs.operator import AutopilotConfig, Retention, SystemMetadataEntry
+from server.endpoints.operator.feature_gates import NEW_DEFAULTS, POLICY, is_enabled
+from server.fsm import read_records
+from server.state import stash
+from server.state.config_entries import entry_name
+from server.state.small_tables import RETENTION
+from server.state.store import Store
+
+_ROW_TYPES: dict[int, tuple[type[Wire], str]] = {
+    CommandType.ACL_AUTH_METHOD: (ACLAuthMethod, "auth method {0.name}"),
+    CommandType.ACL_BINDING_RULE: (ACLBindingRule, "binding rule {0.id} of {0.auth_method}"),
+    CommandType.ACL_ROLE: (ACLRole, "role {0.name}"),
+    CommandType.ACL_TOKEN: (ACLToken, "token {0.accessor_id}"),
+    CommandType.AUTOPILOT: (AutopilotConfig, "autopilot"),
+    CommandType.KVS: (DirEntry, "key {0.key}"),
+}
+"""By the type of a record, its struct and its name in findings."""
+_RESTRICTION_ADVICE = "Consul may allow what lictor refuses. Replace the setting, or remove what it protects."
+_FATAL_ADVICE = "Do not restore this file in Consul. Save a new snapshot with lictor 0.7 or later."
+
+
+def check_snapshot(state: BinaryIO) -> Iterator[Finding]:
+    """Check the records of an archive. Raises ValueError for invalid ones."""
+    documents, gates = 0, Store()
+    spellings: dict[tuple[str, str], list[str]] = {}
+    restricting: set[tuple[str, str]] = set()
+    for kind, value in read_records(state)[1]:
+        if kind not in RECORD_TYPES:
+            yield Finding(MUST, f"record of type {kind}", "crashes Consul", _FATAL_ADVICE)
+        elif kind == CommandType.CONFIG_ENTRY:
+            entry: Any = from_wire(ConfigEntryRequest, value).entry
+            name = entry_name(entry)
+            spellings.setdefault((kind_of(entry), name.lower()), []).append(name)
+            if _restricts(entry):
+                restricting.add((kind_of(entry), name.lower()))
+            yield from _check_entry(entry)
+        elif kind == CommandType.REGISTER:
+            yield from _check_registration(from_wire(RegisterRequest, value))
+        elif kind == CommandType.SYSTEM_METADATA:
+            metadata = from_wire(SystemMetadataEntry, value)
+            documents += metadata.key.startswith(DOCUMENTS)
+            if metadata.key in (POLICY, NEW_DEFAULTS):
+                gates.metadata.rows.put(metadata)
+            yield from _check_metadata(metadata)
+        elif kind in _ROW_TYPES:
+            cls, name = _ROW_TYPES[kind]
+            row = from_wire(cls, value)
+            yield from _check_row(name.format(row), row)
+    for key, names in spellings.items():
+        if len(names) > 1:
+            yield _describe_collision(key[0], names, key in restricting)
+    if is_enabled(gates, RESTRICT_PROXY_CODE):  # New clusters have it, and Consul has nothing to replace it with.
+        text = "Consul accepts Lua, Wasm and raw Envoy configuration from every token that may write the service"
+        yield Finding(DIFFERS, f"feature gate {RESTRICT_PROXY_CODE}", text, "Review who has service:write.")
+    if documents:
+        yield Finding(DIFFERS, "documents", f"Consul keeps the entries made from them, and ignores all {documents}")
+
+
+def _restricts(entry: Any) -> bool:
+    """Return whether Consul may allow more if another entry took the place of this one."""
+    if kind_of(entry) == "service-defaults":
+        # Without its protocol, permissions of intentions have no requests to match; extensions may authorize.
+        return bool(entry.envoy_extensions or entry.mutual_tls_mode or entry.protocol not in ("", "tcp"))
+    return kind_of(entry) not in ("service-resolver", "service-splitter")
+
+
+def _describe_collision(kind: str, names: list[str], restricts: bool) -> Finding:
+    subject = " and ".join(f"{kind}/{name}" for name in sorted(names))
+    text = "differ only in case, so Consul keeps one of them for all these names"
+    advice = "Merge them into one entry, or rename one."
+    if restricts:
+        return Finding(MUST, subject, f"{text}, and may then allow what lictor refuses", advice)
+    return Finding(DIFFERS, subject, f"{text}; they do not restrict access", advice)
+
+
+def _check_row(subject: str, row: Wire) -> Iterator[Finding]:
+    settings = find_unsupported(row)
+    for level, advice in ((MUST, _RESTRICTION_ADVICE), (DIFFERS, "")):
+        matching = [setting for setting in settings if setting.is_restriction == (level == MUST)]
+        if dropped := [setting.path for setting in matching if not setting.value]:
+            yield Finding(level, subject, f"Consul drops {', '.join(dropped)}", advice)
+        if values := [f'{setting.path} "{setting.value}"' for setting in matching if setting.value]:
+            yield Finding(level, subject, f"Consul does not support {', '.join(values)}", advice)
+
+
+def _check_entry(entry: Any) -> Iterator[Finding]:
+    subject = f"{kind_of(entry)}/{entry_name(entry)}"
+    if kind_of(entry) in ENTRY_KINDS:
+        yield from _check_row(subject, entry)
+    else:
+        yield Finding(MUST, subject, "this kind of entry crashes Consul", _FATAL_ADVICE)
+
+
+def _check_registration(registration: RegisterRequest) -> Iterator[Finding]:
+    if registration.service is not None:
+        yield from _check_row(f"service {registration.service.id} on {registration.node}", registration.service)
+    if registration.check is not None:
+        yield from _check_row(f"check {registration.check.check_id} on {registration.node}", registration.check)
+
+
+def _check_metadata(metadata: SystemMetadataEntry) -> Iterator[Finding]:
+    if metadata.key.startswith(stash.PREFIX):
+        subject = metadata.key.removeprefix(stash.PREFIX)
+        if subject.partition("/")[0] in CONFIG_ENTRY_KINDS.keys() - ENTRY_KINDS:
+            yield Finding(DIFFERS, subject, "Consul lacks this kind of entry, so it has no effect there")
+    elif metadata.key == POLICY:
+        yield Finding(DIFFERS, "feature gates", "have no effect in Consul")
+    elif metadata.key == RETENTION:
+        settings = decode_json(Retention, metadata.value.encode(), unknown="ignore")
+        if settings.key_history_bytes:
+            yield Finding(DIFFERS, "history of keys", "is not part of a snapshot, and Consul records none")
+        if settings.dead_node_timeout or settings.dead_service_timeout:
+            yield Finding(DIFFERS, "retention", "Consul ignores the timeouts for dead nodes and services")

@@ -1,0 +1,48 @@
+"""The flags and help texts of the commands in this package."""
+
+from agent.cli.command import BOTH, FORMAT, Command, Flag
+
+GROUPS = {
+    "migrate": (
+        "Helps you move from Consul",
+        """
+Prepares the replacement of Consul by lictor. docs/migration.md describes all steps.
+
+    $ lictor migrate check /etc/consul.d
+""",
+    ),
+}
+
+COMMANDS: dict[str, Command] = {
+    "migrate check": Command(
+        ".check",
+        "check",
+        "Checks whether a Consul cluster can move to lictor, or back",
+        (
+            Flag("back", "Check what a return from lictor to Consul 1.16 would lose.", "bool", False),
+            Flag("config-format", "Format of the files, regardless of their names.", names="|hcl|json|"),
+            Flag("data-dir", "Data directory of a stopped Consul server, to check as well.", names="file"),
+            FORMAT,
+            Flag("offline", "Check files only, without asking an agent.", "bool", False),
+            Flag("snapshot", "Check the return with this snapshot, without asking an agent.", names="file"),
+        ),
+        """
+Checks the settings and state of a running Consul, and the configuration files that you name. It lists what you must
+change before lictor can replace Consul, and what will differ. It changes nothing.
+
+With -back, it lists the entries, fields, tokens, roles, services and keys of a lictor cluster that Consul 1.16 does not
+support. Those that restrict access need a change first. This reads a snapshot, so the token needs acl:write.
+
+The exit code is 0 if nothing needs a change, 2 if something does, and 1 if not everything could be checked.
+
+    $ lictor migrate check /etc/consul.d
+    $ lictor migrate check -format=json -http-addr=10.0.0.1:8500
+    $ lictor migrate check -offline -data-dir=/opt/consul
+    $ lictor migrate check -back
+""",
+        "[FILE_OR_DIRECTORY...]",
+        BOTH,
+        "Error asking Consul",
+        names=("file",),
+    ),
+}

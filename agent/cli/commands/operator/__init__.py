@@ -1,0 +1,1 @@
+"""Commands for operators of servers: `operator …`, `snapshot …`, `limit` and `top`."""

@@ -1,0 +1,103 @@
+"""`limit`: slows down a caller, a method, keys or a service on all servers, with `rate-limit` entries."""
+
+import json
+import math
+import re
+import time
+from typing import Any
+from urllib.parse import quote
+
+from agent.cli.client import ApiClient
+from agent.cli.errors import CommandError
+from agent.cli.flags import Flags, check_argument_count, check_format, format_columns
+from model.go.durations import SECOND, format_duration
+from model.go.time import GoTime
+
+PATH = "/v1/config/rate-limit"
+_MATCHES = {"caller": "Caller", "method": "Method", "key": "Key", "service": "Service"}
+"""The fields of a match by their flags."""
+
+
+def limit(flags: Flags) -> int:
+    """Set, end or list limits."""
+    if problem := check_argument_count(flags):
+        raise CommandError(problem)
+    check_format(flags)
+    match = {field: flags[flag] for flag, field in _MATCHES.items() if flags[flag]}
+    if flags["end"]:
+        if match:
+            raise CommandError("-end takes the name of a limit, and no other flags")
+        return _end(flags)
+    return _set(flags, match) if match else _list(flags)
+
+
+def _set(flags: Flags, match: dict[str, str]) -> int:
+    try:
+        rate = float(flags["rate"])
+    except ValueError:
+        rate = math.nan
+    if not math.isfinite(rate):
+        raise CommandError(f"-rate must be a number of calls per second, not {flags['rate']!r}")
+    name = flags["name"] or re.sub(r"[^A-Za-z0-9.:_-]+", "_", "-".join(match.values()))
+    entry: dict[str, Any] = {
+        "Kind": "rate-limit",
+        "Name": name,
+        "config": {"ReadRate": rate, "WriteRate": rate},
+        "Match": match,
+    }
+    if flags["for"] > 0:
+        entry["ExpirationTime"] = GoTime.from_unix_nanoseconds(time.time_ns() + flags["for"]).rfc3339()
+    ApiClient(flags).put("/v1/config", entry)
+    end = f"ends in {format_duration(flags['for'])}" if flags["for"] > 0 else "stays until you end it"
+    print(f"{_describe_match(match)}: {rate:g} call{'s' * (rate != 1)} per second on each server.")
+    print(f"The limit {end}. To end it now: lictor limit -end={name}")
+    return 0
+
+
+def _end(flags: Flags) -> int:
+    name = flags["end"]
+    api = ApiClient(flags)
+    if name not in {entry["Name"] for entry in api.get(PATH)}:
+        raise CommandError(f'There is no limit "{name}": `lictor limit` lists them')
+    api.call("DELETE", f"{PATH}/{quote(name, safe='')}")
+    print(f"Ended the limit {name}.")
+    return 0
+
+
+def _list(flags: Flags) -> int:
+    entries = ApiClient(flags).get(PATH)
+    if flags["format"] == "json":
+        print(json.dumps(entries, indent=4))
+        return 0
+    if not entries:
+        print("There are no limits. To set one: lictor limit -caller=CALLER; `lictor top` shows who causes the load.")
+        return 0
+    rows = [["NAME", "READS/S", "WRITES/S", "ENDS", "FOR"]]
+    for entry in entries:
+        config = entry.get("config") or {}
+        rows.append(
+            [
+                entry["Name"],
+                _format_rate(config.get("ReadRate")),
+                _format_rate(config.get("WriteRate")),
+                _format_end(entry.get("ExpirationTime")),
+                _describe_match(entry.get("Match") or {}),
+            ]
+        )
+    print("\n".join(format_columns(rows)))
+    return 0
+
+
+def _describe_match(match: dict[str, str]) -> str:
+    return " ".join(f"{flag}={match[field]}" for flag, field in _MATCHES.items() if match.get(field)) or "all callers"
+
+
+def _format_end(end: str | None) -> str:
+    if end is None:
+        return "never"
+    seconds = max(0, round(GoTime.parse(end).unix - time.time()))
+    return f"in {format_duration(seconds * SECOND)}" if seconds else "ended"
+
+
+def _format_rate(rate: float | None) -> str:
+    return "any" if rate is None else f"{rate:g}"

@@ -1,0 +1,285 @@
+"""`snapshot save|restore|inspect`: the cluster's complete state as one file."""
+
+import json
+import os
+import sys
+from collections import Counter
+from collections.abc import Callable
+from pathlib import Path
+from typing import IO, BinaryIO
+
+import msgpack
+
+from agent.cli.client import ApiClient, CommandError, error_from_response
+from agent.cli.flags import Flags, check_argument_count, fail
+from agent.cli.terminal import printable
+from model.commands import CommandType
+from model.durable_files import sync_directory
+from model.go.errors import go_text
+from server.snapshot_archive import MAX_META, ArchiveError, ArchiveMeta, read_archive, verify_archive
+
+CHUNK_SIZE = 1 << 20
+_NAME_PARTS = ("version", "dc", "node", "status")
+
+RECORD_NAMES = {
+    CommandType.REGISTER: "Register",
+    CommandType.KVS: "KVS",
+    CommandType.SESSION: "Session",
+    CommandType.LEGACY_ACL: "ACL",
+    CommandType.TOMBSTONE: "Tombstone",
+    CommandType.COORDINATES: "CoordinateBatchUpdate",
+    CommandType.PREPARED_QUERY: "PreparedQuery",
+    CommandType.AUTOPILOT: "Autopilot",
+    CommandType.ACL_BOOTSTRAP: "ACLBootstrap",
+    CommandType.INTENTION: "Intention",
+    CommandType.CONNECT_CA: "ConnectCA",
+    CommandType.CA_PROVIDER_STATE: "ConnectCAProviderState",
+    CommandType.CA_CONFIG: "ConnectCAConfig",
+    CommandType.INDEX: "Index",
+    CommandType.ACL_TOKEN: "ACLToken",
+    CommandType.ACL_POLICY: "ACLPolicy",
+    CommandType.CONFIG_ENTRY: "ConfigEntry",
+    CommandType.ACL_ROLE: "ACLRole",
+    CommandType.ACL_BINDING_RULE: "ACLBindingRule",
+    CommandType.ACL_AUTH_METHOD: "ACLAuthMethod",
+    CommandType.CHUNKING: "ChunkingState",
+    CommandType.FEDERATION_STATE: "FederationState",
+    CommandType.SYSTEM_METADATA: "SystemMetadata",
+    CommandType.SERVICE_VIRTUAL_IP: "ServiceVirtualIP",
+    CommandType.FREE_VIRTUAL_IP: "FreeVirtualIP",
+    CommandType.PEERING: "PeeringWrite",
+    CommandType.PEERING_TRUST_BUNDLE: "PeeringTrustBundleWrite",
+    CommandType.PEERING_SECRET: "PeeringSecretsWrite",
+}
+
+
+def save(flags: Flags) -> int:
+    """Save a snapshot; the file gets its name only after it has been verified."""
+    file = _append_to_name(_parse_file_argument(flags), flags)
+    unverified = file.with_name(file.name + ".unverified")
+    try:
+        return _save_verified(flags, file, unverified)
+    finally:
+        unverified.unlink(missing_ok=True)
+
+
+def _append_to_name(file: Path, flags: Flags) -> Path:
+    """Return the file with the parts of -append-filename before its extension, always in the same order."""
+    wanted = {word.strip() for value in flags["append-filename"] for word in value.split(",")} - {""}
+    for word in sorted(wanted.difference(_NAME_PARTS)):
+        print(f"Warning: -append-filename ignores {word!r}; it knows {', '.join(_NAME_PARTS)}.", file=sys.stderr)
+    if wanted.isdisjoint(_NAME_PARTS):
+        return file
+    agent = ApiClient(flags).get("/v1/agent/self")
+    values = {
+        "version": agent["Config"]["Version"],
+        "dc": flags["datacenter"] or agent["Config"]["Datacenter"],
+        "node": agent["Config"]["NodeName"],
+        "status": "leader" if agent["Stats"]["consul"].get("leader") == "true" else "follower",
+    }
+    parts = "".join(f"-{printable(values[name])}".replace("/", "_") for name in _NAME_PARTS if name in wanted)
+    return file.with_name(file.stem + parts + file.suffix)
+
+
+def _save_verified(flags: Flags, file: Path, unverified: Path) -> int:
+    try:
+        with open(unverified, "w+b", opener=open_private) as target:
+            meta = download(ApiClient(flags), target)
+            os.fsync(target.fileno())
+    except OSError as error:
+        return fail(f"Error creating snapshot file: {go_text(error)}")
+    except ArchiveError as error:
+        return fail(f"Error verifying snapshot file: {error}")
+    os.replace(unverified, file)
+    sync_directory(file.parent)
+    print(f"Saved and verified snapshot to index {meta.index}")
+    return 0
+
+
+def download(api: ApiClient, target: BinaryIO, write: Callable[[bytes], object] | None = None) -> ArchiveMeta:
+    """Write a snapshot to an empty file, through `write` if there is one, and verify it.
+
+    Raises ApiError, OSError, ArchiveError.
+    """
+    with api.open("GET", "/v1/snapshot") as response:
+        if response.status != 200:
+            raise error_from_response(response.status, response.read())
+        while chunk := response.read(CHUNK_SIZE):
+            (write or target.write)(chunk)
+    target.seek(0)
+    return verify_archive(target)
+
+
+def open_private(path: str, flags: int) -> int:
+    """Open a file that only its owner can read: snapshots contain tokens and the CA's key."""
+    number = os.open(path, flags, 0o600)
+    os.fchmod(number, 0o600)  # The file may exist from an earlier attempt.
+    return number
+
+
+def restore(flags: Flags) -> int:
+    """Replace the cluster's state with that of a snapshot."""
+    file = _parse_file_argument(flags)
+    try:
+        source = file.open("rb")
+    except OSError as error:
+        return fail(f"Error opening snapshot file: {go_text(error)}")
+    with source:
+        status, response_body, _ = ApiClient(flags).request("PUT", "/v1/snapshot", {}, source)
+    if status != 200:
+        raise error_from_response(status, response_body)
+    print("Restored snapshot")
+    return 0
+
+
+def inspect(flags: Flags) -> int:
+    """Show the content of a snapshot file, without an agent."""
+    file = _parse_file_argument(flags)
+    output_format = flags["format"].lower()
+    if output_format not in ("pretty", "json"):
+        return fail(f'Invalid format "{flags["format"]}": must be pretty or json')
+    if not flags["kvdetails"] and flags["kvfilter"]:
+        print("Warning: -kvfilter has no effect without -kvdetails.", file=sys.stderr)
+    if flags["kvdepth"] < 1:
+        return fail("Error: -kvdepth must be at least 1")
+    keys = KeyCounts(flags["kvdepth"], flags["kvfilter"]) if flags["kvdetails"] else None
+    try:
+        with file.open("rb") as source:
+            meta, state = _read_metadata(file, source)
+            with state:
+                tally = count_records(state, keys)  # type: ignore[arg-type]
+    except OSError as error:
+        return fail(f"Error opening snapshot file: {go_text(error)}")
+    except ArchiveError as error:
+        return fail(f"Error reading snapshot: {error}")
+    except ValueError as error:
+        return fail(f"Error extracting snapshot data: {error}")
+    if output_format == "json":
+        print(json.dumps(_format_json(meta, tally, keys), indent=3))
+        return 0
+    head = [("ID", meta.id), ("Size", meta.size), ("Index", meta.index), ("Term", meta.term), ("Version", meta.version)]
+    print("\n".join(f" {name:<12} {value}" for name, value in head) + "\n")
+    _print_table("Type", tally)
+    if keys is not None:
+        print()
+        _print_table("Key Name", keys.tally)
+    return 0
+
+
+class RecordCounts:
+    """The number of records per name, and their sizes in bytes."""
+
+    def __init__(self) -> None:
+        self.counts: Counter[str] = Counter()
+        self.sizes: Counter[str] = Counter()
+
+    def add(self, name: str, size: int) -> None:
+        """Count a record."""
+        self.counts[name] += 1
+        self.sizes[name] += size
+
+    def names(self) -> list[str]:
+        """Return the names, those with the largest total size first."""
+        return sorted(self.counts, key=lambda name: (-self.sizes[name], name))
+
+    def rows(self) -> list[dict[str, object]]:
+        """Return the rows for JSON output."""
+        return [{"Name": name, "Sum": self.sizes[name], "Count": self.counts[name]} for name in self.names()]
+
+
+class KeyCounts:
+    """Counts keys that begin with `prefix`, grouped by their first `depth` parts."""
+
+    def __init__(self, depth: int, prefix: str) -> None:
+        self.tally = RecordCounts()
+        self._depth = depth
+        self._prefix = prefix
+
+    def add(self, key: str, size: int) -> None:
+        """Count a key."""
+        if key.startswith(self._prefix):
+            self.tally.add("/".join(key.split("/")[: self._depth]), size)
+
+
+def _read_metadata(file: Path, source: BinaryIO) -> tuple[ArchiveMeta, IO[bytes]]:
+    """Return the metadata and the records of a file. Raises OSError, ArchiveError, ValueError."""
+    if file.name != "state.bin":
+        return read_archive(source)
+    metadata_path = file.with_name("meta.json")
+    metadata = json.loads(metadata_path.read_bytes()[:MAX_META])
+    try:
+        meta = ArchiveMeta(
+            int(metadata["Index"]),
+            int(metadata["Term"]),
+            int(metadata["Size"]),
+            int(metadata["Version"]),
+            str(metadata["ID"]),
+        )
+    except (KeyError, TypeError, ValueError):
+        raise ValueError(f"{metadata_path} does not describe a snapshot") from None
+    return meta, source
+
+
+def _print_table(title: str, tally: RecordCounts) -> None:
+    names = tally.names()
+    width = max([20, *map(len, names)])
+    line = f" {'----':<{width}} {'----':<10} ----"
+    print(f" {title:<{width}} {'Count':<10} Size\n{line}")
+    for name in names:
+        print(f" {printable(name):<{width}} {tally.counts[name]:<10} {format_size(tally.sizes[name])}")
+    print(f"{line}\n {'Total':<{width}} {'':<10} {format_size(sum(tally.sizes.values()))}")
+
+
+def _format_json(meta: ArchiveMeta, tally: RecordCounts, keys: KeyCounts | None) -> dict[str, object]:
+    return {
+        "Meta": {"ID": meta.id, "Size": meta.size, "Index": meta.index, "Term": meta.term, "Version": meta.version},
+        "Stats": tally.rows(),
+        "StatsKV": keys.tally.rows() if keys is not None else None,
+        "TotalSize": sum(tally.sizes.values()),
+        "TotalSizeKV": sum(keys.tally.sizes.values()) if keys is not None else 0,
+    }
+
+
+def _parse_file_argument(flags: Flags) -> Path:
+    """Return the file in the arguments. Raises Problem."""
+    if not flags.arguments:
+        raise CommandError("Missing FILE argument")
+    problem = check_argument_count(flags, 1)
+    if problem:
+        raise CommandError(problem)
+    if not flags.arguments[0] or "\0" in flags.arguments[0] or not Path(flags.arguments[0]).name:
+        raise CommandError(f"Error: {flags.arguments[0]!r} is not the name of a file")
+    return Path(flags.arguments[0])
+
+
+def count_records(state: BinaryIO, keys: KeyCounts | None = None) -> RecordCounts:
+    """Count the records of each type in a snapshot, and its keys. Raises ValueError if it is invalid."""
+    tally = RecordCounts()
+    unpacker = msgpack.Unpacker(state, raw=True, strict_map_key=False, max_buffer_size=1 << 30)
+    try:
+        unpacker.skip()  # The header.
+        while True:
+            start = unpacker.tell()
+            try:
+                kind = unpacker.unpack()
+            except msgpack.OutOfData:
+                return tally
+            if keys is not None and kind == CommandType.KVS:
+                row = unpacker.unpack()
+                keys.add(bytes(row[b"Key"]).decode("utf-8", "replace"), unpacker.tell() - start)
+            else:
+                unpacker.skip()
+            tally.add(RECORD_NAMES.get(kind, f"Unknown({kind})"), unpacker.tell() - start)
+    except msgpack.OutOfData:
+        raise ValueError("the state is cut short in the middle of a record") from None
+    except (msgpack.exceptions.UnpackException, ValueError, TypeError, KeyError) as error:
+        raise ValueError(f"the state holds something that is not a record: {error}") from None
+
+
+def format_size(size: int) -> str:
+    """Format a number of bytes: 484B, 3.1KB."""
+    for unit, factor in (("TB", 1 << 40), ("GB", 1 << 30), ("MB", 1 << 20), ("KB", 1 << 10)):
+        if size >= factor:
+            number = f"{size / factor:.1f}"
+            return (number[:-2] if number.endswith(".0") else number) + unit
+    return f"{size}B"

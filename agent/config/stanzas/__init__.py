@@ -1,0 +1,1 @@
+"""Typed settings of single stanzas of the configuration; `agent.config.build` combines them."""

@@ -1,0 +1,359 @@
+"""Judges whether an agent, its host and its cluster are well, and says how to cure what is not. Pure.
+
+`agent.http.api.ui.checkup` collects the facts; `lictor check` and the UI show the findings.
+"""
+
+import enum
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from typing import NamedTuple
+
+from agent.diagnostics.snapshot_agents import SnapshotAgent
+from gossip.consul import parse_server
+from gossip.core import Member, Status
+from model.feature_gates import RESTRICT_PROXY_CODE
+
+DAY = 86400.0
+MAX_CLOCK_OFFSET = 10.0
+"""Seconds by which the clocks of two hosts may differ: certificates begin a minute before they are signed."""
+MIN_DISK = 256 << 20
+LOW_DISK = 2 << 30
+"""Free bytes below which a data directory is in danger, and below which it deserves a look."""
+RENEW_BEFORE = 30 * DAY
+"""Seconds before its end at which a certificate of a file must be replaced."""
+MAX_HEALTH_SCORE = 2
+"""The gossip health score above which this agent misses many responses."""
+
+
+class Result(enum.StrEnum):
+    """The result of a check."""
+
+    OK = "ok"
+    WARNING = "warning"
+    """It works, but deserves attention."""
+    FAULT = "fault"
+
+
+class Finding(NamedTuple):
+    """The result of one check: its subject, what was seen, and what to do."""
+
+    result: Result
+    subject: str
+    text: str
+    advice: str = ""
+
+    def document(self) -> dict[str, str]:
+        """Return the finding in the form of the HTTP API."""
+        return {name.capitalize(): str(value) for name, value in self._asdict().items()}
+
+
+class Certificate(NamedTuple):
+    """A certificate: its file or purpose, and when it ends (Unix time). An unreadable one has a `problem`."""
+
+    name: str
+    not_after: float
+    problem: str = ""
+
+
+class AuditSinkState(NamedTuple):
+    """A sink of the audit log: why it cannot write now ("" if it can), and how many events it has dropped."""
+
+    name: str
+    problem: str = ""
+    dropped: int = 0
+
+
+class Facts(NamedTuple):
+    """What was found out; None stands for what could not be.
+
+    `unavailability` is the reason for which there is no leader; "" when there is one. By member: `clock_offsets`, the
+    seconds by which a server's clock is ahead of this host's; `unreachable`, the reasons for which others did not
+    respond; and `releases`, the versions of lictor ("" for Consul).
+    """
+
+    node: str
+    release: str
+    is_server: bool
+    members: Sequence[Member]
+    now: float
+    unavailability: str | None = ""
+    clock_offsets: Mapping[str, float] = {}
+    unreachable: Mapping[str, str] = {}
+    probed: int = 0
+    health_score: int = 0
+    dns_name: str = ""
+    dns_error: str | None = None
+    dns_port: int = -1
+    data_dir: str = ""
+    free_disk: int | None = None
+    certificates: Sequence[Certificate] = ()
+    idle_sidecars: Sequence[str] = ()
+    sidecars: int = 0
+    is_encrypted: bool = False
+    is_dev: bool = False
+    releases: Mapping[str, str] = {}
+    snapshot_agents: Sequence[SnapshotAgent] = ()
+    sees_snapshot_agents: bool = True
+    """Whether the caller may read the services and nodes of the expected ones."""
+    audit_sinks: Sequence[AuditSinkState] = ()
+    restricts_proxy_code: bool | None = None
+    """Whether that feature gate is enabled; None also without access control, where it has no effect."""
+
+
+def hide_members(facts: Facts, may_read: Callable[[str], bool]) -> Facts:
+    """Return the same facts without the names and addresses of the other members that the caller may not read."""
+    names = [member.name for member in facts.members if member.name != facts.node and not may_read(member.name)]
+    aliases = {name: f"(hidden node {number})" for number, name in enumerate(names, 1)}
+    return facts._replace(
+        members=[replace(row, name=aliases[row.name]) if row.name in aliases else row for row in facts.members],
+        clock_offsets={aliases.get(name, name): offset for name, offset in facts.clock_offsets.items()},
+        unreachable={
+            aliases.get(name, name): "the reason needs node:read" if name in aliases else reason
+            for name, reason in facts.unreachable.items()
+        },
+        releases={aliases.get(name, name): release for name, release in facts.releases.items()},
+    )
+
+
+def judge(facts: Facts) -> list[Finding]:
+    """Return the findings, in a fixed order: one for each subject."""
+    checks: tuple[Callable[[Facts], Iterable[Finding]], ...] = (
+        _judge_agent,
+        _judge_leader,
+        _judge_servers,
+        _judge_clocks,
+        _judge_ports,
+        _judge_dns,
+        _judge_disk,
+        _judge_certificates,
+        _judge_sidecars,
+        _judge_snapshots,
+        _judge_audit_log,
+        _judge_encryption,
+        _judge_proxy_code,
+        _judge_versions,
+    )
+    return [finding for check in checks for finding in check(facts)]
+
+
+def is_well(findings: Iterable[Finding]) -> bool:
+    """Return whether nothing is at fault."""
+    return all(finding.result is not Result.FAULT for finding in findings)
+
+
+def _judge_agent(facts: Facts) -> Iterator[Finding]:
+    role = "a server" if facts.is_server else "a client"
+    yield Finding(Result.OK, "agent", f"{facts.node} is {role} and runs lictor {facts.release}")
+
+
+def _judge_leader(facts: Facts) -> Iterator[Finding]:
+    if facts.unavailability:
+        has_servers = any(parse_server(member) for member in facts.members if member.status is Status.ALIVE)
+        text = "the cluster has no leader" if has_servers else "no server can be reached"
+        yield Finding(Result.FAULT, "leader", text, facts.unavailability)
+    elif facts.unavailability is None:
+        yield Finding(Result.FAULT, "leader", "no server responded in time", "Look at the servers' logs and load.")
+    else:
+        yield Finding(Result.OK, "leader", "the cluster has a leader")
+
+
+def _judge_servers(facts: Facts) -> Iterator[Finding]:
+    servers = [info for member in facts.members if (info := parse_server(member)) is not None]
+    present = [info for info in servers if info.status is not Status.LEFT]
+    alive = [info for info in present if info.status is Status.ALIVE]
+    expected = max((len(present), *(info.expect for info in alive)))
+    text = f"{len(alive)} of {expected} servers alive"
+    if not expected:
+        advice = "Set retry_join to the addresses of servers that run, and check the network between them."
+        yield Finding(Result.FAULT, "servers", "no server is known", advice)
+    elif len(alive) < expected:
+        failed = ", ".join(info.name for info in present if info.status is not Status.ALIVE)
+        advice = f"Start {failed} again." if failed else "Start the others, or lower bootstrap_expect."
+        if failed and not facts.unavailability:
+            advice += " If one is gone for good: lictor force-leave NAME"
+        yield Finding(Result.WARNING if not facts.unavailability else Result.FAULT, "servers", text, advice)
+    elif len(alive) == 2:
+        yield Finding(Result.WARNING, "servers", f"{text}: the cluster stops when one fails", "Add a third server.")
+    else:
+        yield Finding(Result.OK, "servers", text)
+
+
+def _judge_clocks(facts: Facts) -> Iterator[Finding]:
+    wrong = {name: offset for name, offset in facts.clock_offsets.items() if abs(offset) > MAX_CLOCK_OFFSET}
+    if not facts.clock_offsets:
+        return
+    if not wrong:
+        yield Finding(Result.OK, "clocks", "this host's clock agrees with the servers'")
+        return
+    advice = "Set the clock, and let a service such as chrony or systemd-timesyncd keep it right."
+    if len(wrong) * 2 > len(facts.clock_offsets):
+        offset = sorted(wrong.values())[len(wrong) // 2]
+        yield Finding(Result.FAULT, "clocks", f"this host's clock is {describe_offset(-offset)}", advice)
+        return
+    for name, offset in sorted(wrong.items()):
+        yield Finding(Result.FAULT, "clocks", f"the clock of {name} is {describe_offset(offset)}", advice)
+
+
+def describe_offset(seconds: float) -> str:
+    """Return how wrong a clock is: "7 days ahead"."""
+    units = (("day", DAY), ("hour", 3600.0), ("minute", 60.0), ("second", 1.0))
+    unit, length = next((item for item in units if abs(seconds) >= item[1]), units[-1])
+    count = round(abs(seconds) / length)
+    return f"{count} {unit}{'s' * (count != 1)} {'ahead' if seconds > 0 else 'behind'}"
+
+
+def _judge_ports(facts: Facts) -> Iterator[Finding]:
+    for name, reason in sorted(facts.unreachable.items()):
+        advice = "Let all agents reach each other: gossip by TCP and UDP (8301), servers also by TCP (8300)."
+        yield Finding(Result.FAULT, "ports", f"{name} cannot be reached: {reason}", advice)
+    if not facts.unreachable and facts.health_score > MAX_HEALTH_SCORE:
+        text = "members respond by TCP, but many packets (UDP) get no response"
+        yield Finding(Result.WARNING, "ports", text, "Let UDP through between all agents, port 8301.")
+    elif not facts.unreachable and facts.probed:
+        others = f"{facts.probed} other members respond" if facts.probed > 1 else "the other member responds"
+        yield Finding(Result.OK, "ports", others)
+
+
+def _judge_dns(facts: Facts) -> Iterator[Finding]:
+    if facts.dns_error is None:
+        return
+    if not facts.dns_error:
+        yield Finding(Result.OK, "DNS", f"programs on this host resolve {facts.dns_name}")
+        return
+    domain = facts.dns_name.rpartition(".")[2]
+    if facts.dns_port <= 0:
+        advice = "The agent's DNS is off: set ports.dns, usually to 8600."
+    else:
+        advice = (
+            f"Let this host's resolver send .{domain} to 127.0.0.1:{facts.dns_port}. With systemd-resolved: "
+            f"`DNS=127.0.0.1:{facts.dns_port}` and `Domains=~{domain}` below [Resolve]"
+        )
+    text = f"programs on this host cannot resolve .{domain} names ({facts.dns_error})"
+    yield Finding(Result.WARNING, "DNS", text, advice)
+
+
+def _judge_disk(facts: Facts) -> Iterator[Finding]:
+    if facts.free_disk is None:
+        return
+    size = facts.free_disk
+    free = f"{size / (1 << 30):.1f} GB" if size >= 1 << 30 else f"{size >> 20} MB"
+    text = f"{free} are free in {facts.data_dir}"
+    result = Result.FAULT if size < MIN_DISK else Result.WARNING if size < LOW_DISK else Result.OK
+    advice = "" if result is Result.OK else "Free some space: without any, the agent accepts no writes."
+    yield Finding(result, "disk", text, advice)
+
+
+def _judge_certificates(facts: Facts) -> Iterator[Finding]:
+    concerns = False
+    for certificate in facts.certificates:
+        days = (certificate.not_after - facts.now) / DAY
+        advice = "Replace the file, then `lictor reload`. `lictor tls cert create` makes one."
+        if certificate.problem:
+            yield Finding(Result.FAULT, "certificates", f"{certificate.name}: {certificate.problem}", advice)
+        elif days < 0:
+            yield Finding(Result.FAULT, "certificates", f"{certificate.name} has expired", advice)
+        elif days * DAY < RENEW_BEFORE:
+            text = f"{certificate.name} expires in {days:.0f} days"
+            yield Finding(Result.WARNING, "certificates", text, advice)
+        else:
+            continue
+        concerns = True
+    if facts.certificates and not concerns:
+        first = min(facts.certificates, key=lambda certificate: certificate.not_after)
+        days = (first.not_after - facts.now) / DAY
+        yield Finding(Result.OK, "certificates", f"the first to expire is {first.name}, in {days:.0f} days")
+
+
+def _judge_sidecars(facts: Facts) -> Iterator[Finding]:
+    for service in facts.idle_sidecars:
+        advice = f"Start one: lictor connect envoy -sidecar-for={service} (or, for TCP, lictor connect proxy)"
+        yield Finding(Result.FAULT, "sidecars", f"no proxy runs for {service}", advice)
+    if facts.sidecars and not facts.idle_sidecars:
+        text = (
+            f"proxies run for all {facts.sidecars} sidecars" if facts.sidecars > 1 else "the proxy of the sidecar runs"
+        )
+        yield Finding(Result.OK, "sidecars", text)
+
+
+def _judge_snapshots(facts: Facts) -> Iterator[Finding]:
+    by_service: dict[str, list[SnapshotAgent]] = {}
+    for agent in facts.snapshot_agents:
+        by_service.setdefault(agent.service, []).append(agent)
+    for service, agents in sorted(by_service.items()):
+        finding = _check_snapshot_service(service, agents)
+        if finding.result is Result.FAULT and not any(agent.is_expected for agent in agents):
+            advice = f"If this service saves your snapshots, name it with -snapshot-service. {finding.advice}"
+            finding = finding._replace(result=Result.WARNING, advice=advice)
+        yield finding
+    if not by_service and not facts.sees_snapshot_agents:
+        advice = "If snapshot agents run, give the token service:read for their service, and node:read."
+        yield Finding(Result.WARNING, "snapshots", "not checked: the token may not see snapshot agents", advice)
+
+
+def _check_snapshot_service(service: str, agents: Sequence[SnapshotAgent]) -> Finding:
+    alive = [agent for agent in agents if agent.is_alive]
+    if saving := next((agent for agent in alive if agent.is_saving), None):
+        return Finding(Result.OK, "snapshots", f"{service} saves them on {saving.node}")
+    if failing := next((agent for agent in alive if agent.is_saving is False), None):
+        text = f"{service} cannot save them on {failing.node}: {failing.output}"
+        advice = "The snapshot agent keeps trying. Until it succeeds, save them with `lictor snapshot save FILE`."
+        return Finding(Result.FAULT, "snapshots", text, advice)
+    if alive:
+        text = f"no agent of {service} is saving them"
+        advice = "If this lasts, look at the log of `lictor snapshot agent`: it may not get its lock."
+        return Finding(Result.WARNING, "snapshots", text, advice)
+    advice = "Start `lictor snapshot agent` again. If it is gone for good: `lictor services deregister -id=ID`"
+    return Finding(Result.FAULT, "snapshots", f"no agent of {service} is running", advice)
+
+
+def _judge_audit_log(facts: Facts) -> Iterator[Finding]:
+    for sink in facts.audit_sinks:
+        if sink.problem:
+            yield judge_audit_failure(f"events are lost: sink {sink.name}: {sink.problem}")
+        elif sink.dropped:
+            text = f"sink {sink.name} writes again, but has dropped {sink.dropped} events since the agent started"
+            yield Finding(Result.WARNING, "audit log", text, "The agent's log says when and why.")
+        else:
+            yield Finding(Result.OK, "audit log", f"sink {sink.name} has dropped no events")
+
+
+def judge_audit_failure(text: str) -> Finding:
+    """Return the finding about a sink that cannot write."""
+    advice = "Make room on its disk: it then continues by itself. `rotate_max_files` limits its files."
+    return Finding(Result.FAULT, "audit log", text, advice)
+
+
+def _judge_encryption(facts: Facts) -> Iterator[Finding]:
+    if facts.is_encrypted:
+        yield Finding(Result.OK, "gossip", "gossip is encrypted")
+    elif not facts.is_dev:
+        advice = "Give all agents the same key: `encrypt` in the configuration, made by `lictor keygen`."
+        yield Finding(Result.WARNING, "gossip", "gossip is not encrypted: whoever reaches port 8301 can join", advice)
+
+
+def _judge_proxy_code(facts: Facts) -> Iterator[Finding]:
+    if facts.restricts_proxy_code:
+        yield Finding(Result.OK, "proxy code", f"code for proxies needs mesh:write ({RESTRICT_PROXY_CODE})")
+    elif facts.restricts_proxy_code is not None:
+        text = (
+            f"{RESTRICT_PROXY_CODE} is disabled: service:write can put Lua, Wasm and raw configuration into a sidecar"
+        )
+        advice = f"Require mesh:write for that: `lictor operator feature set {RESTRICT_PROXY_CODE} enabled`."
+        yield Finding(Result.WARNING, "proxy code", text, advice)
+
+
+def _judge_versions(facts: Facts) -> Iterator[Finding]:
+    by_release: dict[str, list[str]] = {}
+    for name, release in sorted(facts.releases.items()):
+        by_release.setdefault(f"lictor {release}" if release else "Consul or an early lictor", []).append(name)
+    if len(by_release) > 1:
+        text = "; ".join(f"{release}: {_shorten(names)}" for release, names in sorted(by_release.items()))
+        yield Finding(Result.WARNING, "versions", text, "Finish the upgrade: servers first, then clients.")
+    elif by_release:
+        yield Finding(Result.OK, "versions", f"all members run {next(iter(by_release))}")
+
+
+def _shorten(names: Sequence[str], most: int = 3) -> str:
+    """Return the first names, and how many others there are."""
+    shown = ", ".join(names[:most])
+    return f"{shown} and {len(names) - most} others" if len(names) > most else shown

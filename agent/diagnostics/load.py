@@ -1,0 +1,71 @@
+"""Adds up the load that the servers report, by caller, method and target. Pure.
+
+`agent.http.api.ui.load` asks the servers; `lictor top` and the UI show the result.
+"""
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from model.load import ANY
+from model.structs.operator import LoadReport, LoadRow
+
+COLUMNS = ("caller", "method", "target")
+"""By which requests can be told apart."""
+MAX_ROWS = 100
+
+
+class _Sum:
+    """The requests, CPU seconds and bytes per second of some rows."""
+
+    def __init__(self) -> None:
+        self.address = ""
+        self.requests = self.cpu = self.size = 0.0
+
+    def add(self, row: LoadRow, seconds: float) -> None:
+        self.address = self.address or row.address
+        self.requests += (row.requests - row.forwarded) / seconds
+        self.cpu += row.cpu_seconds / seconds
+        self.size += row.size / seconds
+
+
+def _measure_cpu(report: LoadReport) -> float:
+    """Return the CPU seconds of a server. Those of its requests may be more, as they include waits for a busy host."""
+    return max(report.cpu_seconds, sum(row.cpu_seconds for row in report.rows or ()))
+
+
+def summarize(reports: Mapping[str, LoadReport | str], by: Iterable[str] = COLUMNS) -> dict[str, Any]:
+    """Return the load of all servers as a document, the heaviest callers first.
+
+    `reports` has the report of each server, or why there is none; `by` are the columns that are told apart. A request
+    that went through two servers costs time on both, and counts once.
+    """
+    columns, sums = set(by), dict[tuple[str, str, str], _Sum]()
+    answered = {name: report for name, report in reports.items() if isinstance(report, LoadReport) and report.seconds}
+    for report in answered.values():
+        for row in report.rows or ():
+            caller, method, target = (getattr(row, name) if name in columns else ANY for name in COLUMNS)
+            sums.setdefault((caller, method, target), _Sum()).add(row, report.seconds)
+    cpu = sum(_measure_cpu(report) / report.seconds for report in answered.values())
+    size = sum(total.size for total in sums.values())
+    ordered = sorted(sums.items(), key=lambda item: (item[1].cpu, item[1].size), reverse=True)
+    return {
+        "CPU": round(cpu, 4),
+        "BytesPerSecond": round(size),
+        "RequestsPerSecond": round(sum(total.requests for total in sums.values()), 2),
+        "Servers": [
+            {"Name": name, "Error": report if isinstance(report, str) else ""} for name, report in reports.items()
+        ],
+        "Callers": [
+            {
+                "Caller": caller,
+                "Address": total.address,
+                "Method": method,
+                "Target": target,
+                "RequestsPerSecond": round(total.requests, 2),
+                "CPUShare": round(total.cpu / cpu, 4) if cpu else 0.0,
+                "BytesPerSecond": round(total.size),
+                "BytesShare": round(total.size / size, 4) if size else 0.0,
+            }
+            for (caller, method, target), total in ordered[:MAX_ROWS]
+        ],
+    }

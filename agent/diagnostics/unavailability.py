@@ -1,0 +1,86 @@
+"""Explains why the cluster does not respond, and what to do, in one line. Pure.
+
+The same line stands in the log, below the error of a command, and in `lictor check`.
+"""
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from gossip.consul import ServerInfo, parse_server
+from gossip.core import Member, Status
+from model.errors import NO_LEADER, NO_SERVERS
+from model.go.errors import format_address
+
+REASON_HEADER = "X-Lictor-Reason"
+"""The header of the API's responses with this line."""
+GOSSIP_PORT = 8301
+"""The port of `retry_join` addresses without one."""
+
+
+class Outlook(NamedTuple):
+    """What an agent knows of its cluster.
+
+    `is_joining`: it has addresses to join. `join_failure` is the reason why that did not succeed yet, `namesake` the
+    address of another agent with its name. Without `may_name`, servers appear by their addresses, which are public.
+    """
+
+    members: Sequence[Member]
+    is_joining: bool = False
+    join_failure: str = ""
+    namesake: str = ""
+    may_name: bool = True
+
+    def list_servers(self, servers: Sequence[ServerInfo]) -> str:
+        """Return the names of servers, or their addresses."""
+        return ", ".join(info.name if self.may_name else info.address for info in servers)
+
+
+def is_unavailability(error: str) -> bool:
+    """Return whether an error means that the cluster has no leader, or that no server is known."""
+    return NO_LEADER in error or NO_SERVERS in error
+
+
+def explain_unavailability(outlook: Outlook) -> str:
+    """Return why there is no server or no leader."""
+    if outlook.namesake:
+        return f"another agent has this one's name ({outlook.namesake}): give each a name of its own, with -node=NAME"
+    servers = [(member, info) for member in outlook.members if (info := parse_server(member)) is not None]
+    alive = [(member, info) for member, info in servers if member.status is Status.ALIVE]
+    if not alive:
+        return _explain_lonely_client(outlook, [info for _, info in servers])
+    failed = [info for member, info in servers if member.status is Status.FAILED and info.voter]
+    voters = [info for _, info in alive if info.voter]
+    expect = max(info.expect for _, info in alive)
+    total = len(voters) + len(failed)
+    if failed and len(voters) <= total // 2:
+        gone = outlook.list_servers(failed)
+        return f"{len(failed)} of {total} servers do not respond ({gone}): start them again with their data"
+    if len(voters) < expect:
+        member = alive[0][0]
+        address = member.address if member.port == GOSSIP_PORT else format_address(member.address, member.port)
+        missing = expect - len(voters)
+        join_failure = f". It cannot join {outlook.join_failure}" if outlook.join_failure else ""
+        return (
+            f"waiting for {missing} more server{'s' * (missing > 1)}: {len(voters)} of {expect} "
+            f"{'is' if len(voters) == 1 else 'are'} here ({outlook.list_servers(voters)}). "
+            f"Start the other{'s' * (missing > 1)} with -retry-join={address}{join_failure}"
+        )
+    if len({info.expect for _, info in alive if not info.bootstrap}) > 1:
+        expected = ", ".join(f"{outlook.list_servers([info])}: {info.expect}" for _, info in alive)
+        return f"the servers do not agree on bootstrap_expect ({expected}): give all of them the same number"
+    if not expect and not any(info.bootstrap for _, info in alive):
+        return (
+            "no server may begin a cluster: start the first one with -bootstrap-expect=1, or join an existing cluster"
+        )
+    return "the servers are about to elect a leader; if that takes longer than a few seconds, their logs say why"
+
+
+def _explain_lonely_client(outlook: Outlook, gone: Sequence[ServerInfo]) -> str:
+    """Return why a client has no server."""
+    if outlook.join_failure:
+        return f"this agent cannot join the cluster: {outlook.join_failure}"
+    if gone:
+        return f"no server responds any more ({outlook.list_servers(gone)})"
+    if outlook.is_joining:
+        return "this agent is still joining the cluster"
+    return "this agent is a client and knows no server: name one with -retry-join=ADDRESS, or make this one a server"

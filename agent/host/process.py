@@ -1,0 +1,51 @@
+"""Settings of the agent's process: garbage collection, the PID file."""
+
+import gc
+import os
+from pathlib import Path
+
+from model.go.errors import go_text
+
+
+def disable_garbage_collection() -> None:
+    """Disable garbage collection before the agent's modules are loaded, until the agent has started.
+
+    Collections took a seventh of the start time and found hardly any garbage.
+    """
+    gc.disable()
+
+
+def load_http_server() -> None:
+    """Load aiohttp without the certificate authorities that its client reads at once: nobody uses that one.
+
+    They would take 2.6 MB.
+    """
+    authorities = os.environ.get("SSL_CERT_FILE")
+    os.environ["SSL_CERT_FILE"] = os.devnull
+    try:
+        import aiohttp  # noqa: F401
+    finally:
+        if authorities is None:
+            del os.environ["SSL_CERT_FILE"]
+        else:
+            os.environ["SSL_CERT_FILE"] = authorities
+
+
+def write_pid_file(path: str) -> None:
+    """Write this process's ID. Raises OSError with a readable text."""
+    try:
+        file = Path(path)
+        file.parent.mkdir(parents=True, exist_ok=True)
+        file.write_text(f"{os.getpid()}")
+    except OSError as error:
+        raise OSError(f"could not create PID file: {go_text(error)}") from None
+
+
+def remove_pid_file(path: str) -> None:
+    """Remove the file if it still contains this process's ID."""
+    try:
+        file = Path(path)
+        if file.read_text().strip() == str(os.getpid()):
+            file.unlink()
+    except OSError:
+        pass  # Already removed.

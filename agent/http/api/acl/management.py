@@ -1,0 +1,390 @@
+"""/v1/acl: tokens, policies, roles, the bootstrap; and which accesses a token has."""
+
+from functools import partial
+from typing import Any
+
+import msgspec
+
+from agent.http.api.acl.routes import acl_route, deletion_result, not_found, read_options, read_response
+from agent.http.descriptions import READ, WRITE, Operation, Param
+from agent.http.routing import SMALL_BODY, ApiRequest, HttpError
+from model.acl.rule_report import report_rules
+from model.codec.wire import Wire
+from model.errors import BOOTSTRAP_NOT_ALLOWED, PERMISSION_DENIED, TOKEN_NOT_FOUND, RpcError
+from model.go.json import JsonError, from_json, json_type_name, parse_json, to_json
+from model.structs.acl import (
+    ACLAuthorizationRequest,
+    ACLAuthorizationResponse,
+    ACLInitialTokenBootstrapRequest,
+    ACLPolicy,
+    ACLPolicyDeleteRequest,
+    ACLPolicyGetRequest,
+    ACLPolicyListRequest,
+    ACLPolicyListStub,
+    ACLPolicySetRequest,
+    ACLReplicationStatus,
+    ACLRole,
+    ACLRoleDeleteRequest,
+    ACLRoleGetRequest,
+    ACLRoleListRequest,
+    ACLRoleSetRequest,
+    ACLToken,
+    ACLTokenDeleteRequest,
+    ACLTokenGetRequest,
+    ACLTokenListRequest,
+    ACLTokenListStub,
+    ACLTokenResponse,
+    ACLTokenSetRequest,
+    RemoteACLAuthorizationRequest,
+)
+from model.structs.catalog_rpc import DCSpecificRequest
+
+MAX_AUTHORIZATIONS = 64
+EXPANDED = Param("expanded", "Show the policies and roles themselves, too.", "flag")
+_INVALID_REQUEST_ERRORS = ("Invalid ACL resource requested", "Invalid access level for")
+
+
+class BootstrapRequest(Wire, frozen=True):
+    """What the first token is made of."""
+
+    bootstrap_secret: str = ""
+
+
+class FirstToken(ACLToken, frozen=True):
+    """The first token; clients of Consul's first ACL system read its secret as `ID`."""
+
+    id: str = ""
+
+
+@acl_route(
+    "PUT",
+    "/v1/acl/bootstrap",
+    Operation(body=BootstrapRequest, answer=FirstToken, statuses={403: "ACLs have already been bootstrapped."}),
+)
+async def bootstrap(request: ApiRequest) -> Any:
+    """Create the first management token, with the given secret (a UUID) if there is one."""
+    body = await request.body(BootstrapRequest, "Request decoding failed: ", may_be_empty=True)
+    args = ACLInitialTokenBootstrapRequest(
+        bootstrap_secret=body.bootstrap_secret, datacenter=request.agent.config.datacenter
+    )
+    try:
+        token = await request.call("ACL.BootstrapTokens", args)
+    except RpcError as error:
+        if error.contains(BOOTSTRAP_NOT_ALLOWED):
+            raise HttpError(403, f"{PERMISSION_DENIED}: {error.text}") from None
+        raise
+    return FirstToken(**msgspec.structs.asdict(token), id=token.secret_id)
+
+
+@acl_route("GET", "/v1/acl/replication", Operation(query=WRITE, answer=ACLReplicationStatus))
+async def replication(request: ApiRequest) -> Any:
+    """The progress of ACL replication from the primary datacenter."""
+    return await request.call("ACL.ReplicationStatus", DCSpecificRequest(datacenter=request.datacenter))
+
+
+# Policies
+
+
+@acl_route("GET", "/v1/acl/policies", Operation(query=READ, answer=list[ACLPolicyListStub]))
+async def policies(request: ApiRequest) -> Any:
+    """All policies, without their rules."""
+    return await request.answer(
+        "ACL.PolicyList",
+        ACLPolicyListRequest(**read_options(request)),
+        lambda reply: read_response(request, reply.policies or [], reply),
+    )
+
+
+@acl_route("PUT", "/v1/acl/policy", Operation(query=WRITE, body=ACLPolicy, answer=ACLPolicy))
+async def create_policy(request: ApiRequest) -> Any:
+    """Create a policy."""
+    policy = await request.body(ACLPolicy, "Policy decoding failed: ")
+    if policy.id:
+        raise HttpError(400, "Cannot specify the ID when creating a new policy")
+    return await _set_policy(request, policy)
+
+
+async def _set_policy(request: ApiRequest, policy: ACLPolicy) -> Any:
+    return await request.call("ACL.PolicySet", ACLPolicySetRequest(policy=policy, datacenter=request.datacenter))
+
+
+@acl_route("GET", "/v1/acl/policy/name/", Operation("{name}", READ, answer=ACLPolicy), prefix=True)
+async def policy_by_name(request: ApiRequest) -> Any:
+    """A policy by its name."""
+    if not request.rest:
+        raise HttpError(400, "Missing policy Name")
+    return await _read_policy(request, policy_name=request.rest)
+
+
+async def _read_policy(request: ApiRequest, **which: Any) -> Any:
+    reply = await request.call("ACL.PolicyRead", ACLPolicyGetRequest(**which, **read_options(request)))
+    if reply.policy is None:
+        raise not_found("policy")
+    return read_response(request, reply.policy, reply)
+
+
+@acl_route(
+    "GET PUT DELETE",
+    "/v1/acl/policy/",
+    Operation("{id}", READ, body=ACLPolicy, answer=ACLPolicy, summary="Read, replace or delete a policy."),
+    prefix=True,
+)
+async def policy(request: ApiRequest) -> Any:
+    """Read, replace or delete a policy."""
+    if request.method == "PUT":
+        body = await request.body(ACLPolicy, "Policy decoding failed: ")
+        if body.id not in ("", request.rest):
+            raise HttpError(400, "Policy ID in URL and payload do not match")
+        return await _set_policy(request, msgspec.structs.replace(body, id=request.rest))
+    if not request.rest:
+        raise HttpError(400, "Missing policy ID")
+    if request.method == "DELETE":
+        args = ACLPolicyDeleteRequest(policy_id=request.rest, datacenter=request.datacenter)
+        return deletion_result("policy", await request.call("ACL.PolicyDelete", args))
+    return await _read_policy(request, policy_id=request.rest)
+
+
+# Roles
+
+
+@acl_route(
+    "GET",
+    "/v1/acl/roles",
+    Operation(query=(*READ, Param("policy", "Only roles with the policy of this ID.")), answer=list[ACLRole]),
+)
+async def roles(request: ApiRequest) -> Any:
+    """All roles."""
+    args = ACLRoleListRequest(policy=request.param("policy"), **read_options(request))
+    return await request.answer("ACL.RoleList", args, lambda reply: read_response(request, reply.roles or [], reply))
+
+
+@acl_route("PUT", "/v1/acl/role", Operation(query=WRITE, body=ACLRole, answer=ACLRole))
+async def create_role(request: ApiRequest) -> Any:
+    """Create a role."""
+    return await _set_role(request)
+
+
+async def _set_role(request: ApiRequest) -> Any:
+    body = await request.body(ACLRole, "Role decoding failed: ")
+    if body.id not in ("", request.rest):
+        raise HttpError(400, "Role ID in URL and payload do not match")
+    role = msgspec.structs.replace(body, id=request.rest)
+    return await request.call("ACL.RoleSet", ACLRoleSetRequest(role=role, datacenter=request.datacenter))
+
+
+@acl_route(
+    "GET",
+    "/v1/acl/role/name/",
+    Operation("{name}", READ, answer=ACLRole, statuses={404: "There is no such role."}),
+    prefix=True,
+)
+async def role_by_name(request: ApiRequest) -> Any:
+    """A role by its name."""
+    if not request.rest:
+        raise HttpError(400, "Missing role Name")
+    return await _read_role(request, role_name=request.rest)
+
+
+async def _read_role(request: ApiRequest, **which: Any) -> Any:
+    reply = await request.call("ACL.RoleRead", ACLRoleGetRequest(**which, **read_options(request)))
+    if reply.role is None:
+        raise not_found("role")
+    return read_response(request, reply.role, reply)
+
+
+@acl_route(
+    "GET PUT DELETE",
+    "/v1/acl/role/",
+    Operation(
+        "{id}",
+        READ,
+        body=ACLRole,
+        answer=ACLRole,
+        statuses={404: "There is no such role."},
+        summary="Read, replace or delete a role.",
+    ),
+    prefix=True,
+)
+async def role(request: ApiRequest) -> Any:
+    """Read, replace or delete a role."""
+    if request.method == "PUT":
+        return await _set_role(request)
+    if not request.rest:
+        raise HttpError(400, "Missing role ID")
+    if request.method == "DELETE":
+        args = ACLRoleDeleteRequest(role_id=request.rest, datacenter=request.datacenter)
+        return deletion_result("role", await request.call("ACL.RoleDelete", args))
+    return await _read_role(request, role_id=request.rest)
+
+
+# Tokens
+
+
+@acl_route(
+    "GET",
+    "/v1/acl/tokens",
+    Operation(
+        query=(
+            *READ,
+            Param("policy", "Only tokens with the policy of this ID."),
+            Param("role", "Only tokens with the role of this ID."),
+            Param("servicename", "Only tokens with the identity of this service."),
+            Param("authmethod", "Only tokens of this auth method."),
+        ),
+        answer=list[ACLTokenListStub],
+    ),
+)
+async def tokens(request: ApiRequest) -> Any:
+    """All tokens."""
+    args = ACLTokenListRequest(
+        include_local=True,
+        include_global=True,
+        policy=request.param("policy"),
+        role=request.param("role"),
+        service_name=request.param("servicename"),
+        auth_method=request.param("authmethod"),
+        **read_options(request),
+    )
+    return await request.answer("ACL.TokenList", args, lambda reply: read_response(request, reply.tokens or [], reply))
+
+
+@acl_route("PUT", "/v1/acl/token", Operation(query=WRITE, body=ACLToken, answer=ACLToken))
+async def create_token(request: ApiRequest) -> Any:
+    """Create a token."""
+    return await _set_token(request, await _decode_token(request), create=True)
+
+
+async def _decode_token(request: ApiRequest) -> ACLToken:
+    return await request.body(ACLToken, "Token decoding failed: ")
+
+
+async def _set_token(request: ApiRequest, token: ACLToken, create: bool) -> Any:
+    args = ACLTokenSetRequest(acl_token=token, create=create, datacenter=request.datacenter)
+    return await request.call("ACL.TokenSet", args)
+
+
+@acl_route("GET", "/v1/acl/token/self", Operation(query=READ, answer=ACLToken))
+async def own_token(request: ApiRequest) -> Any:
+    """The token of this request."""
+    return await _read_token(request, request.token, "secret")
+
+
+async def _read_token(request: ApiRequest, identifier: str, kind: str) -> Any:
+    expanded = request.has("expanded") and kind == "accessor"
+    args = ACLTokenGetRequest(token_id=identifier, token_id_type=kind, expanded=expanded, **read_options(request))
+    reply = await request.call("ACL.TokenRead", args)
+    if reply.token is None:
+        raise RpcError(TOKEN_NOT_FOUND)
+    return read_response(request, _expand_token(reply) if args.expanded else reply.token, reply)
+
+
+def _expand_token(reply: ACLTokenResponse) -> dict[str, Any]:
+    body: dict[str, Any] = to_json(reply.token)
+    return {
+        **body,
+        "ExpandedPolicies": to_json(reply.expanded_policies),
+        "ExpandedRoles": to_json(reply.expanded_roles),
+        "NamespaceDefaultPolicyIDs": None,
+        "NamespaceDefaultRoleIDs": None,
+        "AgentACLDefaultPolicy": reply.agent_acl_default_policy,
+        "AgentACLDownPolicy": reply.agent_acl_down_policy,
+        "ResolvedByAgent": reply.resolved_by_agent,
+    }
+
+
+@acl_route(
+    "GET PUT DELETE",
+    "/v1/acl/token/",
+    Operation(
+        "{accessor}",
+        (*READ, EXPANDED),
+        body=ACLToken,
+        answer=ACLToken,
+        summary="Read, replace or delete a token; PUT …/clone creates another one with the same permissions.",
+    ),
+    prefix=True,
+)
+async def token(request: ApiRequest) -> Any:
+    """Read, replace, remove or clone a token."""
+    accessor, _, clone = request.rest.partition("/")
+    if request.method == "PUT" and clone == "clone":
+        body = msgspec.structs.replace(await _decode_token(request), accessor_id=accessor)
+        args = ACLTokenSetRequest(acl_token=body, datacenter=request.datacenter)
+        return await request.call("ACL.TokenClone", args)
+    if request.method == "PUT":
+        body = await _decode_token(request)
+        if body.accessor_id not in ("", request.rest):
+            raise HttpError(400, "Token Accessor ID in URL and payload do not match")
+        return await _set_token(request, msgspec.structs.replace(body, accessor_id=request.rest), create=False)
+    if not request.rest:
+        raise HttpError(400, "Missing token AccessorID")
+    if request.method == "DELETE":
+        delete_args = ACLTokenDeleteRequest(token_id=request.rest, datacenter=request.datacenter)
+        return deletion_result("token", await request.call("ACL.TokenDelete", delete_args))
+    return await _read_token(request, request.rest, "accessor")
+
+
+@acl_route(
+    "POST",
+    "/v1/internal/acl/authorize",
+    Operation(query=WRITE, body=list[ACLAuthorizationRequest], answer=list[ACLAuthorizationResponse]),
+)
+async def authorize(request: ApiRequest) -> Any:
+    """Which of the given permissions the token has."""
+    authorizations = await request.parse_body(_decode_authorizations, SMALL_BODY)
+    if len(authorizations) > MAX_AUTHORIZATIONS:
+        raise HttpError(400, f"Refusing to process more than {MAX_AUTHORIZATIONS} authorizations at once")
+    if not authorizations:
+        return []
+    args = RemoteACLAuthorizationRequest(requests=authorizations, **read_options(request))
+    try:
+        return await request.call("ACL.Authorize", args)
+    except RpcError as error:
+        if any(error.contains(text) for text in _INVALID_REQUEST_ERRORS):
+            raise HttpError(400, error.text) from None
+        raise
+
+
+def _decode_authorizations(raw: bytes) -> list[ACLAuthorizationRequest]:
+    prefix = "Failed to decode request body: "
+    try:
+        body = parse_json(raw)
+        if body is None:
+            return []
+        if not isinstance(body, list):
+            kind = json_type_name(body)
+            raise JsonError(f"json: cannot unmarshal {kind} into Go value of type []structs.ACLAuthorizationRequest")
+        return [from_json(ACLAuthorizationRequest, item) for item in body]
+    except JsonError as error:
+        raise HttpError(400, f"{prefix}{error}") from None
+
+
+class PolicyText(Wire, frozen=True):
+    """Rules that somebody is writing."""
+
+    rules: str = ""
+
+
+JUDGED = {
+    "Error": str,
+    "Line": int,
+    "Ignored": [str],
+    "Grants": [{"Kind": str, "Name": str, "Prefix": bool, "Level": str}],
+}
+
+
+@acl_route("POST", "/v1/internal/ui/policy-check", Operation(body=PolicyText, answer=JUDGED))
+async def check_policy(request: ApiRequest) -> Any:
+    """Check ACL rules: the permissions that they grant, or the error and its line."""
+    await request.require("acl", "read")
+    text = await request.body(PolicyText, "Policy decoding failed: ", limit=SMALL_BODY)
+    return partial(_report_rules, text.rules)
+
+
+def _report_rules(rules: str) -> dict[str, Any]:
+    report = report_rules(rules)
+    grants = [
+        {"Kind": grant.kind, "Name": grant.name, "Prefix": grant.is_prefix, "Level": grant.level}
+        for grant in report.grants
+    ]
+    return {"Error": report.error, "Line": report.line, "Ignored": list(report.ignored), "Grants": grants}

@@ -1,0 +1,62 @@
+"""Routes of access control: they return an error while it is off."""
+
+import functools
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+from agent.http.descriptions import Operation
+from agent.http.routing import ApiRequest, Handler, HttpError, route
+from model.codec.wire import Wire
+from model.errors import ACL_DISABLED, ACL_NOT_FOUND
+from model.structs.base import Meta
+
+W = TypeVar("W", bound=Wire)
+OFF = {401: "ACLs are off.", 403: "The token lacks permission, or does not exist."}
+
+
+def acl_route(methods: str, path: str, operation: Operation, prefix: bool = False) -> Callable[[Handler], Handler]:
+    """Register a handler as `route` does; it only runs while access control is on."""
+
+    def register(handler: Handler) -> Handler:
+        @functools.wraps(handler)
+        async def wrapper(request: ApiRequest) -> Any:
+            if not request.agent.access.is_enabled:
+                raise HttpError(401, ACL_DISABLED)
+            return await handler(request)
+
+        full_operation = Operation(
+            rest=operation.rest,
+            query=operation.query,
+            body=operation.body,
+            answer=operation.answer,
+            statuses={**OFF, **operation.statuses},
+            summary=operation.summary,
+        )
+        route(methods, path, full_operation, prefix=prefix)(wrapper)
+        return handler
+
+    return register
+
+
+def read_options(request: ApiRequest) -> dict[str, Any]:
+    """Return the options of a read; the lists of access control have no filter."""
+    options = request.query_options()
+    options.pop("filter", None)
+    return options
+
+
+def not_found(what: str) -> HttpError:
+    """Return the error for reading a "policy", "role" … that does not exist."""
+    return HttpError(404, f"Requested {what} does not exist: {ACL_NOT_FOUND}")
+
+
+def deletion_result(what: str, known: object) -> bool:
+    """Return True for a deleted "policy", "role" …; raise HttpError 404 if `known` is false: it did not exist."""
+    if not known:
+        raise HttpError(404, f"Cannot find {what} to delete")
+    return True
+
+
+def read_response(request: ApiRequest, value: Any, meta: Meta, status: int = 200) -> Any:
+    """Return the response of a read, with its headers."""
+    return request.json(value, meta, consistency=False, status=status)

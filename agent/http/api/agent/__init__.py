@@ -1,0 +1,1 @@
+"""/v1/agent: this agent, and the services and checks that are registered with it."""

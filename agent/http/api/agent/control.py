@@ -1,0 +1,128 @@
+"""/v1/agent: this agent itself, its host, its members, and what can be done to it."""
+
+import asyncio
+import contextlib
+from typing import Any
+
+from agent.config.version import CONSUL_VERSION
+from agent.http.api.agent.host import host_info
+from agent.http.api.agent.presentation import filter_rows
+from agent.http.api.agent.self_description import BUILD_DATE, AgentMember, describe, shown_member
+from agent.http.descriptions import FILTER, Operation, Param
+from agent.http.routing import JSON, ApiRequest, ApiResponse, HttpError, route
+from eventloop.offload import run_or_offload
+from gossip.driver import JoinError
+from model.budget import charge
+from model.go.json import encode_json
+
+WAN = Param("wan", "1 or true: the WAN pool, of the servers of all datacenters.")
+SEGMENT = Param("segment", "_all or empty: this version has no segments.")
+ALL_SEGMENTS = "_all"
+_MEMBER_COST = 5
+RELOAD_SYNC_TIMEOUT = 2.0
+"""Seconds for which a reload waits until its services and checks are in the catalog."""
+
+
+@route("GET", "/v1/agent/self", Operation(answer=dict[str, Any]))
+async def myself(request: ApiRequest) -> Any:
+    """This agent's identity and configuration."""
+    await request.require("agent", "read", request.agent.config.node_name)
+    return describe(request.agent)
+
+
+@route("GET", "/v1/agent/version", Operation(answer=dict[str, str]))
+async def version(request: ApiRequest) -> Any:
+    """The version of Consul that this agent is compatible with."""
+    await request.require("agent", "read", request.agent.config.node_name)
+    return {"SHA": "", "BuildDate": BUILD_DATE, "HumanVersion": CONSUL_VERSION, "FIPS": ""}
+
+
+@route("GET", "/v1/agent/host", Operation(answer=dict[str, Any]))
+async def host(request: ApiRequest) -> Any:
+    """The machine."""
+    await request.require("operator", "read")
+    return host_info()
+
+
+@route(
+    "GET",
+    "/v1/agent/members",
+    Operation(query=(WAN, SEGMENT, FILTER), answer=list[AgentMember]),
+)
+async def members(request: ApiRequest) -> Any:
+    """The members of the gossip pool."""
+    delegate = request.agent.delegate
+    if request.param("segment") not in ("", ALL_SEGMENTS):
+        raise HttpError(500, "Network segments are not supported in this version of Consul")
+    pool = delegate.wan_members() if _is_wan(request) else await delegate.gossip.list_members()
+    authz = await request.authorizer()
+
+    def respond() -> ApiResponse:
+        charge(_MEMBER_COST * len(pool))
+        visible = {member.name: shown_member(member) for member in pool if authz.node_read(member.name)}
+        headers = request.filtered_headers(len(visible) < len(pool))
+        if request.param("filter"):
+            visible = filter_rows(request.param("filter"), AgentMember, visible, visible)
+        return ApiResponse(encode_json(list(visible.values()), request.pretty), 200, JSON, headers)
+
+    return await run_or_offload(respond)
+
+
+def _is_wan(request: ApiRequest) -> bool:
+    """Return whether the request is about the WAN pool; the parameter without a value does not count."""
+    return request.param("wan") in ("1", "true")
+
+
+@route("PUT", "/v1/agent/join/", Operation("{address}", (WAN,)), prefix=True)
+async def join(request: ApiRequest) -> ApiResponse:
+    """Join the pool at an address."""
+    await request.require("agent", "write", request.agent.config.node_name)
+    delegate = request.agent.delegate
+    if _is_wan(request) and request.agent.config.gossip.by_gateways:
+        raise HttpError(500, "WAN join is disabled when wan federation via mesh gateways is enabled")
+    try:
+        await (delegate.join_wan if _is_wan(request) else delegate.join)([request.rest])
+    except JoinError as error:
+        raise HttpError(500, str(error)) from None
+    return ApiResponse()
+
+
+@route(
+    "PUT",
+    "/v1/agent/force-leave/",
+    Operation("{node}", (Param("prune", "Remove the member at once.", "flag"), WAN)),
+    prefix=True,
+)
+async def force_leave(request: ApiRequest) -> ApiResponse:
+    """Mark a failed member as left."""
+    await request.require("operator", "write")
+    delegate = request.agent.delegate
+    wan = request.has("wan")
+    pool = delegate.wan_members() if wan else [delegate.gossip.local]
+    done = delegate.force_leave(request.rest, request.has("prune"), wan=wan)
+    if not done and all(member.name != request.rest for member in pool):  # A living member stays.
+        shown_name = "" if wan else request.rest  # As recorded: Consul omits a WAN member's name.
+        raise HttpError(500, f"agent: No node found with name '{shown_name}'")
+    return ApiResponse()
+
+
+@route("PUT", "/v1/agent/leave", Operation())
+async def leave(request: ApiRequest) -> ApiResponse:
+    """Leave the cluster and stop."""
+    await request.require("agent", "write", request.agent.config.node_name)
+    await request.agent.leave()
+    request.agent.request_stop()
+    return ApiResponse()
+
+
+@route("PUT", "/v1/agent/reload", Operation())
+async def reload(request: ApiRequest) -> ApiResponse:
+    """Reload the configuration."""
+    await request.require("agent", "write", request.agent.config.node_name)
+    problem = await request.agent.reload()
+    if problem:
+        raise HttpError(500, problem)
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(RELOAD_SYNC_TIMEOUT):
+            await request.agent.local.wait_for_sync()
+    return ApiResponse()

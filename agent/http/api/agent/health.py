@@ -1,0 +1,107 @@
+"""/v1/agent/health: what the checks of a service here amount to, as a status code."""
+
+from functools import partial
+from typing import Any
+
+from agent.http.api.agent.presentation import shown_service
+from agent.http.descriptions import Operation, Param
+from agent.http.routing import JSON, TEXT, ApiRequest, ApiResponse, HttpError, route
+from model.go.json import encode_json, to_json
+from model.structs.catalog import HealthCheck, NodeService
+
+NODE_MAINTENANCE = "_node_maintenance"
+TEXT_FORMAT = Param("format", "text: only the word.", choice=("text",))
+HEALTH_STATUSES = {404: "There is no such service.", 429: "A check warns.", 503: "A check fails, or maintenance."}
+
+_STATUS_CODES = {"passing": 200, "warning": 429, "critical": 503, "maintenance": 503}
+
+
+def _aggregate_status(request: ApiRequest, service_id: str) -> tuple[str, list[HealthCheck]]:
+    local = request.agent.local
+    checks = [*local.checks_of(""), *local.checks_of(service_id)]
+    status = "passing"
+    for check in checks:
+        if check.check_id == NODE_MAINTENANCE or check.check_id.startswith("_service_maintenance:"):
+            return "maintenance", checks
+        if check.status == "critical" or (check.status == "warning" and status == "passing"):
+            status = check.status
+    return status, checks
+
+
+def _check_row(check: HealthCheck) -> dict[str, Any]:
+    """Return a check as /v1/agent/health shows it: in the form of the API's own client, with an empty definition."""
+    body: dict[str, Any] = to_json(check)
+    body.pop("Interval")
+    body.pop("Timeout")
+    body["Type"] = ""
+    body["ServiceTags"] = body["ServiceTags"] or None
+    times = dict.fromkeys(("Interval", "Timeout", "DeregisterCriticalServiceAfter"), "0s")
+    strings = dict.fromkeys(("HTTP", "Method", "Body", "TLSServerName", "TCP", "UDP", "GRPC", "OSService"), "")
+    unset = dict.fromkeys(("TLSSkipVerify", "TCPUseTLS", "GRPCUseTLS"), False)
+    body["Definition"] = {**times, **strings, "Header": None, **unset}
+    return body
+
+
+def _compose_health(request: ApiRequest, service_row: NodeService) -> tuple[str, dict[str, Any]]:
+    status, checks = _aggregate_status(request, service_row.id)
+    body = {
+        "AggregatedStatus": status,
+        "Service": shown_service(service_row, request.agent.config.datacenter),
+        "Checks": [_check_row(check) for check in checks],
+    }
+    return status, body
+
+
+def _wants_text(request: ApiRequest) -> bool:
+    return request.param("format") == "text" or request.headers.get("Accept", "").startswith("text/plain")
+
+
+@route(
+    "GET",
+    "/v1/agent/health/service/id/",
+    Operation("{id}", (TEXT_FORMAT,), answer=dict[str, Any], also=("text/plain",), statuses=HEALTH_STATUSES),
+    prefix=True,
+)
+async def health_by_id(request: ApiRequest) -> ApiResponse:
+    """The health of one service, as a status code."""
+    service_row = request.agent.local.services.get(request.rest)
+    if not request.rest:
+        raise HttpError(500, "Missing serviceID")
+    if service_row is None:
+        if _wants_text(request):
+            raise HttpError(404, f"ServiceId {request.rest} not found")
+        missing_body = {"AggregatedStatus": "critical", "Service": None, "Checks": None}
+        return ApiResponse(encode_json(missing_body, request.pretty), 404, JSON)
+    await request.require("service", "read", service_row.service)
+    status, body = _compose_health(request, service_row)
+    if _wants_text(request):
+        return ApiResponse(status.encode(), _STATUS_CODES[status], TEXT)
+    return ApiResponse(encode_json(body, request.pretty), _STATUS_CODES[status], JSON)
+
+
+@route(
+    "GET",
+    "/v1/agent/health/service/name/",
+    Operation("{name}", (TEXT_FORMAT,), answer=list[dict[str, Any]], also=("text/plain",), statuses=HEALTH_STATUSES),
+    prefix=True,
+)
+async def health_by_name(request: ApiRequest) -> Any:
+    """The worst health of a service's instances here, as a status code."""
+    if not request.rest:
+        raise HttpError(500, "Missing service Name")
+    await request.require("service", "read", request.rest)
+    return partial(_health_by_name, request)
+
+
+def _health_by_name(request: ApiRequest) -> ApiResponse:
+    rows = [item for _, item in sorted(request.agent.local.services.items()) if item.service == request.rest]
+    if not rows:
+        if _wants_text(request):
+            raise HttpError(404, f"ServiceName {request.rest} Not Found")
+        return ApiResponse(encode_json([]), 404, JSON)
+    results = [_compose_health(request, row) for row in rows]
+    order = ("maintenance", "critical", "warning", "passing")
+    worst = next(status for status in order if any(item == status for item, _ in results))
+    if _wants_text(request):
+        return ApiResponse(worst.encode(), _STATUS_CODES[worst], TEXT)
+    return ApiResponse(encode_json([body for _, body in results], request.pretty), _STATUS_CODES[worst], JSON)

@@ -1,0 +1,183 @@
+"""/v1/agent/services, /v1/agent/service, /v1/agent/maintenance: what is registered with this agent."""
+
+import asyncio
+from functools import partial
+from typing import Any
+
+from agent.config.definitions.services import (
+    DefinitionError,
+    ExpandedService,
+    expand,
+    validate_address,
+    validate_statuses,
+)
+from agent.http.api.agent.presentation import FALSE, filter_rows, shown_service, unknown
+from agent.http.api.agent.registration_rights import authorize_service, is_code_restricted
+from agent.http.descriptions import FILTER, HASH, WAIT, Operation, Param
+from agent.http.routing import JSON, ApiRequest, ApiResponse, HttpError, route
+from agent.services.changes import Change, Plan
+from agent.services.content_hash import compute_content_hash
+from eventloop.offload import run_or_offload
+from model.acl.authorizer import Authorizer
+from model.go.json import encode_json
+from model.structs.catalog import NodeService, ServiceDefinition
+
+ENABLE = Param("enable", "true: start, false: end.", "truth", required=True)
+REASON = Param("reason", "Why; shown with the check that this makes.")
+REPLACE_CHECKS = Param("replace-existing-checks", "Checks that the body does not name go.", "truth")
+
+
+@route("GET", "/v1/agent/services", Operation(query=(FILTER,), answer=dict[str, dict[str, Any]]))
+async def services(request: ApiRequest) -> Any:
+    """This agent's services."""
+    agent = request.agent
+    authz = await request.authorizer()
+
+    def respond() -> ApiResponse:
+        rows = agent.local.services
+        # Permissions first: a filter must not reveal the contents of hidden services.
+        visible = {key: row for key, row in sorted(rows.items()) if authz.service_read(row.service)}
+        headers = request.filtered_headers(len(visible) < len(rows))
+        shown = {key: shown_service(row, agent.config.datacenter) for key, row in visible.items()}
+        if request.param("filter"):
+            shown = filter_rows(request.param("filter"), NodeService, rows, shown)
+        return ApiResponse(encode_json(shown, request.pretty), 200, JSON, headers)
+
+    return respond
+
+
+@route(
+    "GET",
+    "/v1/agent/service/",
+    Operation("{id}", (HASH, WAIT), answer=dict[str, Any], statuses={404: "There is no such service."}),
+    prefix=True,
+)
+async def service(request: ApiRequest) -> ApiResponse:
+    """One service; with `?hash=`, waits until the service changes."""
+    agent = request.agent
+    known_hash = request.param("hash")
+    wait = request.hold()
+    loop = asyncio.get_running_loop()
+    deadline = loop.time() + wait
+    while True:
+        row = agent.local.services.get(request.rest)
+        if row is None:
+            raise HttpError(404, f"unknown service ID: {request.rest}")
+        await request.require("service", "read", row.service)
+        # With hundreds of upstreams, the hash alone takes long.
+        digest, body = await run_or_offload(partial(_encode_service, row, agent.config.datacenter, request.pretty))
+        remaining = deadline - loop.time()
+        if digest != known_hash or remaining <= 0:
+            break
+        await agent.local.wait_for_change(remaining)
+    return ApiResponse(body, 200, JSON, {"X-Consul-ContentHash": digest})
+
+
+def _encode_service(service: NodeService, datacenter: str, pretty: bool) -> tuple[str, bytes]:
+    """Return the hash of a service as the API shows it, and its JSON."""
+    body = shown_service(service, datacenter)
+    digest = compute_content_hash(body)
+    datacenter = body.pop("Datacenter")
+    tail: dict[str, Any] = {key: body.pop(key) for key in ("Proxy", "Connect") if key in body}
+    return digest, encode_json({**body, "ContentHash": digest, **tail, "Datacenter": datacenter}, pretty)
+
+
+@route("PUT", "/v1/agent/service/register", Operation(query=(REPLACE_CHECKS,), body=ServiceDefinition))
+async def register_service(request: ApiRequest) -> ApiResponse:
+    """Add or replace a service, with its checks and its sidecar."""
+    definition = await request.body(ServiceDefinition, style="agent")
+    agent = request.agent
+    checked_parts = _expand(request, definition)
+    authz = await request.authorizer()
+    restricts_code = await is_code_restricted(request, authz, checked_parts)
+    replace = request.has("replace-existing-checks") and request.param("replace-existing-checks") in ("", "true")
+
+    def plan() -> Change:
+        # Another sidecar may have taken the port meanwhile.
+        parts = checked_parts if len(checked_parts) == 1 else _expand(request, definition)
+        parts = [authorize_service(agent, authz, part, restricts_code) for part in parts]
+        return agent.registrations.plan_registration(parts, replace, definition.token or request.own_token)
+
+    return await commit_and_sync(request, plan)
+
+
+def _expand(request: ApiRequest, definition: ServiceDefinition) -> list[ExpandedService]:
+    """Return the service of a valid definition, and its sidecar if it has one. Raises HttpError."""
+    config, registrations = request.agent.config, request.agent.registrations
+    try:
+        if definition.name:  # A missing name is reported first.
+            validate_address(definition.address)
+        parts = expand(definition, config.node_name, config.enable_script_checks, registrations.allocate_sidecar_port)
+        validate_statuses(check for part in parts for _, check in part.checks)
+    except DefinitionError as error:
+        raise HttpError(error.status, str(error)) from None
+    return parts
+
+
+async def commit_and_sync(request: ApiRequest, plan: Plan) -> ApiResponse:
+    """Make a change of the agent's services or checks, and respond once it has been sent to the catalog."""
+    await request.agent.registrations.commit(plan)
+    await request.agent.local.wait_for_sync()
+    return ApiResponse()
+
+
+@route(
+    "PUT", "/v1/agent/service/deregister/", Operation("{id}", statuses={404: "There is no such service."}), prefix=True
+)
+async def deregister_service(request: ApiRequest) -> ApiResponse:
+    """Remove a service, its checks and its sidecar."""
+    authz = await request.authorizer()
+
+    def plan() -> Change:
+        _require_service_write(request, authz)
+        return request.agent.registrations.plan_deregistration(request.rest)
+
+    return await commit_and_sync(request, plan)
+
+
+def _require_service_write(request: ApiRequest, authz: Authorizer) -> None:
+    """Raise HttpError if the service in the path does not exist, RpcError if the token may not write it."""
+    service = request.agent.local.services.get(request.rest)
+    if service is None:
+        raise HttpError(404, unknown("service", request.rest))
+    authz.require("service", "write", service.service)
+
+
+def _parse_flag(request: ApiRequest, name: str) -> bool:
+    if not request.has(name):
+        raise HttpError(400, f"Missing value for {name}")
+    value = request.param(name)
+    if value in ("1", "t", "T", "TRUE", "true", "True"):
+        return True
+    if value in FALSE:
+        return False
+    raise HttpError(400, f'Invalid value for {name}: "{value}"')
+
+
+@route(
+    "PUT",
+    "/v1/agent/service/maintenance/",
+    Operation("{id}", (ENABLE, REASON), statuses={404: "There is no such service."}),
+    prefix=True,
+)
+async def service_maintenance(request: ApiRequest) -> ApiResponse:
+    """Start or end maintenance of a service."""
+    if not request.rest:
+        raise HttpError(400, "Missing service ID")
+    enable = _parse_flag(request, "enable")
+    authz, registrations = await request.authorizer(), request.agent.registrations
+
+    def plan() -> Change:
+        _require_service_write(request, authz)
+        return registrations.plan_maintenance(request.rest, enable, request.param("reason"), request.own_token)
+
+    return await commit_and_sync(request, plan)
+
+
+@route("PUT", "/v1/agent/maintenance", Operation(query=(ENABLE, REASON)))
+async def node_maintenance(request: ApiRequest) -> ApiResponse:
+    """Start or end maintenance of this node."""
+    enable, agent = _parse_flag(request, "enable"), request.agent
+    await request.require("node", "write", agent.config.node_name)
+    plan = partial(agent.registrations.plan_maintenance, "", enable, request.param("reason"), request.own_token)
+    return await commit_and_sync(request, plan)

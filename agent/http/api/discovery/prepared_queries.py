@@ -1,0 +1,193 @@
+"""/v1/query: prepared queries."""
+
+from typing import Any
+
+import msgspec
+
+from agent.http.api.discovery.catalog import source
+from agent.http.descriptions import ASK, CACHED, NEAR, READ, WRITE, Operation, Param
+from agent.http.numbers import parse_signed, truth
+from agent.http.routing import JSON, ROUTES, TEXT, ApiRequest, ApiResponse, meta_fields, meta_headers, route
+from model.codec.bare_json import to_bare_json
+from model.errors import QUERY_NOT_FOUND, RpcError
+from model.go.json import encode_json, to_json
+from model.structs.base import Meta
+from model.structs.catalog import CheckServiceNode
+from model.structs.catalog_rpc import DCSpecificRequest, QuerySource
+from model.structs.queries import (
+    PreparedQuery,
+    PreparedQueryExecuteRequest,
+    PreparedQueryExecuteResponse,
+    PreparedQueryRequest,
+    PreparedQuerySpecificRequest,
+    QueryDNSOptions,
+)
+
+CONNECT = Param("connect", "Proxies of the service, or instances that speak the mesh's TLS themselves.", "truth")
+EXECUTE = (*ASK, NEAR, CACHED, Param("limit", "Maximum number of instances.", "number"), CONNECT)
+EXECUTED = {
+    "Service": str,
+    "Nodes": list[CheckServiceNode],
+    "DNS": QueryDNSOptions,
+    "Datacenter": str,
+    "PeerName": str,
+    "Failovers": int,
+    "Index": int,
+    "LastContact": int,
+    "KnownLeader": bool,
+    "ConsistencyLevel": str,
+    "NotModified": bool,
+    "Backend": int,
+    "ResultsFilteredByACLs": bool,
+}
+
+
+def _error_response(error: RpcError, request: ApiRequest, headers: bool = True) -> ApiResponse:
+    status = 403 if error.is_denied else 500
+    if error.contains(QUERY_NOT_FOUND) and not request.wants_cached:
+        status = 404
+    text = QUERY_NOT_FOUND if error.contains(QUERY_NOT_FOUND) else error.text
+    extra = meta_headers(Meta(), request, consistency=False) if headers else {}
+    return ApiResponse(text.encode(), status, TEXT, extra)
+
+
+@route("GET", "/v1/query", Operation(query=READ, answer=list[PreparedQuery]))
+async def list_queries(request: ApiRequest) -> ApiResponse:
+    """All prepared queries."""
+    try:
+        args = DCSpecificRequest(**request.query_options())
+        return await request.answer("PreparedQuery.List", args, lambda reply: request.json(reply.queries or [], reply))
+    except RpcError as error:
+        return _error_response(error, request)
+
+
+@route("POST", "/v1/query", Operation(query=WRITE, body=PreparedQuery, answer={"ID": str}))
+async def create(request: ApiRequest) -> Any:
+    """Create a prepared query and return its ID."""
+    query = await request.body(PreparedQuery)
+    args = PreparedQueryRequest(op="create", query=query, datacenter=request.datacenter)
+    return {"ID": await request.call("PreparedQuery.Apply", args)}
+
+
+def _execute_request(request: ApiRequest, name: str) -> PreparedQueryExecuteRequest:
+    options = request.query_options()
+    limit = parse_signed(request.param("limit"), prefix="Bad limit: ") if request.param("limit") else 0
+    agent = QuerySource(node=request.agent.config.node_name, datacenter=request.agent.config.datacenter)
+    return PreparedQueryExecuteRequest(
+        query_id_or_name=name,
+        limit=limit,
+        source=_distance_source(request),
+        agent=agent,
+        connect=truth(request.param("connect"), prefix="Error parsing 'connect' value: "),
+        **options,
+    )
+
+
+def _distance_source(request: ApiRequest) -> QuerySource:
+    """Return the node of `?near`, with the client's address for `_ip`; behind proxies, that of `X-Forwarded-For`.
+
+    The header only affects the order of the results, which any client can choose with `?near` anyway.
+    """
+    near = source(request)
+    # The stored query may have `_ip`, too; but clients share a cached response, so it cannot depend on their address.
+    if near.node != "_ip" and (near.node or request.wants_cached):
+        return near
+    forwarded = request.headers.get("X-Forwarded-For", "").partition(",")[0].strip()
+    return msgspec.structs.replace(near, ip=forwarded or request.remote)
+
+
+def _instance_row(row: CheckServiceNode) -> dict[str, Any]:
+    """Return an instance that a query found. Unlike elsewhere, lists that were never set are null."""
+    body: dict[str, Any] = to_bare_json(row)
+    return {**body, "Checks": body["Checks"] or None}
+
+
+@route(
+    "GET",
+    "/v1/query/",
+    Operation(
+        "{id}", READ, answer=list[PreparedQuery], statuses={404: "There is no such query."}, summary="One query."
+    ),
+    Operation(
+        "{id}/execute",
+        EXECUTE,
+        answer=EXECUTED,
+        statuses={404: "There is no such query."},
+        summary="Execute a query.",
+    ),
+    Operation(
+        "{id}/explain",
+        EXECUTE,
+        answer=dict[str, Any],
+        statuses={404: "There is no such query."},
+        summary="A query with its template applied.",
+    ),
+    prefix=True,
+)
+async def read(request: ApiRequest) -> ApiResponse:
+    """One query, what it finds (`/execute`), or how it reads after its template (`/explain`)."""
+    name, _, verb = request.rest.rpartition("/")
+    try:
+        if name and verb == "execute":
+            args = _execute_request(request, name)
+            return await request.answer(
+                "PreparedQuery.Execute", args, lambda reply: _compose_result(request, reply), cached=True, fresh=False
+            )
+        if name and verb == "explain":
+            reply = await request.call("PreparedQuery.Explain", _execute_request(request, name))
+            return _compose_response(request, reply, {"Query": to_json(reply.query)})
+        get_args = PreparedQuerySpecificRequest(query_id=request.rest, **request.query_options())
+        stored = await request.call("PreparedQuery.Get", get_args)
+        return request.json(stored.queries or [], stored)
+    except RpcError as error:
+        return _error_response(error, request)
+
+
+def _compose_result(request: ApiRequest, reply: PreparedQueryExecuteResponse) -> ApiResponse:
+    body = {
+        "Service": reply.service,
+        "Nodes": [_instance_row(row) for row in reply.nodes or []],
+        "DNS": to_json(reply.dns),
+        "Datacenter": "" if reply.peer_name else reply.datacenter or request.agent.config.datacenter,
+        "PeerName": reply.peer_name,
+        "Failovers": reply.failovers,
+    }
+    return _compose_response(request, reply, body)
+
+
+def _compose_response(request: ApiRequest, reply: Meta, body: dict[str, Any]) -> ApiResponse:
+    headers = {**meta_headers(reply, request), "X-Consul-Index": "1"}
+    fields = {**body, **meta_fields(reply, request), "Index": 1}
+    return ApiResponse(encode_json(fields, request.pretty), 200, JSON, headers)
+
+
+def _allowed_methods(rest: str) -> tuple[str, ...]:
+    """Return the allowed methods: a query's results can only be read, the query itself can be changed."""
+    return ("GET",) if rest.rpartition("/")[2] in ("execute", "explain") else ("GET", "PUT", "DELETE")
+
+
+ROUTES.narrowed["/v1/query/"] = _allowed_methods
+
+
+@route(
+    "PUT", "/v1/query/", Operation("{id}", WRITE, PreparedQuery, statuses={404: "There is no such query."}), prefix=True
+)
+async def update(request: ApiRequest) -> ApiResponse:
+    """Change a query."""
+    query = msgspec.structs.replace(await request.body(PreparedQuery, may_be_empty=True), id=request.rest)
+    try:
+        args = PreparedQueryRequest(op="update", query=query, datacenter=request.datacenter)
+        await request.call("PreparedQuery.Apply", args)
+    except RpcError as error:
+        return _error_response(error, request, headers=False)
+    return ApiResponse()
+
+
+@route("DELETE", "/v1/query/", Operation("{id}", WRITE), prefix=True)
+async def delete(request: ApiRequest) -> ApiResponse:
+    """Remove a query."""
+    query = PreparedQuery(id=request.rest)
+    await request.call(
+        "PreparedQuery.Apply", PreparedQueryRequest(op="delete", query=query, datacenter=request.datacenter)
+    )
+    return ApiResponse()

@@ -1,0 +1,305 @@
+"""/v1/kv and /v1/txn."""
+
+from typing import Any
+from urllib.parse import urlencode
+
+from agent.http.descriptions import ASK, CAS, DC, READ, NoBody, Operation, Param, Raw
+from agent.http.numbers import parse_unsigned
+from agent.http.reads import Asked, read_route
+from agent.http.routing import JSON, ApiRequest, ApiResponse, HttpError, meta_headers, route
+from model.codec.bare_json import to_bare_json
+from model.codec.wire import Wire
+from model.go.durations import SECOND, DurationError, parse_duration
+from model.go.json import JsonError, encode_json, from_json, json_type_name, parse_json
+from model.go.text import go_quote
+from model.structs.kv import DirEntry, IndexedDirEntries, IndexedKeyList, KeyListRequest, KeyRequest, KVSRequest
+from model.structs.txn import (
+    TxnCheckOp,
+    TxnError,
+    TxnKVOp,
+    TxnNodeOp,
+    TxnOp,
+    TxnReadRequest,
+    TxnReadResponse,
+    TxnRequest,
+    TxnResult,
+    TxnServiceOp,
+    is_write,
+)
+from model.structs.txn import TxnResponse as Results
+
+RECURSE = Param("recurse", "All keys that begin with this one.", "flag")
+RAW = Param("raw", "Only the value, as it was written.", "flag")
+KEYS = (
+    *READ,
+    RECURSE,
+    Param("keys", "Only the names of the keys that begin with this one.", "flag"),
+    Param("separator", "With `keys`: names up to this only."),
+    RAW,
+)
+FLAGS = Param("flags", "Number to store with the value.", "number")
+ACQUIRE = Param("acquire", "ID of the session that locks the key.")
+RELEASE = Param("release", "ID of the session that unlocks the key.")
+TTL = Param("ttl", "Delete the key after this time, unless it is written again.", "duration")
+VALUE = Raw("application/octet-stream", "The value, at most `limits.kv_max_value_size` bytes.")
+
+MAX_TXN_OPS = 128
+_CREATING_VERBS = ("set", "cas", "lock")
+
+
+@read_route(
+    "/v1/kv/",
+    Operation(
+        "{key}",
+        KEYS,
+        answer=list[DirEntry] | list[str],
+        also=("text/plain",),
+        statuses={404: NoBody("There is no such key.")},
+    ),
+    Operation(
+        "",
+        KEYS,
+        answer=list[DirEntry] | list[str],
+        statuses={404: NoBody("There is no such key.")},
+        summary="All keys (`?recurse`), or their names (`?keys`).",
+    ),
+    prefix=True,
+)
+def read(request: ApiRequest) -> Asked:
+    """One key, all keys below a prefix (`?recurse`), or their names (`?keys`)."""
+    key = request.rest
+    if request.has("keys"):
+        separator = request.param("separator") or request.param("seperator")
+        list_args = KeyListRequest(prefix=key, seperator=separator, **request.query_options())
+        return Asked("KVS.ListKeys", list_args, lambda reply: _compose_keys(request, reply))
+    options = request.query_options()
+    recurse = request.has("recurse")
+    if not key and not recurse:
+        raise HttpError(400, "Missing key name")
+    args = KeyRequest(key=key, **options)
+    return Asked("KVS.List" if recurse else "KVS.Get", args, lambda reply: compose_entries(request, reply))
+
+
+def compose_entries(request: ApiRequest, reply: IndexedDirEntries) -> ApiResponse:
+    """Return the response with entries, or with `?raw` one value."""
+    headers = meta_headers(reply, request, consistency=False)
+    if not reply.entries:
+        return ApiResponse(b"", 404, "", headers)
+    if request.has("raw") and not request.has("recurse"):
+        headers["X-Content-Type-Options"] = "nosniff"
+        headers["Content-Security-Policy"] = "sandbox"
+        return ApiResponse(reply.entries[0].value or b"", 200, "text/plain", headers)
+    return ApiResponse(encode_json(reply.entries, request.pretty), 200, JSON, headers)
+
+
+def _compose_keys(request: ApiRequest, reply: IndexedKeyList) -> ApiResponse:
+    headers = meta_headers(reply, request, consistency=False)
+    if not reply.keys and request.rest:
+        return ApiResponse(b"", 404, "", headers)
+    return ApiResponse(encode_json(reply.keys or [], request.pretty), 200, JSON, headers)
+
+
+@route("PUT", "/v1/kv/", Operation("{key}", (DC, FLAGS, CAS, ACQUIRE, RELEASE, TTL), VALUE, bool), prefix=True)
+async def write(request: ApiRequest) -> bool:
+    """Write a key, with `?cas`, `?acquire` or `?release` on a condition."""
+    key = request.rest
+    if not key:
+        raise HttpError(400, "Missing key name")
+    params = request.params
+    if params and sum(name in params for name in ("cas", "acquire", "release")) > 1:
+        raise HttpError(400, f"Conflicting flags: {shown_flags(request)}")
+    if "release" not in params:
+        _check_key(request, key)
+    flags = parse_unsigned(request.param("flags")) if "flags" in params else 0
+    op, session, index = "set", "", 0
+    if "cas" in params:
+        op, index = "cas", parse_unsigned(request.param("cas"))
+    elif "acquire" in params:
+        op, session = "lock", request.param("acquire")
+    elif "release" in params:
+        op, session = "unlock", request.param("release")
+    ttl = _parse_ttl(request.param("ttl")) if "ttl" in params else 0
+    value = await request.raw_body(request.agent.config.kv_max_value_size)
+    entry = DirEntry(key=key, value=value or None, flags=flags, session=session, modify_index=index)
+    args = KVSRequest(op=op, dir_ent=entry, ttl=ttl, datacenter=request.datacenter)
+    result = await request.call("KVS.ApplyExpiring" if ttl else "KVS.Apply", args)
+    return True if op == "set" else bool(result)
+
+
+def _parse_ttl(text: str) -> int:
+    try:
+        ttl = parse_duration(text)
+    except DurationError as error:
+        raise HttpError(400, f"Invalid ttl: {error}") from None
+    if ttl < SECOND:
+        raise HttpError(400, "Invalid ttl: it must be at least 1s")
+    return ttl
+
+
+def _check_key(request: ApiRequest, key: str) -> None:
+    """Raise HttpError unless a key may be written; what exists can always be read, unlocked and deleted."""
+    if request.agent.config.disable_kv_key_validation:
+        return
+    if key.strip(" ") != key:
+        raise HttpError(400, f"Invalid key {go_quote(key)}: it begins or ends with a space")
+    if ".." in key.split("/"):
+        raise HttpError(400, f'Invalid key {go_quote(key)}: it has a ".." segment')
+
+
+def shown_flags(request: ApiRequest) -> str:
+    """Return the query with its keys in order, as Go encodes it."""
+    pairs = [(key, value) for key in sorted(request.params) for value in request.params[key]]
+    return urlencode(pairs, errors="surrogateescape")
+
+
+@route(
+    "DELETE",
+    "/v1/kv/",
+    Operation("{key}", (DC, CAS, RECURSE), answer=bool),
+    Operation("", (DC, RECURSE), answer=bool, summary="Delete all keys, with `?recurse`."),
+    prefix=True,
+)
+async def delete(request: ApiRequest) -> bool:
+    """Remove a key, or all below a prefix."""
+    key = request.rest
+    recurse = request.has("recurse")
+    if request.has("cas") and recurse:
+        raise HttpError(400, f"Conflicting flags: {shown_flags(request)}")
+    if not key and not recurse:
+        raise HttpError(400, "Missing key name")
+    op, index = "delete-tree" if recurse else "delete", 0
+    if request.has("cas"):
+        op, index = "delete-cas", parse_unsigned(request.param("cas"))
+    entry = DirEntry(key=key, modify_index=index)
+    result = await request.call("KVS.Apply", KVSRequest(op=op, dir_ent=entry, datacenter=request.datacenter))
+    return bool(result) if op == "delete-cas" else True
+
+
+class KVTxnOp(Wire, frozen=True):
+    """An operation on a key, as clients write it."""
+
+    verb: str = ""
+    key: str = ""
+    value: bytes | None = None
+    flags: int = 0
+    index: int = 0
+    session: str = ""
+    namespace: str = ""
+    partition: str = ""
+
+
+TXN_OP = {"KV": KVTxnOp, "Node": TxnNodeOp, "Service": TxnServiceOp, "Check": TxnCheckOp}
+TXN_ANSWER = {"Results": list[TxnResult] | None, "Errors": list[TxnError] | None}
+_OPERATIONS: dict[str, tuple[str, type[TxnNodeOp] | type[TxnServiceOp] | type[TxnCheckOp]]] = {
+    "node": ("Node", TxnNodeOp),
+    "service": ("Service", TxnServiceOp),
+    "check": ("Check", TxnCheckOp),
+}
+
+
+def _parse_operations(raw: bytes, limit: int) -> list[TxnOp]:
+    """Parse the operations of a body. Raises JsonError, HttpError 413 for too many, or for a value above `limit`."""
+    items = parse_json(raw)
+    if items is None:
+        return []
+    if not isinstance(items, list):
+        raise JsonError(f"json: cannot unmarshal {json_type_name(items)} into Go value of type api.TxnOps")
+    if len(items) > MAX_TXN_OPS:
+        message = f"Transaction contains too many operations ({len(items)} > {MAX_TXN_OPS})"
+        raise HttpError(413, message)
+    return [_one_op(item, limit) for item in items]
+
+
+def _one_op(raw: Any, limit: int) -> TxnOp:
+    """Parse one operation as clients write it: `{"KV": {"Verb", "Key", "Value", "Flags", "Index", "Session"}}` …
+
+    Of several members the key's counts, or else the first. Raises JsonError, HttpError 413 for a long value.
+    """
+    if raw is None:
+        return TxnOp()
+    if not isinstance(raw, dict):
+        raise JsonError(f"json: cannot unmarshal {json_type_name(raw)} into Go value of type api.TxnOp")
+    ops: dict[str, Any] = {}
+    for key, value in raw.items():
+        kind = key.lower()
+        if kind != "kv" and kind not in _OPERATIONS:
+            raise JsonError(f'json: unknown field "{key}"')
+        if value is None:
+            continue
+        if kind == "kv":
+            ops["kv"] = _parse_kv_op(value, limit)
+        else:
+            name, cls = _OPERATIONS[kind]
+            ops[kind] = from_json(cls, value, unknown="ignore", path=name)
+    if "kv" in ops:
+        return TxnOp(kv=ops["kv"])
+    return TxnOp(**dict(list(ops.items())[:1]))
+
+
+def _parse_kv_op(raw: Any, limit: int) -> TxnKVOp:
+    if isinstance(raw, dict):
+        for key, value in raw.items():
+            if key.lower() in ("flags", "index") and value is not None:
+                _check_unsigned(key.capitalize(), value)
+    op = from_json(KVTxnOp, raw, path="KV")
+    size = len(op.value or b"")
+    if size > limit:
+        raise HttpError(413, f'Value for key "{op.key}" is too large ({size} > {limit} bytes)')
+    entry = DirEntry(key=op.key, value=op.value, flags=op.flags, session=op.session, modify_index=op.index)
+    return TxnKVOp(verb=op.verb, dir_ent=entry)
+
+
+def _check_unsigned(field: str, value: Any) -> None:
+    if value.__class__ is int and 0 <= value < 1 << 64:
+        return
+    kind = json_type_name(value)
+    if kind == "number":
+        kind = f"number {value}"
+    raise JsonError(f"json: cannot unmarshal {kind} into Go struct field KVTxnOp.KV.{field} of type uint64")
+
+
+@route(
+    "PUT",
+    "/v1/txn",
+    Operation(query=(*ASK,), body=[TXN_OP], answer=TXN_ANSWER, statuses={409: "Nothing changed; `Errors` says why."}),
+)
+async def transaction(request: ApiRequest) -> ApiResponse:
+    """Execute several operations atomically."""
+    limit = max(request.agent.config.txn_max_req_len, request.agent.config.kv_max_value_size)
+    max_value = request.agent.config.kv_max_value_size
+    try:
+        ops = await request.parse_body(lambda raw: _parse_operations(raw, max_value), limit, "txn_max_req_len")
+    except JsonError as error:
+        raise HttpError(400, f"Failed to parse body: {error}") from None
+    for op in ops:
+        if op.kv is not None and op.kv.verb in _CREATING_VERBS:
+            _check_key(request, op.kv.dir_ent.key)
+    if any(is_write(op) for op in ops):
+        reply: Results = await request.call("Txn.Apply", TxnRequest(ops=ops, datacenter=request.datacenter))
+        failed = bool(reply.errors)
+        body = {"Results": None if failed else to_bare_json(reply.results or []), "Errors": reply.errors}
+        return ApiResponse(encode_json(body, request.pretty), 409 if failed else 200, JSON)
+    options = request.query_options()
+    return await request.answer(
+        "Txn.Read", TxnReadRequest(ops=ops, **options), lambda reply: _compose_read_response(request, reply)
+    )
+
+
+def _compose_read_response(request: ApiRequest, answer: TxnReadResponse) -> ApiResponse:
+    headers = {
+        "X-Consul-LastContact": str(answer.last_contact // 1_000_000),
+        "X-Consul-KnownLeader": "true" if answer.known_leader else "false",
+    }
+    failed = bool(answer.errors)
+    body: dict[str, Any] = {
+        "Results": None if failed else to_bare_json(answer.results or []),
+        "Errors": answer.errors or None,
+        "Index": answer.index,
+        "LastContact": answer.last_contact,
+        "KnownLeader": answer.known_leader,
+        "ConsistencyLevel": "",
+        "NotModified": False,
+        "Backend": 0,
+        "ResultsFilteredByACLs": answer.results_filtered_by_acls,
+    }
+    return ApiResponse(encode_json(body, request.pretty), 409 if failed else 200, JSON, headers)

@@ -1,0 +1,202 @@
+"""/v1/session and /v1/coordinate."""
+
+from typing import Any
+
+import msgspec
+
+from agent.http.descriptions import READ, ROWS, WRITE, NoBody, Operation, Param
+from agent.http.routing import JSON, SMALL_BODY, ApiRequest, ApiResponse, HttpError, meta_headers, route
+from model.go.durations import SECOND
+from model.go.json import JsonError, encode_json, from_json, parse_json
+from model.structs.base import Empty
+from model.structs.catalog_rpc import DCSpecificRequest, NodeSpecificRequest
+from model.structs.coordinate import Coordinate, CoordinateUpdateRequest, DatacenterMap, IndexedCoordinates
+from model.structs.session import Session, SessionRequest, SessionSpecificRequest
+
+SEGMENT = Param("segment", "Only nodes of this network segment.")
+
+DEFAULT_LOCK_DELAY = 15 * SECOND
+SMALL_DELAY = 1000
+"""A lock delay below this counts seconds, in whatever unit it was given; negative ones do, too."""
+MIN_DELAY = -(1 << 63)
+SERF_HEALTH = "serfHealth"
+
+
+@route("PUT", "/v1/session/create", Operation(query=WRITE, body=Session | None, answer={"ID": str}))
+async def create(request: ApiRequest) -> Any:
+    """Create a session for this node (or another one) and return its ID."""
+    session = await _parse_session(request)
+    delay = session.lock_delay
+    if delay < SMALL_DELAY:
+        delay = max(delay * SECOND, MIN_DELAY)
+    session = msgspec.structs.replace(session, lock_delay=delay, id="")
+    args = SessionRequest(op="create", session=session, datacenter=request.datacenter)
+    return {"ID": await request.call("Session.Apply", args)}
+
+
+_DECODED_TYPE = "struct { LockDelay interface {}; *structs.Alias }"
+"""What Consul reads a session into, as its errors name it."""
+
+
+def _is_delay(value: Any) -> bool:
+    return isinstance(value, str | int | float) and not isinstance(value, bool)
+
+
+async def _parse_session(request: ApiRequest) -> Session:
+    raw = await request.raw_body(SMALL_BODY)
+    base = Session(lock_delay=DEFAULT_LOCK_DELAY, node=request.agent.config.node_name, node_checks=[SERF_HEALTH])
+    if not raw.strip() or raw.strip() == b"null":
+        return base
+    try:
+        body = parse_json(raw)
+        if isinstance(body, dict):  # A delay that is neither string nor number is ignored.
+            body = {key: value for key, value in body.items() if key.lower() != "lockdelay" or _is_delay(value)}
+        session = from_json(Session, body, unknown="ignore")
+    except JsonError as error:
+        message = (
+            str(error)
+            .replace("type structs.Session", f"type {_DECODED_TYPE}")
+            .replace("field Session.", "field .Alias.")
+        )
+        raise HttpError(400, f"Request decode failed: {message}") from None
+    present = {key.lower() for key, value in body.items() if value is not None}
+    missing = {field: getattr(base, field) for field in ("lock_delay", "node") if field.replace("_", "") not in present}
+    return _with_default_checks(msgspec.structs.replace(session, **missing), {key.lower() for key in body})
+
+
+def _with_default_checks(session: Session, given: set[str]) -> Session:
+    """Add the node's own health check, on which a session depends unless a list of its checks omits it.
+
+    `Checks` is the older field for the same. It names more checks and replaces none; but empty, it stands for none of
+    the node's. `given` has the names of the fields in the request, in lower case.
+    """
+    if "checks" in given and not session.checks:
+        return msgspec.structs.replace(session, checks=None, node_checks=[])
+    if "nodechecks" not in given:
+        session = msgspec.structs.replace(session, node_checks=[SERF_HEALTH])
+    if session.checks == [SERF_HEALTH] and SERF_HEALTH in (session.node_checks or ()):
+        return msgspec.structs.replace(session, checks=None)
+    return session
+
+
+@route("PUT", "/v1/session/destroy/", Operation("{id}", WRITE, answer=bool), prefix=True)
+async def destroy(request: ApiRequest) -> bool:
+    """End a session."""
+    if not request.rest:
+        raise HttpError(400, "Missing session")
+    args = SessionRequest(op="destroy", session=Session(id=request.rest), datacenter=request.datacenter)
+    await request.call("Session.Apply", args)
+    return True
+
+
+@route(
+    "PUT",
+    "/v1/session/renew/",
+    Operation("{id}", WRITE, answer=list[Session], statuses={404: "There is no such session."}),
+    prefix=True,
+)
+async def renew(request: ApiRequest) -> ApiResponse:
+    """Renew a session."""
+    if not request.rest:
+        raise HttpError(400, "Missing session")
+    args = SessionSpecificRequest(session_id=request.rest, datacenter=request.datacenter)
+    reply = await request.call("Session.Renew", args)
+    if not reply.sessions:
+        raise HttpError(404, f"Session id '{request.rest}' not found")
+    return request.json(reply.sessions)
+
+
+@route("GET", "/v1/session/info/", Operation("{id}", READ, answer=list[Session]), prefix=True)
+async def info(request: ApiRequest) -> ApiResponse:
+    """One session."""
+    if not request.rest:
+        raise HttpError(400, "Missing session")
+    args = SessionSpecificRequest(session_id=request.rest, **request.query_options())
+    return await request.answer(
+        "Session.Get", args, lambda reply: request.json(reply.sessions or [], reply, consistency=False)
+    )
+
+
+@route("GET", "/v1/session/list", Operation(query=ROWS, answer=list[Session]))
+async def list_sessions(request: ApiRequest) -> ApiResponse:
+    """All sessions."""
+    return await request.answer(
+        "Session.List",
+        SessionSpecificRequest(**request.query_options()),
+        lambda reply: request.json(reply.sessions or [], reply, consistency=False),
+    )
+
+
+@route("GET", "/v1/session/node/", Operation("{node}", ROWS, answer=list[Session]), prefix=True)
+async def node_sessions(request: ApiRequest) -> ApiResponse:
+    """The sessions of a node."""
+    if not request.rest:
+        raise HttpError(400, "Missing node name")
+    args = NodeSpecificRequest(node=request.rest, **request.query_options())
+    return await request.answer(
+        "Session.NodeSessions", args, lambda reply: request.json(reply.sessions or [], reply, consistency=False)
+    )
+
+
+def _require_coordinates(request: ApiRequest) -> None:
+    if request.agent.config.disable_coordinates:
+        raise HttpError(401, "Coordinate support disabled")
+
+
+@route(
+    "GET", "/v1/coordinate/datacenters", Operation(answer=list[DatacenterMap], statuses={401: "Coordinates are off."})
+)
+async def coordinate_datacenters(request: ApiRequest) -> Any:
+    """The network coordinates of the servers of each datacenter."""
+    _require_coordinates(request)
+    return await request.call("Coordinate.ListDatacenters", Empty())
+
+
+@route(
+    "GET",
+    "/v1/coordinate/nodes",
+    Operation(query=(*ROWS, SEGMENT), answer=list[Coordinate], statuses={401: "Coordinates are off."}),
+)
+async def coordinate_nodes(request: ApiRequest) -> ApiResponse:
+    """The network coordinates of all nodes."""
+    _require_coordinates(request)
+    segment = request.param("segment")
+
+    def respond(reply: IndexedCoordinates) -> ApiResponse:
+        rows = [row for row in reply.coordinates or [] if not request.has("segment") or row.segment == segment]
+        return request.json(rows, reply, consistency=False)
+
+    return await request.answer("Coordinate.ListNodes", DCSpecificRequest(**request.query_options()), respond)
+
+
+@route(
+    "GET",
+    "/v1/coordinate/node/",
+    Operation(
+        "{node}",
+        READ,
+        answer=list[Coordinate],
+        statuses={401: "Coordinates are off.", 404: NoBody("The node has no coordinates.")},
+    ),
+    prefix=True,
+)
+async def coordinate_node(request: ApiRequest) -> ApiResponse:
+    """The network coordinates of one node."""
+    _require_coordinates(request)
+    args = NodeSpecificRequest(node=request.rest, **request.query_options())
+    reply = await request.call("Coordinate.Node", args)
+    headers = meta_headers(reply, request, consistency=False)
+    if not reply.coordinates:
+        return ApiResponse(b"", 404, "", headers)
+    return ApiResponse(encode_json(reply.coordinates, request.pretty), 200, JSON, headers)
+
+
+@route("PUT", "/v1/coordinate/update", Operation(body=CoordinateUpdateRequest, statuses={401: "Coordinates are off."}))
+async def coordinate_update(request: ApiRequest) -> ApiResponse:
+    """Update the network coordinates of a node."""
+    _require_coordinates(request)
+    args = await request.body(CoordinateUpdateRequest)
+    if not args.datacenter:
+        args = msgspec.structs.replace(args, datacenter=request.agent.config.datacenter)
+    await request.call("Coordinate.Update", args)
+    return ApiResponse()

@@ -1,0 +1,1 @@
+"""Routes of the service mesh: configuration entries, certificates, intentions and peerings."""

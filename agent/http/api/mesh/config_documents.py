@@ -1,0 +1,52 @@
+"""/v1/config-documents: documents of other meshes, of which configuration entries are made."""
+
+from typing import Any
+
+from agent.http.descriptions import DC, READ, Operation
+from agent.http.routing import JSON, ApiRequest, ApiResponse, route
+from model.structs.config_rpc import (
+    ConfigDocument,
+    ConfigDocumentsRequest,
+    ConfigDocumentsResponse,
+    ConfigEntryListAllRequest,
+)
+
+MAX_DOCUMENTS = 1 << 24
+"""Bytes of a body: all documents of a directory or of a Kubernetes cluster."""
+_ENTRY = {"Kind": str, "Name": str}
+_BODY = {
+    "Source": str,
+    "Owner": str,
+    "Documents": [{"Document": dict[str, Any], "Names": dict[str, Any] | None, "Migrate": bool}],
+    "Delete": [dict[str, Any]],
+    "DeleteMakersOf": [_ENTRY],
+    "Prune": bool,
+    "Force": bool,
+    "Strict": bool,
+    "DryRun": bool,
+}
+_RESPONSE = {
+    "Written": bool,
+    "Problems": [{"Position": int, "Document": str, "Field": str, "Reason": str, "Refused": bool, "Code": str}],
+    "Changes": [{**_ENTRY, "Before": dict[str, Any] | None, "After": dict[str, Any] | None}],
+    "Unchanged": [_ENTRY],
+    "Left": [str],
+}
+
+
+@route("GET", "/v1/config-documents", Operation(query=READ, answer=list[ConfigDocument]))
+async def list_documents(request: ApiRequest) -> ApiResponse:
+    """The documents of other meshes, and the entries that they create."""
+    args = ConfigEntryListAllRequest(**request.query_options())
+    return await request.answer(
+        "ConfigEntry.ListDocuments", args, lambda reply: request.json(reply.documents or [], reply)
+    )
+
+
+@route("PUT", "/v1/config-documents", Operation(query=(DC,), body=_BODY, answer=_RESPONSE))
+async def apply(request: ApiRequest) -> ApiResponse:
+    """Write documents of other meshes, and delete others."""
+    raw = await request.raw_body(MAX_DOCUMENTS)
+    args = ConfigDocumentsRequest(datacenter=request.datacenter, body=raw, token=request.token)
+    reply: ConfigDocumentsResponse = await request.call("ConfigEntry.ApplyDocuments", args)
+    return ApiResponse(reply.body, 200, JSON)

@@ -1,0 +1,124 @@
+"""/v1/config: configuration entries."""
+
+from typing import Any
+
+import msgspec
+
+from agent.http.descriptions import CAS, DC, ROWS, Operation
+from agent.http.numbers import parse_unsigned
+from agent.http.routing import ApiRequest, ApiResponse, HttpError, meta_headers, route
+from model.budget import charge
+from model.go.json import JsonError, parse_json, to_json
+from model.go.weak_decode import WeakError
+from model.parsers.config_entry_input import parse_entry
+from model.structs.config_rpc import (
+    CONFIG_ENTRY_KINDS,
+    KINDS_TO_READ,
+    ConfigEntry,
+    ConfigEntryListAllRequest,
+    ConfigEntryQuery,
+    ConfigEntryRequest,
+    ConfigEntryResponse,
+    kind_of,
+)
+
+_ENTRY_COST = 80
+"""Of the event loop's budget, for each entry in a list."""
+
+
+def entry_to_json(entry: Any) -> Any:
+    """Return an entry as JSON, with its kind, which some structs lack."""
+    body = to_json(entry)
+    if "Kind" not in body:
+        body = {"Kind": kind_of(entry), **body}
+    return body
+
+
+@route("PUT", "/v1/config", Operation(query=(DC, CAS), body=ConfigEntry, answer=bool))
+async def apply(request: ApiRequest) -> bool:
+    """Write an entry."""
+    try:
+        entry = await request.parse_body(lambda raw: parse_entry(parse_json(raw)))
+    except (JsonError, WeakError) as error:
+        raise HttpError(400, f"Request decoding failed: {error}") from None
+    op = "upsert"
+    if request.has("cas"):
+        op = "upsert-cas"
+        entry = msgspec.structs.replace(entry, modify_index=parse_unsigned(request.param("cas")))
+    return bool(await request.call("ConfigEntry.Apply", ConfigEntryRequest(op=op, entry=entry)))
+
+
+def _split_path(request: ApiRequest) -> tuple[str, str | None]:
+    """Return the kind and the name in the path; a name may be empty, and is None if the path has no place for it."""
+    kind, slash, name = request.rest.partition("/")
+    return kind, name if slash else None
+
+
+@route(
+    "GET",
+    "/v1/config/",
+    Operation(
+        "{kind}/{name}", ROWS, answer=ConfigEntry, statuses={404: "There is no such entry."}, summary="One entry."
+    ),
+    Operation("{kind}", ROWS, answer=list[ConfigEntry], summary="All entries of a kind."),
+    Operation("", ROWS, answer=list[ConfigEntry], summary="All entries."),
+    prefix=True,
+)
+async def read(request: ApiRequest) -> ApiResponse:
+    """One entry, or all of a kind."""
+    kind, name = _split_path(request)
+    if not kind:
+        return await request.answer(
+            "ConfigEntry.ListAll",
+            ConfigEntryListAllRequest(**request.query_options()),
+            lambda reply: request.json(_shown_list(reply.entries or []), reply),
+        )
+    if kind not in KINDS_TO_READ:
+        raise HttpError(500, f"invalid config entry kind: {kind}")
+    options = request.query_options()
+    if name is None:
+        return await request.answer(
+            "ConfigEntry.List",
+            ConfigEntryQuery(kind=kind, **options),
+            lambda reply: request.json(_shown_list(reply.entries or []), reply),
+        )
+
+    def respond(reply: ConfigEntryResponse) -> ApiResponse:
+        if reply.entry is None:
+            message = f'Config entry not found for "{kind}" / "{name}"'
+            raise HttpError(404, message, meta_headers(reply, request))
+        return request.json(entry_to_json(reply.entry), reply)
+
+    return await request.answer("ConfigEntry.Get", ConfigEntryQuery(kind=kind, name=name, **options), respond)
+
+
+def _shown_list(entries: list[Any]) -> list[Any]:
+    charge(_ENTRY_COST * len(entries))
+    return [entry_to_json(entry) for entry in entries]
+
+
+@route(
+    "DELETE",
+    "/v1/config/",
+    Operation(
+        "{kind}/{name}", (DC, CAS), answer=dict[str, Any] | bool, statuses={404: "The kind or the name is missing."}
+    ),
+    prefix=True,
+)
+async def delete(request: ApiRequest) -> Any:
+    """Remove an entry."""
+    kind, name = _split_path(request)
+    if not kind or name is None:
+        raise HttpError(404, "Must provide both a kind and name to delete")
+    cls = CONFIG_ENTRY_KINDS.get(kind)
+    if cls is None:
+        raise HttpError(400, f"invalid config entry kind: {kind}")
+    fields: dict[str, Any] = {"name": name} if "name" in cls.__struct_fields__ else {}
+    if "kind" in cls.__struct_fields__:
+        fields["kind"] = kind
+    op = "delete"
+    if request.has("cas"):
+        op = "delete-cas"
+        fields["modify_index"] = parse_unsigned(request.param("cas"))
+    reply = await request.call("ConfigEntry.Delete", ConfigEntryRequest(op=op, entry=cls(**fields)))
+    return reply.deleted if op == "delete-cas" else {}

@@ -1,0 +1,259 @@
+"""/v1/connect/ca and /v1/agent/connect: roots, configuration, leaf certificates, authorization, proxy state."""
+
+import asyncio
+import hashlib
+from collections.abc import Callable
+from typing import Annotated, Any
+
+import msgspec
+
+from agent.http.descriptions import ASK, HASH, READ, WAIT, WRITE, Operation, Param
+from agent.http.routing import JSON, ApiRequest, ApiResponse, HttpError, meta_headers, route
+from agent.proxies.unregistered_proxies import ProxyDescription, TooManyProxies
+from mesh.explain.facts import ProxyState
+from mesh.identity.spiffe import ServiceIdentity, SpiffeError, parse
+from mesh.intentions import decide
+from mesh.snapshot.document import Document, compose_document
+from mesh.snapshot.parts import Snapshot
+from model.codec.wire import Name, Wire
+from model.go.json import encode_json, to_json
+from model.load import USAGE
+from model.structs.catalog_rpc import DCSpecificRequest
+from model.structs.connect import CAConfiguration, CARequest, CARoot, IndexedCARoots, IssuedCert
+from model.structs.intentions import Intention, IntentionMatchEntry, IntentionQueryMatch, IntentionQueryRequest
+
+ROOTS = {"ActiveRootID": str, "TrustDomain": str, "Roots": list[CARoot]}
+
+
+def shown_roots(reply: IndexedCARoots) -> dict[str, Any]:
+    """Return roots as the API shows them."""
+    return {
+        "ActiveRootID": reply.active_root_id,
+        "TrustDomain": reply.trust_domain,
+        "Roots": [to_json(root) for root in reply.roots or ()],
+    }
+
+
+@route(
+    "GET",
+    "/v1/connect/ca/roots",
+    Operation(
+        query=(*READ, Param("pem", "true or 1: only the certificates, as PEM.")),
+        answer=ROOTS,
+        also=("application/pem-certificate-chain",),
+    ),
+)
+async def roots(request: ApiRequest) -> ApiResponse:
+    """The roots, as JSON or (`?pem=true`) as PEM."""
+    reply = await request.call("ConnectCA.Roots", DCSpecificRequest(**request.query_options()))
+    if request.has("pem") and request.param("pem") in ("true", "1"):
+        pem = "".join("".join((root.root_cert, *(root.intermediate_certs or ()))) for root in reply.roots or ())
+        headers = meta_headers(reply, request)
+        return ApiResponse(pem.encode(), 200, "application/pem-certificate-chain", headers)
+    return request.json(shown_roots(reply), reply)
+
+
+@route("GET", "/v1/agent/connect/ca/roots", Operation(query=READ, answer=ROOTS))
+async def agent_roots(request: ApiRequest) -> ApiResponse:
+    """The root certificates, from this agent's cache."""
+    reply = await request.cached_call("ConnectCA.Roots", DCSpecificRequest(**request.query_options()), always=True)
+    headers = meta_headers(reply, request, consistency=False)
+    return ApiResponse(encode_json(shown_roots(reply), request.pretty), 200, JSON, headers)
+
+
+@route("GET", "/v1/connect/ca/configuration", Operation(query=ASK, answer=CAConfiguration))
+async def configuration(request: ApiRequest) -> Any:
+    """The CA's configuration."""
+    return await request.call("ConnectCA.ConfigurationGet", DCSpecificRequest(**request.query_options()))
+
+
+@route("PUT", "/v1/connect/ca/configuration", Operation(query=WRITE, body=CAConfiguration))
+async def configure(request: ApiRequest) -> ApiResponse:
+    """Change the CA's configuration; a new key or root certificate rotates the root."""
+    config = await request.body(CAConfiguration, style="agent")
+    if config.state:
+        current = await request.call("ConnectCA.ConfigurationGet", DCSpecificRequest(datacenter=request.datacenter))
+        if config.state != current.state:
+            raise HttpError(400, "Provider State is read-only. It must be omitted or identical to the current value")
+    await request.call("ConnectCA.ConfigurationSet", CARequest(config=config, datacenter=request.datacenter))
+    return ApiResponse()
+
+
+@route("GET", "/v1/agent/connect/ca/leaf/", Operation("{service}", READ, answer=IssuedCert), prefix=True)
+async def leaf(request: ApiRequest) -> ApiResponse:
+    """The leaf certificate of a service with its key; with `?index=`, waits for the next one."""
+    service = request.rest.encode("utf-8", "surrogateescape").decode("utf-8", "replace")
+    if not service:
+        raise HttpError(500, "URI must be either service, agent, server, or kind")
+    options = request.query_options()
+    index = options.get("min_query_index", 0)
+    agent = request.agent
+    await request.require("service", "write", service)
+    cached = agent.leafs.find_cached(service)
+    certificate = await agent.leafs.get(service, request.token)
+    hit = certificate is cached
+    if index and certificate.modify_index <= index:
+        certificate = await agent.leafs.wait_for_change(
+            service, certificate.modify_index, request.hold(), request.token
+        )
+        await request.require("service", "write", service)  # The permission may have been revoked meanwhile.
+    headers = {"X-Consul-Index": str(certificate.modify_index), "X-Cache": "HIT" if hit else "MISS"}
+    return ApiResponse(encode_json(certificate, request.pretty), 200, JSON, headers)
+
+
+class AuthorizeRequest(Wire, frozen=True):
+    """The body of /v1/agent/connect/authorize."""
+
+    target: str = ""
+    client_cert_uri: Annotated[str, Name("ClientCertURI")] = ""
+    client_cert_serial: str = ""
+
+
+@route(
+    "POST", "/v1/agent/connect/authorize", Operation(body=AuthorizeRequest, answer={"Authorized": bool, "Reason": str})
+)
+async def authorize(request: ApiRequest) -> ApiResponse:
+    """Whether the bearer of a certificate may connect to a service."""
+    body = await request.body(AuthorizeRequest, style="agent")
+    if not body.target:
+        raise HttpError(400, "Target service must be specified")
+    try:
+        identity = parse(body.client_cert_uri)
+    except SpiffeError as error:
+        raise HttpError(400, f"ClientCertURI not a valid Connect identifier: {error}") from None
+    if not isinstance(identity, ServiceIdentity):
+        raise HttpError(400, "ClientCertURI not a valid Service identifier")
+    authz = await request.authorizer()
+    authz.require("service", "write", body.target)
+    entry = IntentionMatchEntry(name=body.target, namespace="default")
+    args = IntentionQueryRequest(
+        match=IntentionQueryMatch(type="destination", entries=[entry]), datacenter=request.agent.config.datacenter
+    )
+    if (usage := USAGE.get()) is not None:  # Proxies ask this: it counts as the caller's load, and is never limited.
+        usage.name("Intention.Match", "", request.token)
+    reply = await request.cached_call("Intention.Match", args, always=True)
+    intentions = reply.matches[0] if reply.matches else ()
+    allowed, intention = decide(intentions, identity.service, body.target, request.agent.access.allows_connections)
+    reason = "Default behavior configured by ACLs" if intention is None else f"Matched {_format_intention(intention)}"
+    decision = {"Authorized": allowed, "Reason": reason}
+    return ApiResponse(encode_json(decision, request.pretty), 200, JSON, request.cache_headers)
+
+
+def _format_intention(one: Intention) -> str:
+    """Return an intention in words: its level, source and destination, and its effect."""
+    effect = f"Permissions: {len(one.permissions)}" if one.permissions else f"Action: {one.action.upper()}"
+    id_label = f"ID: {one.id}, " if one.id else ""
+    endpoints = f"default/{one.source_name} => default/{one.destination_name}"
+    return (
+        f"{'L7' if one.permissions else 'L4'} intention: {endpoints} ({id_label}Precedence: {one.precedence}, {effect})"
+    )
+
+
+async def _require_proxy_access(request: ApiRequest) -> None:
+    """Raise RpcError unless the token may write the proxy's service, whose key is in the document."""
+    authz = await request.authorizer()
+    proxy = request.agent.local.services.get(request.rest)
+    if proxy is not None:
+        authz.require("service", "write", proxy.proxy.destination_service_name or proxy.service)
+
+
+@route(
+    "GET",
+    "/v1/agent/connect/proxy-state/",
+    Operation(
+        "{id}",
+        (HASH, WAIT),
+        answer=Document,
+        statuses={404: "There is no such proxy.", 503: "The configuration is not complete yet."},
+    ),
+    prefix=True,
+)
+async def proxy_state(request: ApiRequest) -> ApiResponse:
+    """The snapshot of a proxy that carries bytes, with its key, and the same as the first release's proxies read it.
+
+    With `?hash=` (the last answer's `X-Consul-ContentHash`) the answer waits until it is another.
+    """
+    request.query_options()  # Rejects conflicting options.
+    await _require_proxy_access(request)
+    if not request.agent.proxies.is_registered(request.rest):
+        raise HttpError(404, f'unknown proxy service ID: "{request.rest}"')
+    response = await _next_snapshot(request, request.rest, compose_document)
+    await _require_proxy_access(request)  # The permission may have been revoked meanwhile.
+    return response
+
+
+@route(
+    "POST",
+    "/v1/agent/connect/proxy-state",
+    Operation(
+        query=(HASH, WAIT),
+        body=ProxyDescription,
+        answer=Snapshot,
+        statuses={
+            429: "This agent already has the maximum number of unregistered proxies.",
+            503: "The configuration is not complete yet.",
+        },
+    ),
+)
+async def unregistered_proxy_state(request: ApiRequest) -> ApiResponse:
+    """The same for a proxy that is not registered and describes itself, as `connect proxy -service` does."""
+    description = await request.body(ProxyDescription, style="agent")
+    if not description.service:
+        raise HttpError(400, "Service must be specified")
+    await request.require("service", "write", description.service)
+    try:
+        proxy_id = request.agent.all_proxies.register(description, request.token)
+    except TooManyProxies:
+        raise HttpError(429, "this agent already has the maximum number of unregistered proxies") from None
+    response = await _next_snapshot(request, proxy_id, _keep_snapshot if description.port > 0 else _keep_outbound)
+    await request.require("service", "write", description.service)
+    return response
+
+
+def _keep_snapshot(snapshot: Snapshot, version: str) -> Snapshot:
+    return snapshot
+
+
+def _keep_outbound(snapshot: Snapshot, version: str) -> Snapshot:
+    """Return a snapshot without its inbound listeners."""
+    outbound = tuple(listener for listener in snapshot.listeners if listener.direction == "outbound")
+    return msgspec.structs.replace(snapshot, listeners=outbound)
+
+
+async def _next_snapshot(request: ApiRequest, proxy_id: str, shown: Callable[[Snapshot, str], Snapshot]) -> ApiResponse:
+    """Return the current snapshot of a proxy, or wait for the next if the request has this one already.
+
+    `shown` converts a snapshot and its version to the body of the response.
+    """
+    loop = asyncio.get_running_loop()
+    deadline = loop.time() + request.hold(60.0)
+    body, digest = b"", ""
+    with request.agent.proxies.track(proxy_id, reads_http=False) as handle:
+        while not digest or digest == request.param("hash"):
+            version = handle.version
+            if (snapshot := handle.snapshot) is not None:
+                digest = hashlib.sha256(msgspec.json.encode(snapshot)).hexdigest()[:16]
+                body = msgspec.json.encode(shown(snapshot, digest))
+                if digest != request.param("hash"):
+                    break
+            if not await handle.wait(version, max(0.0, deadline - loop.time())):
+                break
+    if not body:
+        raise HttpError(503, "the proxy's state is not complete yet")
+    return ApiResponse(body, 200, JSON, {"X-Consul-ContentHash": digest})
+
+
+@route(
+    "GET",
+    "/v1/agent/connect/proxy-status/",
+    Operation("{id}", answer=ProxyState, statuses={404: "There is no such proxy."}),
+    prefix=True,
+)
+async def proxy_status(request: ApiRequest) -> ApiResponse:
+    """The state of a proxy of this agent: whether it runs and is fully configured, and any problems."""
+    request.query_options()
+    await _require_proxy_access(request)
+    proxy_id = request.rest
+    if not request.agent.proxies.is_registered(proxy_id):
+        raise HttpError(404, f'unknown proxy service ID: "{proxy_id}"')
+    return request.json(request.agent.proxy_inspector.state(proxy_id))

@@ -1,0 +1,75 @@
+"""/v1/agent/connect/tap/: live requests to a service, as the Envoys that this agent configures tell of them."""
+
+from collections.abc import Awaitable, Callable
+
+from agent.http.descriptions import Operation, Param, Raw
+from agent.http.routing import JSON, ApiRequest, ApiResponse, HttpError, route
+from agent.proxies.taps import TooManyTaps
+from mesh.snapshot.compose import GATEWAY_KINDS
+from mesh.taps import TapError, parse_filter
+from model.errors import RpcError
+from model.go.durations import SECOND, DurationError, parse_duration
+from model.go.json import encode_json
+
+LOOK = 2.0
+"""Seconds without a request after which it is looked whether the client is there, and may still see them."""
+
+
+@route(
+    "GET",
+    "/v1/agent/connect/tap/",
+    Operation(
+        "{service}",
+        query=(
+            Param("method", "Method of the requests, such as GET."),
+            Param("path", "Path prefix."),
+            Param("source", "The service that makes them."),
+            Param("status", "Their status: 503, or 5xx."),
+            Param("slower-than", "Minimum duration, such as 100ms."),
+        ),
+        answer=Raw("application/json", "One JSON object per request and line, as an endless stream."),
+        statuses={404: "This agent configures no Envoy of the service."},
+    ),
+    prefix=True,
+)
+async def tap(request: ApiRequest) -> ApiResponse:
+    """Stream the requests to a service until the client disconnects, or may no longer write the service."""
+    service, envoys = request.rest, request.agent.envoys
+    await request.require("service", "write", service)
+    try:
+        min_duration = parse_duration(request.param("slower-than") or "0s") / SECOND
+        tap_filter = parse_filter(
+            {name: request.param(name) for name in ("method", "path", "source", "status")}, min_duration
+        )
+    except (TapError, DurationError) as error:
+        raise HttpError(400, str(error)) from None
+    streams = envoys.streams_of_service(service)
+    if not streams:
+        raise HttpError(404, f'no Envoy of service "{service}" is connected to this agent')
+    proxies = [snapshot for item in streams for snapshot in item.snapshots.values() if snapshot.service == service]
+    if not any(table.authorization for snapshot in proxies for table in snapshot.routes):
+        if any(snapshot.kind in GATEWAY_KINDS for snapshot in proxies):
+            raise HttpError(
+                400, f'"{service}" is a gateway: requests can be seen where they arrive, at the services behind'
+            )
+        raise HttpError(400, f'the proxies of service "{service}" read no requests: its protocol is tcp')
+
+    async def send(write: Callable[[bytes], Awaitable[None]]) -> None:
+        try:
+            with envoys.taps.open(service, tap_filter) as subscription:
+                await write(b"")
+                while True:
+                    records, dropped = await subscription.next(LOOK)
+                    await request.require("service", "write", service)
+                    lines = [encode_json(item) for item in records]
+                    if dropped:
+                        lines.append(encode_json({"LeftOut": dropped}))
+                    await write(b"".join(line + b"\n" for line in lines))
+        except TooManyTaps:
+            await write(b'{"Error":"too many look at requests already"}\n')
+        except RpcError as error:  # The token has lost its permissions, or no server can verify it.
+            await write(encode_json({"Error": error.text}) + b"\n")
+
+    response = ApiResponse(b"", 200, JSON)
+    response.stream = send
+    return response

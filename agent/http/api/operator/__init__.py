@@ -1,0 +1,1 @@
+"""/v1/operator and /v1/snapshot."""

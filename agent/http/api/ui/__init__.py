@@ -1,0 +1,1 @@
+"""/v1/internal/ui: the routes of the web UI."""

@@ -1,0 +1,285 @@
+"""/v1/internal/ui: what the web UI asks for."""
+
+from typing import Annotated, Any
+
+from agent.http.api.ui.summaries import Summary, summarize
+from agent.http.descriptions import PEER, READ, ROWS, NoBody, Operation, Param
+from agent.http.routing import ApiRequest, ApiResponse, HttpError, meta_fields, route
+from model.codec.bare_json import to_bare_json
+from model.codec.wire import Name, Wire
+from model.go.json import to_json
+from model.structs.catalog import CheckServiceNode, GatewayService, NodeInfo
+from model.structs.catalog_rpc import (
+    DCSpecificRequest,
+    IndexedMeshCalls,
+    IndexedNodeDump,
+    IndexedNodesWithGateways,
+    IndexedServiceDump,
+    IndexedServiceTopology,
+    IntentionDecisionSummary,
+    MeshCall,
+    NodeSpecificRequest,
+    ServiceDumpRequest,
+    ServiceSpecificRequest,
+    ServiceTopology,
+)
+from model.structs.config_rpc import FederationState, FederationStateQuery
+from model.structs.intentions import Intention, IntentionMatchEntry, IntentionQueryMatch, IntentionQueryRequest
+from model.structs.operator import AssignVirtualIPsRequest, AssignVirtualIPsResponse
+
+
+def _node_row(node: NodeInfo) -> dict[str, Any]:
+    """Return a node's row for the UI: unlike elsewhere, tags that were never set are null."""
+    row: dict[str, Any] = to_bare_json(node)
+    return {**row, "Services": row["Services"] or [], "Checks": row["Checks"] or []}
+
+
+@route("GET", "/v1/internal/ui/nodes", Operation(query=ROWS, answer=list[dict[str, Any]]))
+async def nodes(request: ApiRequest) -> ApiResponse:
+    """All nodes with their services and checks."""
+    return await request.answer(
+        "Internal.NodeDump",
+        DCSpecificRequest(**request.query_options()),
+        lambda reply: request.json([_node_row(node) for node in reply.dump or ()], reply, consistency=False),
+    )
+
+
+class _ManualAddresses(Wire, frozen=True):
+    """Addresses for one service."""
+
+    service: str = ""
+    manual_vips: Annotated[list[str] | None, Name("ManualVIPs")] = None
+
+
+@route(
+    "PUT",
+    "/v1/internal/service-virtual-ip",
+    Operation(body=_ManualAddresses, answer=AssignVirtualIPsResponse),
+)
+async def assign_virtual_ips(request: ApiRequest) -> Any:
+    """Set the virtual addresses of a service, and remove them from other services."""
+    body = await request.body(_ManualAddresses)
+    args = AssignVirtualIPsRequest(
+        datacenter=request.datacenter, token=request.token, service=body.service, manual_vips=body.manual_vips
+    )
+    return await request.call("Internal.AssignManualServiceVIPs", args)
+
+
+NO_NODE = NoBody("There is no such node.")
+
+
+@route(
+    "GET",
+    "/v1/internal/ui/node/",
+    Operation("{name}", (*READ, PEER), answer=dict[str, Any], statuses={404: NO_NODE}),
+    prefix=True,
+)
+async def node(request: ApiRequest) -> ApiResponse:
+    """One node with its services and checks; 404 for an unknown one."""
+    if not request.rest:
+        raise HttpError(400, "Missing node name")
+    args = NodeSpecificRequest(node=request.rest, peer_name=request.param("peer"), **request.query_options())
+
+    def respond(reply: IndexedNodeDump) -> ApiResponse:
+        if not reply.dump:
+            return ApiResponse(status=404)
+        return request.json(_node_row(reply.dump[0]), reply, consistency=False)
+
+    return await request.answer("Internal.NodeInfo", args, respond)
+
+
+REASONS = Param("reasons", "Add a `Reason` to services that are not passing: what their worst check says.", "flag")
+
+
+@route("GET", "/v1/internal/ui/services", Operation(query=(*ROWS, PEER, REASONS), answer=list[dict[str, Any]]))
+async def services(request: ApiRequest) -> ApiResponse:
+    """All services with counts of their checks."""
+    args = ServiceDumpRequest(peer_name=request.param("peer"), **request.query_options())
+
+    def respond(reply: IndexedNodesWithGateways) -> ApiResponse:
+        summaries = summarize(reply.nodes or (), reply.gateways or ())
+        rows = [summary.connected_row(request.has("reasons")) for summary in summaries.values()]
+        return request.json(rows, reply, consistency=False)
+
+    return await request.answer("Internal.ServiceDump", args, respond)
+
+
+@route("GET", "/v1/internal/ui/mesh", Operation(query=READ, answer=list[MeshCall]))
+async def mesh(request: ApiRequest) -> ApiResponse:
+    """All calls that upstreams and gateways define, with the decision of the intentions."""
+
+    def respond(reply: IndexedMeshCalls) -> ApiResponse:
+        return request.json(to_json(reply.calls or []), reply, consistency=False)
+
+    return await request.answer("Internal.MeshCalls", DCSpecificRequest(**request.query_options()), respond)
+
+
+@route("GET", "/v1/internal/ui/catalog-overview", Operation(query=READ, answer=dict[str, Any]))
+async def overview(request: ApiRequest) -> Any:
+    """Counts of nodes, services and checks by health."""
+    return await request.call("Internal.CatalogOverview", DCSpecificRequest(**request.query_options()))
+
+
+def _gateway_name(request: ApiRequest) -> str:
+    if not request.rest:
+        raise HttpError(400, "Missing gateway name")
+    return request.rest
+
+
+@route(
+    "GET",
+    "/v1/internal/ui/gateway-services-nodes/",
+    Operation("{name}", READ, answer=list[dict[str, Any]]),
+    prefix=True,
+)
+async def gateway_services_nodes(request: ApiRequest) -> ApiResponse:
+    """The services behind a gateway with counts of their checks, and where an ingress gateway serves them."""
+    args = ServiceSpecificRequest(service_name=_gateway_name(request), **request.query_options())
+    return await request.answer(
+        "Internal.GatewayServiceDump", args, lambda reply: _compose_gateway_services(request, reply)
+    )
+
+
+def _compose_gateway_services(request: ApiRequest, reply: IndexedServiceDump) -> ApiResponse:
+    summaries: dict[str, Summary] = {}
+    addresses: dict[str, dict[str, None]] = {}
+    for info in reply.dump or ():
+        link = info.gateway_service
+        if link is None:
+            continue
+        name = link.service.name
+        summary = summaries.setdefault(name, Summary(name))
+        if info.service is not None and info.node is not None:
+            summary.add(info.service, info.node.node, info.node.datacenter, info.checks or ())
+        if link.gateway_kind == "ingress-gateway":
+            addresses.setdefault(name, {}).update(dict.fromkeys(_ingress_addresses(request, link)))
+            summary.gateway = {"Addresses": list(addresses[name])}
+    return request.json([summaries[name].row() for name in sorted(summaries)], reply, consistency=False)
+
+
+def _ingress_addresses(request: ApiRequest, link: GatewayService) -> list[str]:
+    """Return the hosts and the port at which an ingress gateway serves a service."""
+    config = request.agent.config
+    domain = config.domain.rstrip(".")
+    default_host = f"{link.service.name}.ingress.{request.datacenter or config.datacenter}.{domain}"
+    return [f"{host}:{link.port}" for host in link.hosts or (default_host,)]
+
+
+@route("GET", "/v1/internal/ui/gateway-intentions/", Operation("{name}", READ, answer=list[Intention]), prefix=True)
+async def gateway_intentions(request: ApiRequest) -> ApiResponse:
+    """The intentions that concern the services behind a gateway."""
+    entry = IntentionMatchEntry(name=_gateway_name(request), namespace="default")
+    query = IntentionQueryMatch(type="destination", entries=[entry])
+    args = IntentionQueryRequest(match=query, **request.query_options())
+    return await request.answer(
+        "Internal.GatewayIntentions", args, lambda reply: request.json(reply.intentions or [], reply, consistency=False)
+    )
+
+
+@route("GET", "/v1/internal/ui/exported-services", Operation(query=(*READ, PEER), answer=list[str]))
+async def exported_services(request: ApiRequest) -> ApiResponse:
+    """The services that a peer may use."""
+    args = ServiceDumpRequest(peer_name=request.param("peer"), **request.query_options())
+    return await request.answer(
+        "Internal.ExportedServicesForPeer",
+        args,
+        lambda reply: request.json([service.name for service in reply.services or ()], reply, consistency=False),
+    )
+
+
+KIND = Param("kind", "Kind of the service; it has to be there and may be empty.", required=True)
+
+
+@route(
+    "GET",
+    "/v1/internal/ui/service-topology/",
+    Operation("{name}", (*READ, KIND, REASONS), answer=dict[str, Any]),
+    prefix=True,
+)
+async def service_topology(request: ApiRequest) -> ApiResponse:
+    """The callers and upstreams of a service, with the decision of the intentions."""
+    if not request.rest:
+        raise HttpError(400, "Missing service name")
+    if not request.has("kind"):
+        raise HttpError(400, "Missing service kind")
+    kind = request.param("kind")
+    if kind not in ("", "ingress-gateway"):
+        raise HttpError(400, f'Unsupported service kind "{kind}"')
+    args = ServiceSpecificRequest(service_name=request.rest, service_kind=kind, **request.query_options())
+    return await request.answer("Internal.ServiceTopology", args, lambda reply: _topology(request, reply))
+
+
+def _topology(request: ApiRequest, reply: IndexedServiceTopology) -> ApiResponse:
+    topology = reply.service_topology or ServiceTopology()
+    explain = request.has("reasons")
+    body = {
+        "Protocol": topology.metrics_protocol,
+        "TransparentProxy": topology.transparent_proxy,
+        "Upstreams": _connected_services(
+            topology.upstreams, topology.upstream_sources, topology.upstream_decisions, explain
+        ),
+        "Downstreams": _connected_services(
+            topology.downstreams, topology.downstream_sources, topology.downstream_decisions, explain
+        ),
+        "FilteredByACLs": reply.filtered_by_acls,
+    }
+    return request.json(body, reply, consistency=False)
+
+
+def _connected_services(
+    instances: list[CheckServiceNode] | None,
+    sources: dict[str, str] | None,
+    decisions: dict[str, IntentionDecisionSummary] | None,
+    explain: bool,
+) -> list[dict[str, Any]]:
+    """Return rows of the services at the other ends of calls, if they have instances; proxies only add to a row."""
+    rows = []
+    for name, summary in summarize(instances or ()).items():
+        if summary.instances and name in (sources or {}) and name in (decisions or {}):
+            decision = to_json((decisions or {})[name])
+            rows.append({**summary.row(explain), "Source": (sources or {})[name], "Intention": decision})
+    return rows
+
+
+def _federation_row(state: FederationState) -> dict[str, Any]:
+    row: dict[str, Any] = to_bare_json(state)
+    return row
+
+
+@route("GET", "/v1/internal/federation-states", Operation(query=READ, answer=list[FederationState]))
+async def federation_states(request: ApiRequest) -> ApiResponse:
+    """The mesh gateways of all datacenters, with the time of their last update."""
+    reply = await request.call("FederationState.List", DCSpecificRequest(**request.query_options()))
+    return request.json([_federation_row(state) for state in reply.states or ()], reply, consistency=False)
+
+
+@route(
+    "GET",
+    "/v1/internal/federation-states/mesh-gateways",
+    Operation(query=READ, answer=dict[str, list[CheckServiceNode]]),
+)
+async def mesh_gateways(request: ApiRequest) -> ApiResponse:
+    """The mesh gateways by datacenter."""
+    reply = await request.call("FederationState.ListMeshGateways", DCSpecificRequest(**request.query_options()))
+    gateways = {
+        name: [to_bare_json(row) for row in rows or ()] for name, rows in (reply.datacenter_nodes or {}).items()
+    }
+    return request.json(gateways, reply, consistency=False)
+
+
+@route(
+    "GET",
+    "/v1/internal/federation-state/",
+    Operation("{datacenter}", READ, answer=dict[str, Any], statuses={404: "The datacenter is unknown."}),
+    prefix=True,
+)
+async def federation_state(request: ApiRequest) -> ApiResponse:
+    """The mesh gateways of one datacenter."""
+    if not request.rest:
+        raise HttpError(400, "Missing datacenter name")
+    args = FederationStateQuery(target_datacenter=request.rest, **request.query_options())
+    reply = await request.call("FederationState.Get", args)
+    if reply.state is None:
+        raise HttpError(404, f"Federation state not found: {request.rest}")
+    body = {"State": _federation_row(reply.state), **meta_fields(reply, request), "ConsistencyLevel": ""}
+    return request.json(body, reply, consistency=False)

@@ -1,0 +1,183 @@
+"""/v1/internal/ui/follow: many reads in one answer that does not end; each is told again when it changes.
+
+A browser opens six connections to an agent for all of its pages together, and a blocking query holds one of them. So
+the UI's pages share one such response, whatever they follow.
+"""
+
+import asyncio
+import re
+import time
+import zlib
+from collections import Counter
+from collections.abc import Awaitable, Callable
+
+from agent.http.descriptions import Operation, Param, Raw
+from agent.http.routing import TEXT, ApiRequest, ApiResponse, HttpError, route
+from agent.http.transport.client_limits import Bodies, accepts_gzip
+
+MOST = 100
+"""Reads in one answer."""
+MOST_OF_ONE, MOST_OPEN = 1000, 4000
+"""Reads that are followed at the same time, by one client address and by all together."""
+READ = re.compile(r"/v1/[!-~]*")
+"""A path as it stands in the first line of a request."""
+INDEX = re.compile(r"index=([0-9]{1,20})")
+WAIT = "5m"
+REST, MOST_REST = 0.1, 2.0
+"""Seconds between two answers of a read, at first and while it changes all the time: nobody reads faster."""
+QUIET = 2.0
+"""Seconds without a change after which the next one is told at once again."""
+AGAIN = 10.0
+"""Seconds after which a read is repeated whose answer has no index to wait for."""
+SOON, LATE = 0.5, 8.0
+"""Seconds after which a read that failed is tried again, at first and after many failures."""
+ALIVE = 20.0
+"""Seconds between two empty lines, by which both ends know that the other is there."""
+IN_THREAD = 64 << 10
+"""Bytes from which on compressing would hold the event loop."""
+
+Ask = Callable[[str], Awaitable[tuple[int, bytes, int]]]
+"""A read of the agent's API by its path: status, body, and index (0 for none)."""
+Tell = Callable[[int, int, bytes], Awaitable[None]]
+"""Takes an answer's status, index and body."""
+_open = Counter[str]()
+"""How many reads are followed, by the address of the client."""
+_untaken = Bodies()
+"""Answers that wait until their client has taken those before them."""
+
+
+@route(
+    "GET",
+    "/v1/internal/ui/follow",
+    Operation(
+        query=(
+            Param(
+                "read",
+                "What to follow: a path of this API with its parameters; with `index` from when that has changed.",
+                many=True,
+                required=True,
+            ),
+        ),
+        answer=Raw(
+            "text/plain",
+            "A line for each answer: the number of the read (from 0), status, index (0 for none) and body, with spaces "
+            "between them. Empty lines mean nothing.",
+        ),
+        statuses={429: "Too many reads are already being followed."},
+    ),
+)
+async def follow(request: ApiRequest) -> ApiResponse:
+    """Follow several reads: each is sent now, and again after every change."""
+    if "Accept-Language" in request.headers and "X-Requested-With" not in request.headers:
+        # Pages of other sites can link here, and show this in frames: each would cause the agent much work.
+        raise HttpError(403, "In browsers this is for the pages of the UI only.")
+    await request.authorizer()  # Reject a deleted token at once, and not for each read.
+    reads = request.params.get("read", [])
+    if not reads:
+        raise HttpError(400, "Missing query parameter: read")
+    if len(reads) > MOST:
+        raise HttpError(400, f"read: more than {MOST}")
+    if not all(READ.fullmatch(read) for read in reads):
+        raise HttpError(400, "read: must begin with /v1/, and be encoded as in a URL")
+    client = request.remote
+    if _open[client] + len(reads) > MOST_OF_ONE or _open.total() + len(reads) > MOST_OPEN:
+        raise HttpError(429, "too many reads are followed already")
+    agent, token = request.agent, request.own_token
+    response = ApiResponse(b"", 200, TEXT, {"X-Accel-Buffering": "no"})  # Else nginx would buffer the lines.
+    use_gzip = accepts_gzip(request.headers)
+    if use_gzip:
+        response.headers["Content-Encoding"] = "gzip"
+
+    async def stream(write: Callable[[bytes], Awaitable[None]]) -> None:
+        _open[client] += len(reads)
+        try:
+            fetch, send = (lambda read: agent.ask(read, token)), (Packer(write).write if use_gzip else write)
+            await tell_all(reads, fetch, send, client)
+        finally:
+            _open[client] -= len(reads)
+            if not _open[client]:
+                del _open[client]
+
+    response.stream = stream
+    return response
+
+
+class Packer:
+    """Compresses the written data, so that each piece can be read as soon as it arrives."""
+
+    def __init__(self, write: Callable[[bytes], Awaitable[None]]) -> None:
+        self._write = write
+        self._gzip = zlib.compressobj(wbits=31)
+
+    async def write(self, data: bytes) -> None:
+        """Write one piece; calls must not overlap."""
+        await self._write(await asyncio.to_thread(self._pack, data) if len(data) > IN_THREAD else self._pack(data))
+
+    def _pack(self, data: bytes) -> bytes:
+        return self._gzip.compress(data) + self._gzip.flush(zlib.Z_SYNC_FLUSH)
+
+
+async def tell_all(reads: list[str], ask: Ask, write: Callable[[bytes], Awaitable[None]], client: str = "") -> None:
+    """Write the lines for some reads until the client is gone, or too many unsent bytes are queued for it."""
+    lock = asyncio.Lock()
+
+    async def send(data: bytes) -> None:
+        if not _untaken.take(client, len(data)):
+            raise ConnectionResetError("the client takes its answers too slowly")
+        try:
+            async with lock:
+                await write(data)
+        finally:
+            _untaken.give_back(client, len(data))
+
+    async def follow_read(number: int, read: str) -> None:
+        async def send_response(status: int, index: int, body: bytes) -> None:
+            # In JSON a line break is only white space, and the text of an error does not need it.
+            await send(b"%d %d %d %b\n" % (number, status, index, body.replace(b"\n", b" ").replace(b"\r", b" ")))
+
+        await keep_telling(read, ask, send_response)
+
+    try:
+        async with asyncio.TaskGroup() as group:
+            for number, read in enumerate(reads):
+                group.create_task(follow_read(number, read))
+            while True:
+                await send(b"\n")
+                await asyncio.sleep(ALIVE)
+    except* OSError:
+        pass  # The client is gone, or reads nothing.
+
+
+async def keep_telling(read: str, ask: Ask, tell: Tell) -> None:
+    """Send the response of one read, and each changed one after it. An index in the read counts as known already."""
+    path, _, query = read.partition("?")
+    parts = [part for part in query.split("&") if part]
+    index_match = next(filter(None, map(INDEX.fullmatch, parts)), None)
+    last_index = int(index_match[1]) if index_match else 0
+    base_query = "&".join(part for part in parts if not part.startswith(("index=", "wait=")))
+    last_sent: tuple[int, int] | None = None
+    retry_delay, interval = SOON, REST
+    while True:
+        started = time.monotonic()
+        status, body, index = await ask(f"{path}?{base_query}{'&' if base_query else ''}index={last_index}&wait={WAIT}")
+        elapsed = time.monotonic() - started
+        failed = status not in (200, 404)
+        response = status, hash(body)
+        # Changed permissions change the response but not the index. The response that the client has is unknown here:
+        # after a whole wait, it is sent again.
+        is_unchanged = (
+            response == last_sent if last_sent else not failed and index and index == last_index and elapsed <= QUIET
+        )
+        if not is_unchanged:
+            await tell(status, 0 if failed else index, body)
+        last_sent = response
+        if failed:
+            last_index = 0
+            await asyncio.sleep(retry_delay)
+            retry_delay = min(retry_delay * 2, LATE)
+            continue
+        interval = REST if elapsed > QUIET else min(interval * 2, MOST_REST)
+        # Not every read that returns an index blocks until the next one.
+        is_blocking = index != last_index or elapsed > QUIET
+        last_index, retry_delay = index, SOON
+        await asyncio.sleep(interval if index and is_blocking else AGAIN)

@@ -1,0 +1,228 @@
+"""/v1/internal/ui/check: whether this agent, its host and its cluster are well, like `lictor check`.
+
+All probes run at once, each with a time-out; `agent.diagnostics.checkup` judges what they find.
+"""
+
+import asyncio
+import contextlib
+import random
+import shutil
+import time
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
+from cryptography import x509
+
+from agent.config.settings import Config
+from agent.config.version import VERSION
+from agent.diagnostics.checkup import Certificate, Facts, hide_members, is_well, judge
+from agent.diagnostics.snapshot_agents import ALIVE_CHECK, DEFAULT_SERVICE, SnapshotAgent, read_snapshot_agents
+from agent.diagnostics.unavailability import is_unavailability
+from agent.http.context import AgentContext
+from agent.http.descriptions import Operation, Param
+from agent.http.routing import ApiRequest, route
+from eventloop.resolver import resolve_host
+from gossip.consul import parse_server, read_release
+from gossip.core import Member, Status
+from model.errors import RpcError
+from model.feature_gates import RESTRICT_PROXY_CODE
+from model.go.errors import go_text, lookup_text
+from model.structs.base import Empty
+from model.structs.catalog_rpc import ChecksInStateRequest, DCSpecificRequest, ServiceSpecificRequest
+from model.structs.operator import RaftStats
+
+PROBE_TIMEOUT = 4.0
+"""Seconds for each probe."""
+MAX_PROBED = 20
+"""Members that are pinged, besides the servers."""
+ANSWER = {
+    "Healthy": bool,
+    "Findings": [{"Result": str, "Subject": str, "Text": str, "Advice": str}],
+}
+_PARAMETERS = (Param("snapshot-service", f"Service of the snapshot agents, besides `{DEFAULT_SERVICE}`.", many=True),)
+_turn: asyncio.Semaphore | None = None
+
+
+@route("GET", "/v1/internal/ui/check", Operation(query=_PARAMETERS, answer=ANSWER))
+async def check(request: ApiRequest) -> dict[str, object]:
+    """Whether the agent, its host and its cluster are well, and how to cure what is not."""
+    global _turn
+    agent = request.agent
+    await request.require("agent", "read", agent.config.node_name)
+    authz = await request.authorizer()
+    members = await agent.delegate.gossip.list_members()
+    sidecars = {
+        service.id: service.proxy.destination_service_id or service.proxy.destination_service_name
+        if authz.service_read(service.service)
+        else "(hidden service)"
+        for service in agent.local.services.values()
+        if service.kind == "connect-proxy" and service.proxy is not None
+    }
+    sees_nodes = all(authz.node_read(member.name) for member in members)
+    _turn = _turn or asyncio.Semaphore(1)
+    async with _turn:
+        facts, snapshot_agents, restricts_proxy_code = await asyncio.gather(
+            collect_facts(agent, members, sidecars, sees_nodes),
+            _find_snapshot_agents(request),
+            _find_proxy_code_gate(request),
+        )
+    services = request.params.get("snapshot-service") or [DEFAULT_SERVICE]
+    facts = hide_members(facts, authz.node_read)._replace(
+        snapshot_agents=[
+            row._replace(is_expected=row.service in (DEFAULT_SERVICE, *services) or row.node == facts.node)
+            for row in snapshot_agents
+        ],
+        sees_snapshot_agents=sees_nodes and all(map(authz.service_read, services)),
+        restricts_proxy_code=restricts_proxy_code,
+    )
+    findings = judge(facts)
+    return {"Healthy": is_well(findings), "Findings": [finding.document() for finding in findings]}
+
+
+async def collect_facts(
+    agent: AgentContext, members: Sequence[Member], sidecars: Mapping[str, str], may_name: bool
+) -> Facts:
+    """Probe everything at once. `sidecars` has the service of each registered sidecar.
+
+    `may_name`: whether the reason for which there is no leader may name servers.
+    """
+    config = agent.config
+    others = [member for member in members if member.name != config.node_name and member.status is Status.ALIVE]
+    clients = [member for member in others if parse_server(member) is None]
+    probed = [member for member in others if parse_server(member) is not None]
+    probed += random.sample(clients, min(len(clients), MAX_PROBED))
+    dns_name = f"{config.node_name}.node.{config.domain.strip('.')}"
+    unavailability, clocks, pings, dns_error, certificates, free_disk = await asyncio.gather(
+        _find_leader(agent, may_name),
+        asyncio.gather(*(_call_server(agent, member) for member in probed)),
+        asyncio.gather(*(agent.delegate.gossip.probe(member) for member in probed)),
+        _resolve(dns_name),
+        asyncio.to_thread(_read_certificates, config),
+        asyncio.to_thread(_measure_disk, config.data_dir),
+    )
+    unreachable, offsets = {}, {}
+    for member, clock, ping in zip(probed, clocks, pings, strict=True):
+        if ping or isinstance(clock, str):
+            unreachable[member.name] = ping or str(clock)
+        elif clock is not None:
+            offsets[member.name] = clock
+    return Facts(
+        node=config.node_name,
+        release=VERSION,
+        is_server=config.server,
+        members=members,
+        now=time.time(),
+        unavailability=unavailability,
+        clock_offsets=offsets,
+        unreachable=unreachable,
+        probed=len(probed),
+        health_score=int(agent.delegate.stats()["serf_lan"].get("health_score", "0")),
+        dns_name=dns_name,
+        dns_error=dns_error if not unavailability else None,
+        dns_port=config.ports.dns,
+        data_dir=config.data_dir,
+        free_disk=free_disk,
+        certificates=certificates,
+        idle_sidecars=[service for proxy, service in sidecars.items() if agent.proxies.reads_http(proxy) is None],
+        sidecars=len(sidecars),
+        is_encrypted=config.gossip.is_encrypted,
+        is_dev=config.dev,
+        audit_sinks=agent.http.audit_log.states if agent.http.audit_log is not None else (),
+        releases={member.name: read_release(member) for member in members if member.status is Status.ALIVE},
+    )
+
+
+async def _find_leader(agent: AgentContext, may_name: bool) -> str | None:
+    """Return why there is no leader; "" when there is one, None when no server responds."""
+    try:
+        async with asyncio.timeout(PROBE_TIMEOUT):
+            leader = await agent.delegate.call("Status.Leader", DCSpecificRequest(datacenter=agent.config.datacenter))
+    except TimeoutError:
+        return None
+    except RpcError as error:
+        return agent.explain_unavailability(may_name) if is_unavailability(error.text) else error.text
+    return "" if leader else agent.explain_unavailability(may_name)
+
+
+async def _find_snapshot_agents(request: ApiRequest) -> list[SnapshotAgent]:
+    """Return the snapshot agents that the caller may see, whatever their service; none if no server responds."""
+    datacenter = request.agent.config.datacenter
+    agents = []
+    with contextlib.suppress(RpcError, TimeoutError):
+        async with asyncio.timeout(PROBE_TIMEOUT):
+            selection = ChecksInStateRequest(
+                datacenter=datacenter, allow_stale=True, state="any", filter=f'Name == "{ALIVE_CHECK}"'
+            )
+            checks = (await request.call("Health.ChecksInState", selection)).health_checks
+            for service in {check.service_name for check in checks or () if check.service_name}:
+                args = ServiceSpecificRequest(datacenter=datacenter, allow_stale=True, service_name=service)
+                agents += read_snapshot_agents((await request.call("Health.ServiceNodes", args)).nodes or ())
+    return agents
+
+
+async def _find_proxy_code_gate(request: ApiRequest) -> bool | None:
+    """Return whether code for proxies needs `mesh:write`; None without access control, or if no server responds."""
+    config = request.agent.config
+    if config.acl.enabled:
+        with contextlib.suppress(RpcError, TimeoutError):
+            async with asyncio.timeout(PROBE_TIMEOUT):
+                args = DCSpecificRequest(datacenter=config.datacenter, allow_stale=True)
+                return RESTRICT_PROXY_CODE in ((await request.call("Operator.EnabledFeatures", args)).names or ())
+    return None
+
+
+async def _call_server(agent: AgentContext, member: Member) -> float | str | None:
+    """Return the seconds by which a server's clock is ahead, or why its RPC port does not respond.
+
+    None for clients, and for servers that do not tell their time.
+    """
+    server = parse_server(member)
+    if server is None:
+        return None
+    began = time.time()
+    try:
+        async with asyncio.timeout(PROBE_TIMEOUT):
+            stats = await agent.delegate.pool.call(server.address, "Status.RaftStats", Empty())
+    except TimeoutError:
+        return f"its port for calls ({server.address}) does not respond"
+    except (RpcError, OSError) as error:
+        return go_text(error) if isinstance(error, OSError) else error.text
+    assert isinstance(stats, RaftStats)
+    return stats.clock + 0.5 - (began + time.time()) / 2 if stats.clock else None
+
+
+async def _resolve(name: str) -> str:
+    """Return why programs on this host cannot resolve a name; "" when they can."""
+    try:
+        async with asyncio.timeout(PROBE_TIMEOUT):
+            await resolve_host(name, 0)
+    except TimeoutError:
+        return "the resolver does not respond"
+    except OSError as error:
+        return lookup_text(name, error)
+    return ""
+
+
+def _read_certificates(config: Config) -> list[Certificate]:
+    """Read the ends of the certificates that files give this agent."""
+    tls = config.tls
+    files = dict.fromkeys(item.cert_file for item in (tls.internal_rpc, tls.https, tls.grpc) if item.cert_file)
+    return [_read_certificate(path) for path in files]
+
+
+def _read_certificate(path: str) -> Certificate:
+    try:
+        certificate = x509.load_pem_x509_certificate(Path(path).read_bytes())
+    except OSError as error:
+        return Certificate(path, 0.0, go_text(error))
+    except ValueError:
+        return Certificate(path, 0.0, "it is no certificate")
+    return Certificate(path, certificate.not_valid_after_utc.timestamp())
+
+
+def _measure_disk(data_dir: str) -> int | None:
+    """Return the free bytes for a data directory; None without one."""
+    try:
+        return shutil.disk_usage(data_dir).free if data_dir else None
+    except OSError:
+        return None

@@ -1,0 +1,77 @@
+"""/v1/internal/ui/load: who causes the load of the servers, like `lictor top`; also while there is no leader."""
+
+import asyncio
+
+from agent.diagnostics.load import COLUMNS, summarize
+from agent.http.context import AgentContext
+from agent.http.descriptions import Operation, Param
+from agent.http.routing import ApiRequest, HttpError, route
+from gossip.consul import ServerInfo, parse_server
+from gossip.core import Status
+from model.errors import UNKNOWN_METHOD, RpcError
+from model.structs.operator import LoadReport, LoadRequest
+
+TIMEOUT = 4.0
+"""Seconds for each server's response."""
+ANSWER = {
+    "CPU": float,
+    "RequestsPerSecond": float,
+    "BytesPerSecond": int,
+    "Servers": [{"Name": str, "Error": str}],
+    "Callers": [
+        {
+            "Caller": str,
+            "Address": str,
+            "Method": str,
+            "Target": str,
+            "RequestsPerSecond": float,
+            "CPUShare": float,
+            "BytesPerSecond": int,
+            "BytesShare": float,
+        }
+    ],
+}
+_PARAMETERS = (
+    Param("server", "Name of the only server to ask; all without it."),
+    Param("by", "Columns to tell apart; all without it.", many=True, choice=COLUMNS),
+)
+
+
+@route(
+    "GET",
+    "/v1/internal/ui/load",
+    Operation(query=_PARAMETERS, answer=ANSWER, statuses={404: "There is no such server."}),
+)
+async def load(request: ApiRequest) -> dict[str, object]:
+    """Who causes the load of the servers: callers, with their shares of the last seconds."""
+    agent, name = request.agent, request.param("server")
+    if request.datacenter != agent.config.datacenter:
+        raise HttpError(400, f"ask an agent in {request.datacenter}: this one sees only the servers of its datacenter")
+    columns = request.params.get("by") or COLUMNS
+    if unknown := set(columns) - set(COLUMNS):
+        raise HttpError(400, f"by must be one of {', '.join(COLUMNS)}, not {min(unknown)}")
+    members = [info for member in agent.delegate.gossip.servers() if (info := parse_server(member)) is not None]
+    servers = [info for info in members if info.status is not Status.LEFT and name in ("", info.name)]
+    if not servers:
+        raise HttpError(404, f"there is no server {name}" if name else "no server is known")
+    reports = await asyncio.gather(*(_ask(agent, server, request.token) for server in servers))
+    return summarize(dict(zip((server.name for server in servers), reports, strict=True)), columns)
+
+
+async def _ask(agent: AgentContext, server: ServerInfo, token: str) -> LoadReport | str:
+    """Return a server's report, or why there is none. Raises RpcError if the token may not see it."""
+    if server.status is Status.FAILED:
+        return "has failed"
+    try:
+        async with asyncio.timeout(TIMEOUT):
+            report = await agent.delegate.pool.call(server.address, "Operator.Load", LoadRequest(token=token))
+    except TimeoutError:
+        return "does not respond"
+    except OSError as error:
+        return f"cannot be reached: {error}"
+    except RpcError as error:
+        if error.is_denied:
+            raise
+        return "runs an older version" if error.contains(UNKNOWN_METHOD) else error.text
+    assert isinstance(report, LoadReport)
+    return report

@@ -1,0 +1,107 @@
+"""/v1/internal/ui/metrics-proxy: passes the UI's questions about metrics on to where `ui_config` says."""
+
+import asyncio
+import posixpath
+from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack
+from urllib.parse import quote, urlencode, urlsplit
+
+from agent.config.settings import MetricsProxy
+from agent.http.descriptions import Operation, Raw
+from agent.http.routing import ApiRequest, ApiResponse, HttpError, route
+from http_client.client import Response, send
+from http_client.request import Request
+from http_client.response import ExchangeError
+
+TIMEOUT = 60.0
+"""Seconds until the backend must have begun to answer, and again until it has ended."""
+MAX_BODY = 32 << 20
+"""Bytes of an answer that are passed on."""
+_DROPPED_HEADERS = frozenset(
+    (
+        *("connection", "content-encoding", "content-length", "date", "keep-alive", "proxy-authenticate"),
+        *("proxy-authorization", "proxy-connection", "te", "trailer", "transfer-encoding", "upgrade"),
+    )
+)
+_AGENT_HEADERS = frozenset(("authorization", "cookie", "host", "x-consul-token", "accept-encoding"))
+"""Headers of the client that are none of the backend's business."""
+
+
+def proxied_url(proxy: MetricsProxy, rest: str) -> str | None:
+    """Return the backend's URL for a path below the endpoint; None if the configuration does not allow it.
+
+    The path is appended to the base URL, which it cannot leave; an allow-list names whole resulting paths.
+    """
+    base = urlsplit(proxy.base_url)
+    root = base.path.rstrip("/")
+    path = posixpath.normpath(f"{root}/{rest}") if rest else f"{root}/"
+    path = "/" + path.lstrip("/")
+    if not (path == root or path.startswith(f"{root}/")):
+        return None
+    if proxy.path_allowlist and path not in proxy.path_allowlist:
+        return None
+    return f"{base.scheme}://{base.netloc}{quote(path, errors='surrogateescape')}"
+
+
+@route(
+    "GET",
+    "/v1/internal/ui/metrics-proxy/",
+    Operation(
+        "{path}",
+        answer=Raw("application/json", "The backend's response."),
+        statuses={403: "The path is not allowed.", 404: "No backend is configured.", 502: "It cannot be reached."},
+    ),
+    prefix=True,
+)
+async def metrics_proxy(request: ApiRequest) -> ApiResponse:
+    """Query the backend of `ui_config.metrics_proxy`."""
+    config = request.agent.config
+    proxy = config.metrics_proxy
+    if not config.ui or not proxy.base_url:
+        raise HttpError(404, "Metrics proxy is not enabled")
+    authz = await request.authorizer()  # The backend may have data about everything.
+    authz.require_every("node", "read")
+    authz.require_every("service", "read")
+    url = proxied_url(proxy, request.rest)
+    if url is None:
+        return ApiResponse(b"", 403)
+    pairs = [(name, value) for name, values in request.params.items() for value in values]
+    headers = [
+        (name, value)
+        for name, value in request.headers.items()
+        if name.lower() not in _DROPPED_HEADERS | _AGENT_HEADERS
+    ]
+    backend_request = Request("GET", f"{url}?{urlencode(pairs)}" if pairs else url, [*headers, *proxy.add_headers])
+    backend = AsyncExitStack()
+    try:
+        async with asyncio.timeout(TIMEOUT):
+            response = await backend.enter_async_context(send(backend_request))
+    except (ExchangeError, TimeoutError):
+        return ApiResponse(b"", 502)
+    return _forward_response(backend, response)
+
+
+def _forward_response(backend: AsyncExitStack, response: Response) -> ApiResponse:
+    """Return the backend's response as a stream."""
+    headers: dict[str, str] = {}
+    for name, value in response.head.headers:
+        if name.lower() not in _DROPPED_HEADERS and name.lower() != "content-type":
+            headers[name] = f"{headers[name]}, {value}" if name in headers else value
+
+    async def send(write: Callable[[bytes], Awaitable[None]]) -> None:
+        try:
+            remaining = MAX_BODY
+            async with asyncio.timeout(TIMEOUT):
+                async for piece in response.iter_chunks():
+                    remaining -= len(piece)
+                    if remaining < 0:
+                        raise ConnectionResetError("the answer of the metrics backend is too large")
+                    await write(piece)
+        except (ExchangeError, TimeoutError) as error:
+            raise ConnectionResetError(f"the metrics backend broke off: {error}") from None
+        finally:
+            await backend.aclose()
+
+    api_response = ApiResponse(b"", response.status, response.head.get("content-type"), headers)
+    api_response.stream = send
+    return api_response

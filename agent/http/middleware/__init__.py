@@ -1,0 +1,1 @@
+"""Steps around every handler: the audit log, protection against other sites, and metrics."""

@@ -1,0 +1,1 @@
+"""Connections of the HTTP server: listeners, limits, the fast path, and the hand-over to aiohttp."""

@@ -1,0 +1,276 @@
+"""Requests that are not plain: aiohttp parses them, and the responses are like those of Consul's server.
+
+aiohttp behaves differently by default: it names itself in a `Server` header, describes parse errors to clients in
+detail, and drops requests that it has parsed already if malformed data follows in the same chunk. This module undoes
+all that.
+"""
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Awaitable, Callable, Mapping
+from typing import IO, Any
+
+from aiohttp import StreamReader, hdrs, web
+from aiohttp.abc import AbstractStreamWriter
+from aiohttp.http_parser import RawRequestMessage
+from multidict import CIMultiDict
+
+from agent.http.routing import TEXT, HttpError
+from agent.http.transport.client_limits import Bodies
+from agent.http.transport.fast_path import HttpConnection, Incoming, Outgoing
+from agent.http.transport.heads import escape_target, origin_form
+
+log = logging.getLogger("lictor.agent.http")
+
+READ_TIMEOUT = 30.0
+"""Seconds that a body may take, and that a client may let a piece of a streamed answer lie."""
+SLOWEST = 64 << 10
+"""Bytes a second: for so many, a body gets a second more."""
+MAX_LINE = 1 << 16
+MAX_HEADERS = 10_000
+MAX_PIECES = 64
+"""Heads of one read from the network that are handed on one by one."""
+
+
+class Request(web.BaseRequest):
+    """A request whose response does not name the server's software."""
+
+    async def _prepare_hook(self, response: web.StreamResponse) -> None:
+        response.headers.pop(hdrs.SERVER, None)
+
+
+class Connection(web.RequestHandler):
+    """aiohttp's protocol, but it keeps parsed requests if malformed data follows, and hides the details of errors.
+
+    It accepts targets beyond ASCII, which aiohttp refuses.
+    `malformed`: the body that was being read cannot continue; aiohttp itself would leave its reader waiting.
+    """
+
+    __slots__ = ("_body", "_in_head", "malformed")
+
+    def __init__(self, manager: web.Server, **settings: Any) -> None:
+        super().__init__(manager, **settings)
+        self.malformed = False
+        self._body: StreamReader | None = None
+        self._in_head = False
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether all responses are written, and it waits for the next request."""
+        return self._waiter is not None and not self._waiter.done()
+
+    def data_received(self, data: bytes) -> None:
+        """Parse head by head: the parser drops all requests of a chunk if it fails later in that chunk."""
+        begin, pieces = 0, 0
+        while (end := data.find(b"\r\n\r\n", begin) + 4) >= 4 and end < len(data) and pieces < MAX_PIECES:
+            self._parse(data[begin:end])
+            begin, pieces = end, pieces + 1
+        self._parse(data[begin:] if begin else data)
+
+    def _parse(self, data: bytes) -> None:
+        begins = bool(data) and not self._in_head and (self._body is None or self._body.is_eof())
+        if begins:
+            line, end, remainder = data.partition(b"\n")
+            data = escape_target(line) + end + remainder
+        message_count = len(self._messages)
+        super().data_received(data)
+        self._in_head = (begins or self._in_head) and len(self._messages) == message_count
+        if not self._messages:
+            return
+        message, body = self._messages[-1]
+        if isinstance(message, RawRequestMessage):
+            self._body = body
+        elif self._body is not None and not self._body.is_eof():
+            self._messages.pop()
+            self.malformed = True
+            self._body.feed_eof()
+            self.close()
+
+    def handle_error(
+        self,
+        request: web.BaseRequest,
+        status: int = 500,
+        exc: BaseException | None = None,
+        message: str | None = None,
+    ) -> web.StreamResponse:
+        """Return the response to malformed HTTP, or to a request that failed for an unforeseen reason."""
+        if status >= 500:
+            log.error("an HTTP request failed", exc_info=exc)
+        else:
+            log.debug("malformed request: address=%s error=%s", request.remote, message)
+        if request.writer.output_size > 0:
+            raise ConnectionError("part of the answer is sent already")
+        return ended_with(status, "400 Bad Request" if status < 500 else "internal error")
+
+
+class Fallback(web.Server):
+    """aiohttp's server for some connections. `connection_of` returns the `HttpConnection` of a protocol.
+
+    `respond` handles any request; heads longer than `max_head` bytes are refused, and `bodies` limits the bytes
+    that are held of bodies.
+    """
+
+    def __init__(
+        self,
+        respond: Callable[[Incoming], Awaitable[Outgoing]],
+        connection_of: Callable[[asyncio.BaseProtocol], HttpConnection | None],
+        max_head: int,
+        bodies: Bodies,
+    ) -> None:
+        super().__init__(self._handle, request_factory=self._request)
+        self._respond = respond
+        self._connection_of = connection_of
+        self._max_head = max_head
+        self._bodies = bodies
+
+    def __call__(self) -> Connection:
+        """Return a protocol for a connection."""
+        settings: dict[str, Any] = {
+            "access_log": None,
+            "auto_decompress": False,
+            "keepalive_timeout": 75.0,
+            "lingering_time": 5.0,
+            "max_field_size": min(self._max_head, MAX_LINE),
+            "max_headers": MAX_HEADERS,
+            "max_line_size": MAX_LINE,
+        }
+        return Connection(self, loop=asyncio.get_running_loop(), **settings)
+
+    def _request(
+        self,
+        message: RawRequestMessage,
+        payload: StreamReader,
+        protocol: web.RequestHandler,
+        writer: AbstractStreamWriter,
+        task: "asyncio.Task[None]",
+    ) -> web.BaseRequest:
+        return Request(message, payload, protocol, writer, task, asyncio.get_running_loop())
+
+    async def _handle(self, request: web.BaseRequest) -> web.StreamResponse:
+        """Respond to a request that aiohttp has parsed."""
+        connection = self._connection_of(request.protocol)
+        if connection is None:
+            raise ConnectionResetError("the client is gone")
+        return await connection.attend(request.method, self._compose_response(request, connection))
+
+    async def _compose_response(self, request: web.BaseRequest, connection: HttpConnection) -> web.StreamResponse:
+        if sum(len(name) + len(value) + 4 for name, value in request.raw_headers) > self._max_head:
+            return ended_with(431, "431 Request Header Fields Too Large")
+        if request.version not in ((1, 0), (1, 1)):
+            return ended_with(505, "505 HTTP Version Not Supported")
+        expect = request.headers.get("Expect", "")
+        if expect and expect.lower() != "100-continue":
+            return ended_with(417, f"417 Expectation Failed: only 100-continue can be expected, not {expect[:64]!r}")
+
+        codings = request.headers.getall("Transfer-Encoding", ())
+        if codings and [coding.lower() for coding in codings] != ["chunked"]:
+            return ended_with(501, "501 Not Implemented: the only transfer coding that is known is chunked")
+
+        held, unread, remote = 0, bool(expect), connection.remote
+
+        def hold(count: int) -> None:
+            nonlocal held
+            if not self._bodies.take(remote, count):
+                raise HttpError(429, "too many large request bodies are being sent at once, please try again later")
+            held += count
+
+        async def read_body(limit: int, into: IO[bytes] | None = None) -> bytes:
+            nonlocal unread
+            if request.content_length is not None and request.content_length > limit:
+                raise too_large(limit, request.content_length)
+            unread = False
+            return await _read_body(request, limit, bool(expect) and request.version >= (1, 1), hold, into)
+
+        target, host = origin_form(request.raw_path)
+        headers: Mapping[str, str] = request.headers
+        if host is not None:
+            headers = CIMultiDict(request.headers)
+            headers["Host"] = host
+        incoming = Incoming(request.method, target, headers, remote, read_body, connection.port)
+        try:
+            outgoing = await self._respond(incoming)
+        finally:
+            self._bodies.give_back(remote, held)
+        result = outgoing.answer
+        if result.stream is not None:
+            return await _stream(request, outgoing)
+        response = web.Response(body=result.body, status=result.status, headers=outgoing.headers)
+        if unread or _is_malformed(request):
+            response.force_close()  # It is unknown whether a body follows, or where it ends.
+        if not result.content_type:
+            response.headers.pop("Content-Type", None)
+        if outgoing.gzip:
+            response.enable_compression(web.ContentCoding.gzip)
+        return response
+
+
+async def _stream(request: web.BaseRequest, outgoing: Outgoing) -> web.StreamResponse:
+    result = outgoing.answer
+    response = web.StreamResponse(status=result.status, headers=outgoing.headers)
+    with contextlib.suppress(ConnectionError):  # `write` raises again, for the code that cleans up.
+        await response.prepare(request)
+
+    async def write(data: bytes) -> None:
+        if request.transport is None or request.transport.is_closing():
+            raise ConnectionResetError("the client is gone")
+        async with asyncio.timeout(READ_TIMEOUT):
+            await response.write(data)
+
+    assert result.stream is not None
+    await result.stream(write)
+    await response.write_eof()
+    return response
+
+
+def ended_with(status: int, text: str) -> web.StreamResponse:
+    """Return a response after which the connection is closed."""
+    response = web.Response(body=text.encode(), status=status, headers={"Content-Type": TEXT, "Connection": "close"})
+    response.force_close()
+    return response
+
+
+async def _read_body(
+    request: web.BaseRequest, limit: int, announced: bool, hold: Callable[[int], None], into: IO[bytes] | None
+) -> bytes:
+    """Read the body; return b"" if it is written to `into` instead. Raises HttpError.
+
+    `announced`: the client sends it after `100 Continue`. `hold` is called with the number of bytes kept in memory.
+    """
+    if announced and request.transport is not None:
+        request.transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")
+    body = bytearray()
+    size = 0
+    began = asyncio.get_running_loop().time()
+    try:
+        async with asyncio.timeout(READ_TIMEOUT) as timer:
+            while chunk := await request.content.readany():
+                size += len(chunk)
+                if size > limit:
+                    raise too_large(limit, size)
+                if into is None:
+                    hold(len(chunk))
+                    body += chunk
+                else:
+                    into.write(chunk)
+                timer.reschedule(began + READ_TIMEOUT + size / SLOWEST)
+    except TimeoutError:
+        raise HttpError(408, "the body of the request came too slowly") from None
+    except web.RequestPayloadError as error:
+        raise HttpError(400, f"the body of the request is malformed: {error}") from None
+    if _is_malformed(request):
+        raise HttpError(400, "the body of the request is malformed")
+    return bytes(body)
+
+
+def _is_malformed(request: web.BaseRequest) -> bool:
+    return isinstance(request.protocol, Connection) and request.protocol.malformed
+
+
+def too_large(limit: int, size: int) -> HttpError:
+    """Return the error for a body with more than `limit` bytes."""
+    return HttpError(
+        413,
+        f"Request body({size} bytes) too large, max size: {limit} bytes. "
+        "See https://www.consul.io/docs/agent/config/config-files#kv_max_value_size.",
+    )

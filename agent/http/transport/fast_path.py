@@ -1,0 +1,549 @@
+"""The fast path of the HTTP server: plain requests are handled here, all others go to aiohttp.
+
+Nearly every request of a client is plain: HTTP/1.1, a body of known length. One regular expression, which is stricter
+than HTTP, recognizes such a head; what it does not match is not judged here. The first request that is not plain hands
+the whole connection, from its first byte without a response, to aiohttp's protocol, for good. So this module needs no
+opinion on the rare corners of HTTP, and a plain request costs much less than in aiohttp.
+
+Heads are buffered until they are whole, and for both paths this module limits the time and memory of a client.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import gzip
+import logging
+import time
+from collections.abc import Awaitable, Callable, Container, Coroutine, Mapping
+from typing import IO, Protocol, TypeVar, cast
+
+import msgspec
+
+from agent.http.routing import ApiResponse, ReadBody
+from agent.http.transport.client_limits import (
+    NO_FILES,
+    TOO_LARGE,
+    TOO_MANY,
+    TOO_MUCH,
+    TOO_SLOW,
+    Bodies,
+    ConnectionLimiter,
+    Times,
+)
+from agent.http.transport.heads import HEAD_ENDS, MAX_HEAD, Plain, head, plain_head
+from eventloop.open_files import is_short
+from rpc.addresses import peer_host
+
+log = logging.getLogger("lictor.agent.http")
+T = TypeVar("T")
+
+MAX_AHEAD = 256 << 10
+"""Bytes of later requests that are taken in while one is being answered."""
+COUNTED = 16 << 10
+"""Bytes from which on a body counts among those that are held for a client."""
+GZIP_IN_THREAD = 64 << 10
+MAX_AT_ONCE = 16
+"""Requests of one connection that are answered without a task before others get a turn."""
+JOIN = 64 << 10
+"""Bytes up to which it is cheaper to copy an answer into one piece than to write two."""
+
+
+class Incoming(msgspec.Struct, frozen=True):
+    """A request, independent of how it was read from the connection.
+
+    `target` is the one in the request's first line; see `ReadBody`.
+    """
+
+    method: str
+    target: str
+    headers: Mapping[str, str]
+    remote: str
+    read_body: ReadBody
+    port: int = 0
+    """The client's port."""
+
+
+class Outgoing(msgspec.Struct, frozen=True):
+    """A response with all its headers except those about its length and date; `gzip`: it is to be compressed."""
+
+    answer: ApiResponse
+    headers: dict[str, str]
+    gzip: bool
+
+
+class Work(Protocol):
+    """The work in progress for a connection: a task, or a read that waits."""
+
+    def cancel(self) -> object:
+        """Cancel the work: the client is gone."""
+
+
+Respond = Callable[[Incoming], Awaitable[Outgoing]]
+WithinLimit = Callable[[bytes, int], bytes]
+
+
+class Connections:
+    """All connections of a server: creates an `HttpConnection` for each, and closes them.
+
+    `respond` handles a request, `within_limit(body, limit)` raises HttpError for a body that is too large, `fallback`
+    creates aiohttp's protocol. Heads longer than `max_head` bytes are refused. `clients` and `times` limit the
+    connections and the time of a client, `bodies` the bytes that are held of bodies.
+    """
+
+    def __init__(
+        self,
+        respond: Respond,
+        within_limit: WithinLimit,
+        fallback: Callable[[], asyncio.BaseProtocol],
+        max_head: int = MAX_HEAD,
+        clients: ConnectionLimiter | None = None,
+        times: Times = Times(),
+        bodies: Bodies | None = None,
+    ) -> None:
+        self.max_plain_head = min(max_head, MAX_HEAD)
+        self.max_head = max_head
+        self.clients = clients or ConnectionLimiter(0)
+        self.bodies = bodies or Bodies()
+        self.times = times
+        self.respond = respond
+        self.within_limit = within_limit
+        self.fallback = fallback
+        self.open: set[HttpConnection] = set()
+        self.respond_at_once: Callable[[HttpConnection, bytes], bool] | None = None
+        """Whoever answers requests that need no task, by their head; False from it: this one does."""
+        self.slow_addresses: Container[str] = frozenset()
+        """Clients whose requests all need a task."""
+        self.handed: dict[asyncio.BaseProtocol, HttpConnection] = {}
+        """Connections that are aiohttp's, by its protocol."""
+
+    def __call__(self, counted: bool = False) -> HttpConnection:
+        """Return a protocol for a new connection; `counted`: it is counted for its client already."""
+        return HttpConnection(self, counted)
+
+    async def close(self, seconds: float) -> None:
+        """Close the connections; responses in progress get so many seconds."""
+        tasks = [connection.task for connection in self.open if isinstance(connection.task, asyncio.Task)]
+        for connection in list(self.open):
+            connection.closing = True
+            if not isinstance(connection.task, asyncio.Task):
+                connection.close()
+        if tasks:
+            await asyncio.wait(tasks, timeout=seconds)
+        for connection in list(self.open):
+            connection.close()
+            if isinstance(connection.task, asyncio.Task):
+                connection.task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+
+class HttpConnection(asyncio.Protocol):
+    """One connection. After aiohttp took it over, this forwards the transport's calls and checks the time-outs."""
+
+    __slots__ = (
+        *("_body", "_buffer", "_connections", "_counted", "_deadline", "_ended", "_held", "_later", "_loop"),
+        *("_reading", "_refused", "_request", "_rest", "_searched", "_stalled", "_timer", "_transport", "_unsent"),
+        *("_writable", "cancellable", "closing", "port", "remote", "task"),
+    )
+
+    def __init__(self, connections: Connections, counted: bool = False) -> None:
+        self._connections = connections
+        self._counted = counted
+        self._loop = asyncio.get_running_loop()  # Each call of that is a system call.
+        self._body = b""
+        self._buffer = bytearray()
+        self._searched = 0
+        self._request: Plain | None = None
+        self._transport: asyncio.Transport
+        self._rest: asyncio.Protocol | None = None
+        self.remote = ""
+        """The client's address; "" for one of a unix socket."""
+        self.port = 0
+        self._refused = False
+        self._ended = False
+        self._held = 0
+        self._later = False
+        self._writable: asyncio.Future[None] | None = None
+        self._stalled = 0.0
+        self._unsent = 0
+        self._reading = True
+        self._deadline = 0.0
+        self._timer: asyncio.TimerHandle | None = None
+        self.task: Work | None = None
+        self.cancellable = False
+        self.closing = False
+
+    # Callbacks of the transport
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Check the client's number of connections, and wait for a request."""
+        self._transport = cast(asyncio.Transport, transport)
+        peer = transport.get_extra_info("peername")
+        self.remote = peer_host(peer)
+        if self.remote:
+            self.port = peer[1]
+        clients = self._connections.clients
+        is_within_limit = clients.within(self.remote) if self._counted else clients.acquire(self.remote)
+        if is_short(transport):
+            self._refused = True
+            self._transport.write(NO_FILES)
+            self._transport.close()
+            return
+        if not is_within_limit:
+            log.debug("refused a connection, too many from one address: address=%s", self.remote)
+            if clients.is_flooding(self.remote):
+                self._refused = True
+                self._transport.abort()
+            else:
+                self._refuse(TOO_MANY)
+            return
+        self._connections.open.add(self)
+        self._set_deadline(self._connections.times.idle)
+        self._check_deadline()
+
+    def data_received(self, data: bytes) -> None:
+        """Handle the request that the data completes, unless another is in progress."""
+        if self._rest is not None:
+            self._rest.data_received(data)
+            return
+        if self._refused:
+            return
+        tried = False
+        if self.task is None and not self._buffer and data.find(b"\r\n\r\n") == len(data) - 4:
+            if self._try_without_task(data):
+                return
+            tried = True
+        self._buffer += data
+        if self.task is None:
+            self._process_buffer(tried)
+        elif self._reading and len(self._buffer) > MAX_AHEAD:
+            self._reading = False
+            self._transport.pause_reading()
+
+    def eof_received(self) -> bool:
+        """Note that the client sends no more. It may be gone, or wait for its responses: those get a moment."""
+        self._ended = True
+        if self._is_idle():
+            return False
+        self._set_deadline(self._connections.times.half_closed)
+        self._schedule_check(self._connections.times.half_closed)
+        return True
+
+    def pause_writing(self) -> None:
+        """Note that the client reads more slowly than responses are written."""
+        self._stalled = time.monotonic()
+        self._unsent = self._transport.get_write_buffer_size()
+        if self._rest is not None:
+            self._rest.pause_writing()
+        else:
+            self._writable = self._loop.create_future()
+
+    def resume_writing(self) -> None:
+        """Note that the client has caught up."""
+        self._stalled = 0.0
+        if self._rest is not None:
+            self._rest.resume_writing()
+        self._wake_writer()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """Clean up after the client. A read that waits for a change is cancelled; a write goes on to its end."""
+        if not self._counted:
+            self._connections.clients.release(self.remote)
+        self._connections.open.discard(self)
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        if self._held and self.task is None:
+            self._release_body()
+        if self._rest is not None:
+            self._connections.handed.pop(self._rest, None)
+            self._rest.connection_lost(exc)
+        self._wake_writer()
+        if self.task is not None and self.cancellable:
+            self.task.cancel()
+
+    def _wake_writer(self) -> None:
+        """Wake the task that waits until the client reads."""
+        waiter, self._writable = self._writable, None
+        if waiter is not None and not waiter.done():
+            waiter.set_result(None)
+
+    # Reading requests
+
+    def close(self) -> None:
+        """Close the connection; what was written is still sent."""
+        if not self._transport.is_closing():
+            self._transport.close()
+
+    def _refuse(self, answer: bytes) -> None:
+        """Send a last response and ignore further data."""
+        self._refused = True
+        self._buffer.clear()
+        self._transport.write(answer)
+        self._transport.write_eof()
+        # Closing at once would reset the connection, and the response might be lost with it.
+        self._timer = self._loop.call_later(self._connections.times.refused, self._transport.abort)
+
+    def _process_buffer(self, tried: bool = False) -> None:
+        """Handle the next request if it is whole; `tried`: it needs a task."""
+        if not self._buffer or self._transport.is_closing():
+            return
+        request = self._request
+        if request is None:
+            if not tried and self._buffer.startswith(b"GET ") and self._respond_from_buffer():
+                return
+            request = self._request = plain_head(self._buffer, self._connections.max_plain_head)
+            if request is None:
+                self._handle_other_head()
+                return
+            self._searched = 0
+            self._deadline = time.monotonic() + self._connections.times.body
+            if request.length > COUNTED:
+                if not self._connections.bodies.take(self.remote, request.length):
+                    self._untrack()
+                    self._refuse(TOO_MUCH)
+                    return
+                self._held = request.length
+        end = request.end + request.length
+        if len(self._buffer) < end:
+            return
+        self._body = bytes(self._buffer[request.end : end])
+        del self._buffer[:end]
+        self.cancellable = request.method == "GET"
+        self.task = self._loop.create_task(self._answer(request))
+
+    def _try_without_task(self, head: bytes) -> bool:
+        """Handle the request of this head, or let it wait, without a task; return False if it needs one."""
+        connections = self._connections
+        respond = connections.respond_at_once
+        if respond is None or self._writable is not None or self.remote in connections.slow_addresses:
+            return False
+        if not respond(self, head):
+            return False
+        self.cancellable, self._searched = True, 0
+        return True
+
+    def _respond_from_buffer(self) -> bool:
+        """Handle requests of the buffer without a task; return False if the next one needs one."""
+        buffer = self._buffer
+        for _ in range(MAX_AT_ONCE):
+            end = buffer.find(b"\r\n\r\n") + 4
+            if end < 4 or not self._try_without_task(bytes(buffer[:end])):
+                return False
+            del buffer[:end]
+            if self.task is not None or not buffer:
+                return True
+        if not self._later:
+            self._later = True
+            self._loop.call_soon(self._resume_later)  # Lets other tasks run.
+        return True
+
+    def _resume_later(self) -> None:
+        self._later = False
+        self.go_on()
+
+    def _is_idle(self) -> bool:
+        """Return whether no request is in progress or about to be."""
+        if self.task is not None or self._later:
+            return False
+        return self._rest is None or bool(getattr(self._rest, "is_idle", False))
+
+    def deliver(self, opening: bytes, rest: bytes) -> None:
+        """Send a response that needs no task, in two pieces; nothing else may be in progress."""
+        transport = self._transport
+        if transport.is_closing():
+            return
+        if len(rest) > JOIN:
+            transport.writelines((opening, rest))
+        else:
+            transport.write(opening + rest)
+        if self._writable is None:
+            self._set_deadline(self._connections.times.idle)
+        else:
+            self.task = self._loop.create_task(self._wait_for_client())
+
+    async def _wait_for_client(self) -> None:
+        """Wait until the client has read the response."""
+        try:
+            await self._drain()
+        except (OSError, asyncio.CancelledError):
+            self.close()
+        finally:
+            self.task = None
+            self.go_on()
+
+    def _handle_other_head(self) -> None:
+        """Handle a buffer that begins with a head that is unfinished, too large or not plain."""
+        head_end = HEAD_ENDS.search(self._buffer, max(0, self._searched - 3))
+        if (head_end.end() if head_end else len(self._buffer)) > self._connections.max_head:
+            self._untrack()
+            self._refuse(TOO_LARGE)
+        elif head_end is not None or not self._buffer[:1].isalpha():
+            self._hand_over()
+        else:
+            if not self._searched:
+                self._set_deadline(self._connections.times.head)
+                self._schedule_check(self._connections.times.head)
+            self._searched = len(self._buffer)
+
+    def _untrack(self) -> None:
+        self._connections.open.discard(self)
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def _hand_over(self) -> None:
+        """Hand the connection to aiohttp, for good."""
+        self._connections.open.discard(self)
+        self._rest = cast(asyncio.Protocol, self._connections.fallback())
+        self._connections.handed[self._rest] = self
+        self._rest.connection_made(self._transport)
+        data = bytes(self._buffer)
+        self._buffer.clear()
+        self._rest.data_received(data)
+
+    # Time-outs: one timer for each connection, which checks the deadline now and then
+
+    def _set_deadline(self, seconds: float) -> None:
+        self._deadline = time.monotonic() + seconds
+
+    def _schedule_check(self, seconds: float) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = self._loop.call_later(seconds + 0.01, self._check_deadline)
+
+    def _check_deadline(self) -> None:
+        now, times = time.monotonic(), self._connections.times
+        self._timer = None
+        if self._stalled:
+            unsent = self._transport.get_write_buffer_size()
+            if unsent < self._unsent:
+                self._stalled = now  # The client reads slowly, but it reads.
+            self._unsent = unsent
+            if now - self._stalled >= times.write:
+                log.warning("closed a connection, client does not read: address=%s", self.remote or "a local client")
+                self._transport.abort()
+                return
+        elif now >= self._deadline:
+            if self.task is None and (self._rest is None or self._ended):
+                if self._searched:
+                    self._untrack()
+                    self._refuse(TOO_SLOW)
+                else:
+                    self.close()
+                return
+            if self._ended and self.task is not None and self.cancellable:
+                self.task.cancel()
+                self.close()
+                return
+        self._schedule_check(min(times.body / 2, times.write / 2, times.half_closed if self._ended else times.idle))
+
+    # Requests that aiohttp has parsed
+
+    async def attend(self, method: str, answering: Coroutine[object, object, T]) -> T:
+        """Run the coroutine that handles a request, and cancel it if it is a read and the client disconnects."""
+        self.cancellable = method == "GET"
+        task = self._loop.create_task(answering)
+        self.task = task
+        try:
+            return await asyncio.shield(task)
+        except asyncio.CancelledError:
+            if self.cancellable:
+                task.cancel()
+            raise
+        finally:
+            self.task = None
+            if self._ended:
+                self._schedule_check(self._connections.times.half_closed)
+
+    # Responses
+
+    async def _read_body(self, limit: int, into: IO[bytes] | None = None) -> bytes:
+        body = self._body if len(self._body) <= limit else self._connections.within_limit(self._body, limit)
+        if into is None:
+            return body
+        into.write(body)
+        return b""
+
+    async def _answer(self, request: Plain) -> None:
+        try:
+            incoming = Incoming(
+                request.method, request.target, request.headers, self.remote, self._read_body, self.port
+            )
+            outgoing = await self._connections.respond(incoming)
+            response, headers = outgoing.answer, outgoing.headers
+            if response.stream is not None:
+                await self._stream(response, headers)
+                return
+            body = response.body
+            if outgoing.gzip:
+                headers["Content-Encoding"] = "gzip"
+                body = await _compress(body)
+            if response.status not in (204, 304):
+                headers["Content-Length"] = str(len(body))
+            self._send(head(response.status, headers) + body)
+            if self._writable is not None:
+                await self._writable
+        except (OSError, asyncio.CancelledError):
+            self.close()  # The client is gone or too slow, or the agent stops.
+        except Exception:
+            log.exception("%s %s", request.method, request.target.partition("?")[0])
+            self.close()
+        finally:
+            if self._held:
+                self._release_body()
+            self.task = self._request = None
+            self._body = b""
+            self.go_on()
+
+    def _release_body(self) -> None:
+        """Stop counting the bytes of the body."""
+        self._connections.bodies.give_back(self.remote, self._held)
+        self._held = 0
+
+    def go_on(self) -> None:
+        """Continue after a response: handle what the client has sent meanwhile."""
+        if self.task is not None:
+            return
+        if self.closing:
+            self.close()
+        if self._transport.is_closing():
+            return
+        if not self._reading:
+            self._reading = True
+            self._transport.resume_reading()
+        self._set_deadline(self._connections.times.idle)
+        if self._buffer:
+            self._process_buffer()
+        if self._ended and self._is_idle():
+            self.close()
+
+    async def _stream(self, response: ApiResponse, headers: dict[str, str]) -> None:
+        headers["Transfer-Encoding"] = "chunked"
+        with contextlib.suppress(ConnectionResetError):  # `write` raises again, for the code that cleans up.
+            self._send(head(response.status, headers))
+
+        async def write(data: bytes) -> None:
+            self._send(b"%x\r\n%b\r\n" % (len(data), data) if data else b"")
+            await self._drain()
+
+        assert response.stream is not None
+        await response.stream(write)
+        self._send(b"0\r\n\r\n")
+
+    def _send(self, data: bytes) -> None:
+        """Queue bytes. Raises ConnectionResetError if the client is gone, which uvloop reports as RuntimeError."""
+        if self._transport.is_closing():
+            raise ConnectionResetError("the client is gone")
+        self._transport.write(data)
+
+    async def _drain(self) -> None:
+        """Wait while the client is behind; the timer closes the connection if it reads nothing for too long."""
+        if self._writable is not None:
+            await self._writable
+
+
+async def _compress(body: bytes) -> bytes:
+    if len(body) > GZIP_IN_THREAD:
+        return await asyncio.to_thread(gzip.compress, body, 6, mtime=0)
+    return gzip.compress(body, 6, mtime=0)

@@ -1,0 +1,380 @@
+"""The fast path of frequent reads: it uses the agent's cache of replies like all other code, only earlier.
+
+The meaning of a request's head is remembered: a query (`rpc.replies`), and how its reply becomes a response. The
+response is attached to the reply and freed with it. Only the cache knows whether a reply is valid, and who may use it
+now. Here it only matters that requests get the same response if they mean the same:
+
+- What a response may depend on is in its key: path, parameters, and the headers that handlers see (`KEYED_HEADERS`,
+  the token among them; they see no others). `index` and `wait` are not, except for whether there is an index; the
+  handler does not see them either.
+- After a reload of the configuration, everything is parsed again.
+"""
+
+import asyncio
+import gzip
+import logging
+import re
+import time
+from collections.abc import Callable
+from typing import IO, Any, NamedTuple, Protocol
+from weakref import WeakValueDictionary
+
+import msgspec
+from multidict import CIMultiDict
+
+from agent.http.context import AgentContext
+from agent.http.merged_reads import spans_datacenters
+from agent.http.middleware.route_metrics import MeasuredRoute
+from agent.http.reads import ASKS, Asked
+from agent.http.routing import ApiRequest, ApiResponse, Handler, HttpError
+from agent.http.transport.fast_path import HttpConnection, Incoming, Outgoing
+from agent.http.transport.heads import header_lines, opening, plain_head
+from eventloop.cpu_time import account_for
+from model.budget import charge
+from model.errors import RpcError
+from model.load import Source
+from model.targets import describe_target
+from rpc.replies import QUERIES, CachedQuery, FollowerReads, ReadBarrier, ReplyCache, WouldBlock
+
+log = logging.getLogger("lictor.agent.http")
+
+KEYED_HEADERS = (
+    *("Accept-Encoding", "Authorization", "Cache-Control", "X-Consul-Token"),
+    *("X-Consul-Namespace", "X-Consul-Partition"),
+)
+"""The headers that may change a response which is used again."""
+MAX_HEADS = 16 << 20
+MAX_HEAD = 2048
+"""Bytes of the request heads whose meaning is remembered, with what belongs to them; and of one head."""
+OVERHEAD = 1024
+"""Bytes that go with a head, about."""
+GZIP_COST = 0.01
+"""What a byte to compress costs of the budget of a turn of the event loop."""
+GZIP_THOROUGHLY = 32 << 10
+"""Bytes up to which a response is compressed as well as can be; longer ones quickly."""
+
+_INDEX = re.compile(rb"GET [^ ?]*\?(?:[^ ]*?&)??index=([0-9]{1,19})[& ]")
+_KEYED = frozenset(name.title() for name in KEYED_HEADERS)
+
+
+class Response(NamedTuple):
+    """A response; `rest` is all of it except the first line and date."""
+
+    status: int
+    rest: bytes
+
+
+class Prepared(msgspec.Struct, frozen=True):
+    """The handler of a request, the request as the handler sees it, and its metrics."""
+
+    handler: Handler
+    request: ApiRequest
+    measured: MeasuredRoute
+
+
+class Responder(Protocol):
+    """The steps of `HttpServer.respond`."""
+
+    def prepare(self, request: Incoming) -> ApiResponse | Prepared:
+        """Find the handler of a request. Raises HttpError."""
+
+    def error_response(self, request: Incoming, error: Exception) -> ApiResponse:
+        """Return the response to a request that failed."""
+
+    def with_common_headers(self, request: Incoming, answer: ApiResponse) -> Outgoing:
+        """Add the headers that all responses have."""
+
+
+class ResponseEncoder:
+    """Makes the response to all requests that mean the same from the reply to their query."""
+
+    __slots__ = ("__weakref__", "_incoming", "_read", "_responder", "measured", "query", "source")
+
+    def __init__(
+        self, query: CachedQuery, asked: Asked, incoming: Incoming, measured: MeasuredRoute, responder: Responder
+    ) -> None:
+        self.query = query
+        self.measured = measured
+        self.source = Source(asked.args.token, asked.method, describe_target(asked.args))
+        self._read = asked
+        self._incoming = incoming
+        self._responder = responder
+
+    def encode(self, reply: Any) -> tuple[Response, int]:
+        """Return the response and its size."""
+        response = encode_response(self._respond(reply))
+        return response, len(response.rest)
+
+    def _respond(self, reply: Any) -> Outgoing:
+        return self._responder.with_common_headers(self._incoming, self._read.answer(reply))
+
+    def refuse(self, error: Exception) -> Response:
+        """Return the response to a request that failed."""
+        return encode_response(
+            self._responder.with_common_headers(self._incoming, self._responder.error_response(self._incoming, error))
+        )
+
+    async def call(self, call: Callable[..., Any]) -> Response:
+        """Make the call of the query, and encode its reply without blocking the event loop."""
+        args = msgspec.structs.replace(self._read.args, min_query_index=0)
+        response: Response = await call(self._read.method, args, lambda reply: encode_response(self._respond(reply)))
+        return response
+
+
+class ParsedRequest(NamedTuple):
+    """The meaning of a request's head, and for how many nanoseconds the client would wait."""
+
+    encoder: ResponseEncoder
+    max_query_time: int
+    barrier: ReadBarrier | None = None
+    """What a consistent read has to wait for."""
+    follower: FollowerReads | None = None
+    """Where a blocking read in the default mode may wait while this server does not lead."""
+
+
+_SEEN_ONCE = object()
+"""A head that was seen once: not yet worth more than that."""
+_UNCACHEABLE = object()
+"""A head that has to be answered by its handler each time."""
+
+
+class ResponseCache:
+    """Responds to requests whose heads were seen before, from the agent's cache of replies."""
+
+    def __init__(self, agent: AgentContext, replies: ReplyCache, responder: Responder) -> None:
+        self._agent = agent
+        self._config = agent.config
+        self._replies = replies
+        self._responder = responder
+        self._heads: dict[bytes, Any] = {}
+        self._head_bytes = 0
+        self._encoders: WeakValueDictionary[Any, ResponseEncoder] = WeakValueDictionary()
+
+    def respond(self, connection: HttpConnection, head: bytes) -> bool:
+        """Respond to the request with this head, or let it wait; return False if it needs its handler.
+
+        `head` may be anything; what is not exactly the head of a plain GET request is ignored.
+        """
+        try:
+            return self._respond(connection, head)
+        except (HttpError, RpcError, WouldBlock):
+            return False  # The handler will raise the same error, and slow work does not block the event loop there.
+        except Exception:
+            log.exception("the fast path failed")
+            return False
+
+    def _respond(self, connection: HttpConnection, head: bytes) -> bool:
+        started = time.perf_counter()
+        if self._agent.config is not self._config:
+            self.clear()
+        parsed = self._heads.get(head)
+        index = 0
+        if parsed is None:
+            key = head
+            match = _INDEX.match(head)
+            if match is not None and (index := int(match[1])):
+                key = head[: match.start(1)] + b"\0" + head[match.end(1) :]
+                parsed = self._heads.get(key)
+            if parsed is None:
+                parsed = self._parse(head, key, index)
+        elif parsed is _SEEN_ONCE:
+            parsed = self._parse(head, head, 0)
+        if parsed.__class__ is not ParsedRequest:
+            return False
+        encoder = parsed.encoder
+        query = encoder.query
+        if not query.is_answerable:
+            if parsed.follower is None:
+                return False
+            done = WaitingRequest(connection, encoder, self._agent, started).finish
+            served = parsed.follower.serve(query, encoder, index, parsed.max_query_time, done)
+            if served is not None:
+                connection.task = served
+            return served is not None
+        if parsed.barrier is not None:
+            connection.task = parsed.barrier.wait(WaitingRequest(connection, encoder, self._agent, started).confirm)
+            return True
+        if index:
+            waiting = WaitingRequest(connection, encoder, self._agent, started)
+            waiter = query.wait(index, parsed.max_query_time, waiting.wake)
+            if waiter is not None:
+                connection.task = waiter
+                return True
+        try:
+            response = query.encode(encoder)
+        except WouldBlock:
+            WaitingRequest(connection, encoder, self._agent, started).encode_long()
+            return True
+        connection.deliver(opening(response.status), response.rest)
+        QUERIES.add()
+        encoder.measured.count_success()
+        encoder.measured.took(seconds := time.perf_counter() - started)
+        encoder.source.add(connection.remote, started, seconds, len(response.rest))
+        return True
+
+    def clear(self) -> None:
+        """Forget the meaning of all heads: the configuration or the agent's tokens have changed."""
+        self._config = self._agent.config
+        self._heads.clear()
+        self._head_bytes = 0
+        self._encoders.clear()
+
+    def _parse(self, head: bytes, key: bytes, index: int) -> Any:
+        """Parse a head, and remember its meaning under `key`."""
+        if len(head) > MAX_HEAD:
+            return None
+        if not index and key not in self._heads and head.startswith(b"GET /v1/"):
+            return self._remember(key, _SEEN_ONCE)
+        plain = plain_head(head)
+        if plain is None or plain.method != "GET" or plain.length or plain.end != len(head):
+            return None
+        incoming = Incoming("GET", plain.target, plain.headers, "", _no_body)
+        try:
+            parsed = self._parse_request(incoming, index)
+        except (HttpError, RpcError):
+            parsed = None
+        return self._remember(key, parsed or _UNCACHEABLE)
+
+    def _parse_request(self, incoming: Incoming, index: int) -> ParsedRequest | None:
+        """Raises HttpError, RpcError."""
+        prepared = self._responder.prepare(incoming)
+        if isinstance(prepared, ApiResponse):
+            return None
+        request, ask = prepared.request, ASKS.get(prepared.handler)
+        if ask is None or request.wants_cached or spans_datacenters(request):
+            return None
+        args = ask(request).args
+        if bool(index) != bool(args.min_query_index) or (index and len(request.params["index"]) != 1):
+            return None
+        barrier = self._replies.barrier if args.require_consistent else None
+        if args.require_consistent and (barrier is None or index):
+            return None
+        params = {name: values for name, values in request.params.items() if name not in ("index", "wait")}
+        keyed_headers = [(name, value) for name, value in request.headers.items() if name.title() in _KEYED]
+        key = (
+            request.path,
+            bool(index),
+            tuple((name, tuple(values)) for name, values in params.items()),
+            tuple(keyed_headers),
+        )
+        encoder = self._encoders.get(key)
+        if encoder is None:
+            if index:
+                params["index"] = ["1"]
+            headers = CIMultiDict(keyed_headers)
+            canonical = ApiRequest(self._agent, "GET", request.path, params, headers, request._read_body, "")
+            canonical.rest = request.rest
+            read = ask(canonical)
+            query = self._replies.query(read.method, msgspec.structs.replace(read.args, require_consistent=False))
+            if query is None:
+                return None
+            keyed = msgspec.structs.replace(incoming, headers=headers)
+            encoder = ResponseEncoder(query, read, keyed, prepared.measured, self._responder)
+            self._encoders[key] = encoder
+        follower = self._replies.follower if index and not args.allow_stale else None
+        return ParsedRequest(encoder, args.max_query_time, barrier, follower)
+
+    def _remember(self, key: bytes, meaning: Any) -> Any:
+        if key not in self._heads:
+            self._head_bytes += len(key) + OVERHEAD
+            if self._head_bytes > MAX_HEADS:
+                self._heads.clear()
+                self._head_bytes = len(key) + OVERHEAD
+        self._heads[key] = meaning
+        return meaning
+
+
+class WaitingRequest:
+    """A request that gets its response when there is a new reply to its query, or a long one is encoded."""
+
+    __slots__ = ("_agent", "_began", "_connection", "_encoder")
+
+    def __init__(self, connection: HttpConnection, encoder: ResponseEncoder, agent: AgentContext, began: float) -> None:
+        self._connection = connection
+        self._encoder = encoder
+        self._agent = agent
+        self._began = began
+
+    def confirm(self, is_confirmed: bool) -> None:
+        """Respond to a consistent read; from the cache only if this server has proved that it leads."""
+        if is_confirmed and self._encoder.query.is_answerable:
+            QUERIES.add()
+            self.wake()
+        else:
+            self.encode_long(may_use_cache=False)
+
+    def finish(self, response: Response | None) -> None:
+        """Respond to a read that has waited at a follower; None: with the leader's reply."""
+        if response is None:
+            self.encode_long(may_use_cache=False)
+            return
+        started = time.perf_counter()
+        self._connection.task = None
+        self._encoder.measured.count_success()
+        self._deliver(response)
+        self._encoder.source.add(self._connection.remote, started, time.perf_counter() - started, len(response.rest))
+
+    def wake(self) -> None:
+        """Respond to the request."""
+        started = time.perf_counter()
+        self._connection.task = None
+        try:
+            response = self._encoder.query.encode(self._encoder)
+        except WouldBlock:
+            self.encode_long()
+            return
+        except Exception as error:
+            response = self._refuse(error)
+        else:
+            self._encoder.measured.count_success()
+        self._deliver(response)
+        seconds = time.perf_counter() - started
+        self._encoder.source.add(self._connection.remote, started, seconds, len(response.rest))
+
+    def encode_long(self, may_use_cache: bool = True) -> None:
+        """Respond when the response, which takes long, has been encoded."""
+        self._connection.task = asyncio.get_running_loop().create_task(self._encode_long(may_use_cache))
+
+    async def _encode_long(self, may_use_cache: bool) -> None:
+        encoder = self._encoder
+        try:
+            if may_use_cache and encoder.query.is_answerable:
+                encoding = encoder.query.encode_long(encoder)
+            else:
+                encoding = encoder.call(self._agent.delegate.call)
+            usage = encoder.source.usage(self._connection.remote)
+            response = await account_for(usage, encoding, lambda response: len(response.rest))
+            encoder.measured.count_success()
+        except asyncio.CancelledError:
+            return  # The client is gone.
+        except Exception as error:
+            response = self._refuse(error)
+        self._connection.task = None
+        self._deliver(response)
+
+    def _refuse(self, error: Exception) -> Response:
+        if isinstance(error, RpcError):
+            self._encoder.measured.count_refusal()
+        return self._encoder.refuse(error)
+
+    def _deliver(self, response: Response) -> None:
+        self._encoder.measured.took(time.perf_counter() - self._began)
+        self._connection.deliver(opening(response.status), response.rest)
+        self._connection.go_on()
+
+
+def encode_response(outgoing: Outgoing) -> Response:
+    """Return the bytes of a response, compressed if the client wants that."""
+    response, headers = outgoing.answer, outgoing.headers
+    body = response.body
+    if outgoing.gzip:
+        charge(len(body) * GZIP_COST)
+        headers["Content-Encoding"] = "gzip"
+        body = gzip.compress(body, 6 if len(body) <= GZIP_THOROUGHLY else 1, mtime=0)
+    if response.status not in (204, 304):
+        headers["Content-Length"] = str(len(body))
+    return Response(response.status, header_lines(headers) + body)
+
+
+async def _no_body(limit: int, into: IO[bytes] | None = None) -> bytes:
+    return b""

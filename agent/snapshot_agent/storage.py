@@ -1,0 +1,187 @@
+"""Where `snapshot agent` stores snapshots: directories, and buckets of S3, Azure and Google Cloud. Blocking."""
+
+import contextlib
+import errno
+import os
+import re
+import shutil
+import time
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+from typing import BinaryIO, Protocol
+
+from agent.cli.commands.operator.snapshot import CHUNK_SIZE, open_private
+from agent.clouds.api_requests import ErrorResponse
+from agent.clouds.errors import CloudError
+from agent.snapshot_agent.azure_blob import AzureContainer
+from agent.snapshot_agent.buckets import Bucket
+from agent.snapshot_agent.google_storage import GoogleBucket
+from agent.snapshot_agent.s3 import S3Bucket
+from agent.snapshot_agent.settings import AwsStorage, AzureBlobStorage, Destination, GoogleStorage
+from model.durable_files import sync_directory
+from model.go.errors import go_text
+
+_NAME = re.compile(r"consul-([1-9][0-9]{18})\.snap")
+"""The agent's own names have nanoseconds since 1970. Files with other numbers, such as dates, are not its own."""
+_PARTIAL = ".partial"
+MAX_RESERVE = 256 << 20
+RESERVE_SHARE = 0.05
+"""Snapshots leave this share of a disk free, or `MAX_RESERVE` bytes if that is less: a server may use the disk, too."""
+ROTATION_TIMEOUT = 300.0
+"""Seconds after which a rotation that has had errors stops: each deletion may take a whole timeout."""
+
+
+class SnapshotStore(Protocol):
+    """A place for snapshots. The methods raise OSError or CloudError."""
+
+    name: str
+    """The place, for the log."""
+
+    def save(self, snapshot_id: int, source: BinaryIO) -> None:
+        """Store a snapshot, entirely or not at all."""
+
+    def list_names(self) -> list[str] | None:
+        """Return the names of its files, which include all snapshots; None if their names do not tell their age."""
+
+    def delete(self, name: str) -> None:
+        """Delete a file, unless it is already gone."""
+
+
+def snapshot_ids(names: Iterable[str]) -> list[int]:
+    """Return the IDs of the snapshots among the names of files. Pure."""
+    return [int(match[1]) for name in names if (match := _NAME.fullmatch(name))]
+
+
+def find_outdated(names: Iterable[str], retain: int) -> list[str]:
+    """Return the names of all snapshots but the last `retain`; other files are ignored. Pure."""
+    by_id = sorted((int(match[1]), name) for name in names if (match := _NAME.fullmatch(name)))
+    return [name for _, name in by_id[: max(0, len(by_id) - retain)]]
+
+
+def rotate(store: SnapshotStore, retain: int, snapshot_id: int) -> str:
+    """Delete all snapshots but the last `retain`, and never the one just saved; returns a problem or ""."""
+    try:
+        names = store.list_names() or []
+    except (CloudError, OSError) as error:
+        return describe_error(error)
+    problems: list[str] = []
+    deadline = time.monotonic() + ROTATION_TIMEOUT
+    for name in find_outdated(names, retain):
+        if problems and time.monotonic() > deadline:
+            break
+        try:
+            if name != _file_name(snapshot_id):
+                store.delete(name)
+        except (CloudError, OSError) as error:
+            problems.append(describe_error(error))
+    return f"{problems[0]} (and {len(problems) - 1} more)" if len(problems) > 1 else "".join(problems)
+
+
+def describe_error(error: CloudError | OSError) -> str:
+    """Return the text of a store's error."""
+    return go_text(error) if isinstance(error, OSError) else str(error)
+
+
+def _file_name(snapshot_id: int) -> str:
+    return f"consul-{snapshot_id}.snap"
+
+
+class ReservingWriter:
+    """Writes to a file, but does not fill its disk."""
+
+    def __init__(self, file: BinaryIO, directory: str) -> None:
+        self._file = file
+        self._directory = directory
+
+    def write(self, data: bytes) -> int:
+        """Write all bytes. Raises OSError, also if they would take from the disk's reserve."""
+        usage = shutil.disk_usage(self._directory)
+        # Some network file systems report no size.
+        if usage.total and usage.free - len(data) < min(MAX_RESERVE, usage.total * RESERVE_SHARE):
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), self._directory)
+        return self._file.write(data)
+
+
+class DirectoryStore:
+    """A local directory."""
+
+    def __init__(self, path: str) -> None:
+        self.name = path
+        self._directory = Path(path)
+
+    def save(self, snapshot_id: int, source: BinaryIO) -> None:
+        """Copy a snapshot; the file gets its name when it is complete."""
+        for leftover in self._directory.glob(f"consul-*.snap{_PARTIAL}"):  # Of an agent that was killed.
+            if _NAME.fullmatch(leftover.name.removesuffix(_PARTIAL)):
+                with contextlib.suppress(OSError):  # One that cannot be deleted must not prevent new snapshots.
+                    leftover.unlink()
+        file = self._directory / _file_name(snapshot_id)
+        partial = file.with_name(file.name + _PARTIAL)
+        source.seek(0)
+        try:
+            with open(partial, "wb", opener=open_private) as target:
+                shutil.copyfileobj(source, ReservingWriter(target, str(self._directory)), CHUNK_SIZE)
+                target.flush()
+                os.fsync(target.fileno())
+            partial.replace(file)
+        finally:
+            partial.unlink(missing_ok=True)
+        sync_directory(self._directory)
+
+    def list_names(self) -> list[str]:
+        """Return the names of the directory's files."""
+        return os.listdir(self._directory)
+
+    def delete(self, name: str) -> None:
+        """Delete a file."""
+        (self._directory / name).unlink(missing_ok=True)
+
+
+class BucketStore:
+    """The objects of a bucket whose keys begin with `directory`; or, for a bucket that keeps versions, `static_key`."""
+
+    def __init__(self, name: str, bucket: Bucket, directory: str = "", static_key: str = "") -> None:
+        self.name = name
+        self._bucket = bucket
+        self._directory = f"{directory}/" if directory else ""
+        self._static_key = static_key
+
+    def save(self, snapshot_id: int, source: BinaryIO) -> None:
+        """Upload a snapshot."""
+        self._bucket.put(self._static_key or self._directory + _file_name(snapshot_id), source)
+
+    def list_names(self) -> list[str] | None:
+        """Return the names of the objects. Those in other directories may be another cluster's."""
+        if self._static_key:
+            return None
+        return [key.removeprefix(self._directory) for key in self._bucket.list(f"{self._directory}consul-")]
+
+    def delete(self, name: str) -> None:
+        """Delete an object."""
+        try:
+            self._bucket.delete(self._directory + name)
+        except ErrorResponse as error:
+            if error.status != 404:  # A lifecycle rule of the bucket may have been quicker.
+                raise
+
+
+def open_store(settings: Destination, env: Mapping[str, str]) -> SnapshotStore:
+    """Create the store of a destination. Raises CloudError."""
+    if isinstance(settings, AwsStorage):
+        bucket = S3Bucket(settings.bucket, env, _encryption_headers(settings))
+        directory = settings.s3_key_prefix.strip("/")
+        name = f"s3://{settings.s3_bucket}/{directory}"
+        return BucketStore(name, bucket, directory, settings.s3_static_snapshot_name)
+    if isinstance(settings, AzureBlobStorage):
+        name = f"azure://{settings.account_name}/{settings.container_name}"
+        return BucketStore(name, AzureContainer(settings.container, env))
+    if isinstance(settings, GoogleStorage):
+        return BucketStore(f"gs://{settings.bucket}", GoogleBucket(settings.bucket, env))
+    return DirectoryStore(settings.path)
+
+
+def _encryption_headers(settings: AwsStorage) -> dict[str, str]:
+    if settings.s3_enable_kms:
+        key = {"X-Amz-Server-Side-Encryption-Aws-Kms-Key-Id": settings.s3_kms_key} if settings.s3_kms_key else {}
+        return {"X-Amz-Server-Side-Encryption": "aws:kms", **key}
+    return {"X-Amz-Server-Side-Encryption": "AES256"} if settings.s3_server_side_encryption else {}

@@ -1,0 +1,1 @@
+"""What benchmarks share: clusters, load generators, counterparts, and result tables."""

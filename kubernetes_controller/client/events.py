@@ -1,0 +1,56 @@
+"""Events on objects: what `kubectl describe` shows below them."""
+
+import hashlib
+import logging
+
+from kubernetes_controller.client.api import KubernetesApi, KubernetesError
+from kubernetes_controller.client.objects import Metadata, timestamp
+
+log = logging.getLogger("lictor.kubernetes")
+
+MAX_REMEMBERED = 10_000
+MAX_MESSAGE = 1000
+"""Characters of a message; Kubernetes takes no more than 1,024."""
+
+
+class EventRecorder:
+    """Records each event of an object once."""
+
+    def __init__(self, api: KubernetesApi) -> None:
+        self._api = api
+        self._recorded: dict[str, None] = {}
+
+    async def warn(self, kind: str, version: str, about: Metadata, reason: str, text: str) -> None:
+        """Record a warning event on an object. `reason` is one word in CamelCase."""
+        digest = hashlib.sha256(f"{about.uid}{reason}{text}".encode()).hexdigest()[:16]
+        if digest in self._recorded:
+            return
+        now = timestamp()
+        event = {
+            # The same name for the same text, so that a controller that starts anew does not repeat it.
+            "metadata": {"name": f"{about.name[:200]}.{digest}", "namespace": about.namespace or "default"},
+            "involvedObject": {
+                "apiVersion": version,
+                "kind": kind,
+                "name": about.name,
+                "namespace": about.namespace,
+                "uid": about.uid,
+            },
+            "type": "Warning",
+            "reason": reason,
+            "message": text[:MAX_MESSAGE],
+            "source": {"component": "lictor"},
+            "reportingComponent": "lictor",
+            "firstTimestamp": now,
+            "lastTimestamp": now,
+            "count": 1,
+        }
+        try:
+            await self._api.create(f"/api/v1/namespaces/{about.namespace or 'default'}/events", event)
+        except KubernetesError as error:
+            if error.status != 409:
+                log.warning("%s %s/%s: %s (no event: %s)", kind, about.namespace, about.name, text, error)
+                return
+        if len(self._recorded) >= MAX_REMEMBERED:
+            self._recorded.pop(next(iter(self._recorded)))
+        self._recorded[digest] = None

@@ -1,0 +1,263 @@
+"""The fields of Kubernetes' objects that are read; all others are skipped while decoding."""
+
+import datetime
+from typing import Any
+
+import msgspec
+from msgspec.structs import force_setattr
+
+from model.codec.wire import MAX_DEPTH, is_nested_deeper
+
+_LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration"
+
+
+def timestamp() -> str:
+    """Return the present time as Kubernetes writes it."""
+    return datetime.datetime.now(datetime.UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+
+
+class _Read(msgspec.Struct, rename="camel", frozen=True, omit_defaults=True):
+    """Base of what is read. Kubernetes leaves out what is empty."""
+
+
+class OwnerReference(_Read, frozen=True, gc=False):
+    """The owner of an object; only that there is one is read."""
+
+
+class Metadata(_Read, frozen=True):
+    """The metadata of an object."""
+
+    name: str = ""
+    namespace: str = ""
+    uid: str = ""
+    resource_version: str = ""
+    generation: int = 0
+    creation_timestamp: str = ""
+    deletion_timestamp: str | None = None
+    labels: dict[str, str] = {}
+    annotations: dict[str, str] = {}
+    finalizers: list[str] = []
+    owner_references: tuple[OwnerReference, ...] = ()
+
+    def __post_init__(self) -> None:
+        self.annotations.pop(_LAST_APPLIED, None)  # A second copy of the whole object.
+
+    @property
+    def key(self) -> tuple[str, str]:
+        """Namespace and name."""
+        return self.namespace, self.name
+
+
+class ContainerPort(_Read, frozen=True):
+    """A port that a container says it listens at."""
+
+    name: str = ""
+    container_port: int = 0
+
+
+class Container(_Read, frozen=True):
+    """A container, as far as its ports go."""
+
+    name: str = ""
+    ports: list[ContainerPort] = []
+
+
+class PodSpec(_Read, frozen=True):
+    """The spec of a Pod."""
+
+    node_name: str = ""
+    service_account_name: str = ""
+    host_users: bool | None = None
+    """False: its users are others than those of the same numbers on its node."""
+    containers: list[Container] = []
+
+
+class Running(_Read, frozen=True):
+    """The state of a container that runs."""
+
+
+class ContainerState(_Read, frozen=True):
+    """The state of a container, as far as it is read."""
+
+    running: Running | None = None
+
+
+class ContainerStatus(_Read, frozen=True):
+    """The status of a container."""
+
+    name: str = ""
+    state: ContainerState = ContainerState()
+    ready: bool = False
+
+
+class PodStatus(_Read, frozen=True):
+    """The status of a Pod."""
+
+    phase: str = ""
+    host_ip: str = msgspec.field(default="", name="hostIP")
+    pod_ip: str = msgspec.field(default="", name="podIP")
+    init_container_statuses: list[ContainerStatus] = []
+    container_statuses: list[ContainerStatus] = []
+
+
+class Pod(_Read, frozen=True):
+    """A Pod."""
+
+    metadata: Metadata
+    spec: PodSpec = PodSpec()
+    status: PodStatus = PodStatus()
+
+    def resolve_port(self, text: str) -> int:
+        """Return the number of a port that is given by its container's name for it, or as a number; 0 for an
+        invalid one.
+        """
+        for container in self.spec.containers:
+            for port in container.ports:
+                if port.name == text:
+                    return port.container_port
+        return int(text) if text.isascii() and text.isdigit() and len(text) < 6 and int(text) < 65536 else 0
+
+
+class ServicePort(_Read, frozen=True):
+    """A port of a Service."""
+
+    name: str = ""
+    port: int = 0
+    target_port: int | str = 0
+    node_port: int = 0
+    app_protocol: str = ""
+    protocol: str = "TCP"
+
+
+class ServiceSpec(_Read, frozen=True):
+    """The spec of a Service."""
+
+    type: str = "ClusterIP"
+    cluster_ip: str = msgspec.field(default="", name="clusterIP")
+    external_ips: list[str] = msgspec.field(default_factory=list, name="externalIPs")
+    ports: list[ServicePort] = []
+    selector: dict[str, str] = {}
+    external_name: str = ""
+
+
+class Ingress(_Read, frozen=True):
+    """An address of a load balancer."""
+
+    ip: str = ""
+    hostname: str = ""
+
+
+class LoadBalancer(_Read, frozen=True):
+    """A Service's load balancer."""
+
+    ingress: list[Ingress] = []
+
+
+class ServiceStatus(_Read, frozen=True):
+    """The status of a Service."""
+
+    load_balancer: LoadBalancer = LoadBalancer()
+
+
+class Service(_Read, frozen=True):
+    """A Service."""
+
+    metadata: Metadata
+    spec: ServiceSpec = ServiceSpec()
+    status: ServiceStatus = ServiceStatus()
+
+
+class Reference(_Read, frozen=True):
+    """The object behind an endpoint."""
+
+    kind: str = ""
+    namespace: str = ""
+    name: str = ""
+
+
+class Conditions(_Read, frozen=True):
+    """The conditions of an endpoint; without any it is ready."""
+
+    ready: bool | None = None
+    serving: bool | None = None
+    terminating: bool | None = None
+
+
+class Endpoint(_Read, frozen=True):
+    """An endpoint of a Service."""
+
+    addresses: list[str] = []
+    conditions: Conditions = Conditions()
+    node_name: str = ""
+    target_ref: Reference | None = None
+    zone: str | None = None
+
+    @property
+    def ready(self) -> bool:
+        """Whether it takes requests."""
+        return self.conditions.ready is not False and not self.conditions.terminating
+
+
+class EndpointPort(_Read, frozen=True):
+    """A port of all endpoints of a slice."""
+
+    name: str | None = None
+    port: int | None = None
+
+
+SERVICE_NAME = "kubernetes.io/service-name"
+"""The label of a slice that says whose it is."""
+
+
+class EndpointSlice(_Read, frozen=True):
+    """Some of a Service's endpoints."""
+
+    metadata: Metadata
+    endpoints: list[Endpoint] | None = None
+    ports: list[EndpointPort] | None = None
+
+    @property
+    def service(self) -> tuple[str, str]:
+        """Namespace and name of the Service."""
+        return self.metadata.namespace, self.metadata.labels.get(SERVICE_NAME, "")
+
+
+class Namespace(_Read, frozen=True):
+    """A namespace."""
+
+    metadata: Metadata
+
+
+class ServiceAccount(_Read, frozen=True):
+    """A service account."""
+
+    metadata: Metadata
+
+
+class Resource(_Read, frozen=True):
+    """An object of a kind that is translated as a whole.
+
+    A definition without a schema admits anything, and one object that cannot be decoded would end the watch of all.
+    So `spec` and `status` are always made dicts, and `defect` says why the spec is empty.
+    """
+
+    metadata: Metadata
+    kind: str = ""
+    api_version: str = ""
+    spec: Any = {}
+    status: Any = {}
+    defect: Any = msgspec.field(default="", name="lictor.io/defect")
+
+    def __post_init__(self) -> None:
+        defect = "" if self.spec is None else _defect(self.spec)
+        force_setattr(self, "defect", defect)
+        if defect or self.spec is None:
+            force_setattr(self, "spec", {})
+        if _defect(self.status):
+            force_setattr(self, "status", {})
+
+
+def _defect(value: Any) -> str:
+    if not isinstance(value, dict):
+        return "must be an object"
+    return "is nested too deeply" if is_nested_deeper(value, MAX_DEPTH - 1) else ""

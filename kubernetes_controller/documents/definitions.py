@@ -1,0 +1,73 @@
+"""The custom resource definitions whose documents become configuration entries or peerings."""
+
+from collections.abc import Iterator
+
+import msgspec
+
+from kubernetes_controller.client.objects import Metadata
+from mesh.documents import consul
+from mesh.documents.istio import security, services
+from mesh.documents.translation import TRANSLATORS
+
+_ISTIO = (services.GROUP, security.GROUP, "telemetry.istio.io", "extensions.istio.io")
+"""Groups whose documents are all for the mesh."""
+ACCEPTOR, DIALER = "PeeringAcceptor", "PeeringDialer"
+PEERING_KINDS = (ACCEPTOR, DIALER)
+
+
+class _Read(msgspec.Struct, rename="camel", frozen=True):
+    pass
+
+
+class Names(_Read, frozen=True):
+    """The names of a kind."""
+
+    kind: str
+    plural: str
+
+
+class Version(_Read, frozen=True):
+    """A version of a kind."""
+
+    name: str
+    served: bool = True
+    storage: bool = False
+
+
+class DefinitionSpec(_Read, frozen=True):
+    """The fields of a definition's spec that are read."""
+
+    group: str
+    names: Names
+    versions: list[Version]
+
+
+class Definition(_Read, frozen=True):
+    """A CustomResourceDefinition."""
+
+    metadata: Metadata
+    spec: DefinitionSpec
+
+    @property
+    def path(self) -> str:
+        """Where all objects of the kind are listed; "" when no version is served."""
+        served = sorted(
+            (version for version in self.spec.versions if version.served), key=lambda version: not version.storage
+        )
+        return f"/apis/{self.spec.group}/{served[0].name}/{self.spec.names.plural}" if served else ""
+
+    @property
+    def has_effect(self) -> bool:
+        """Whether entries or peerings are made of the kind."""
+        group, kind = self.spec.group, self.spec.names.kind
+        return (group, kind) in TRANSLATORS or (group == consul.GROUP and kind in PEERING_KINDS)
+
+    @property
+    def is_watched(self) -> bool:
+        """Whether the kind has an effect, or its documents are to be told that it has none."""
+        return self.has_effect or self.spec.group in _ISTIO
+
+
+def api_groups() -> Iterator[str]:
+    """Return the API groups whose documents are read."""
+    return iter(dict.fromkeys((*(group for group, _ in TRANSLATORS if "." in group), *_ISTIO)))

@@ -1,0 +1,408 @@
+"""Keeps configuration entries in step with Kubernetes' documents.
+
+Whenever a document changes, all of them are sent to the servers, with the services that they refer to. The servers
+merge them with those of other sources, write the entries, and report problems. Entries whose document is gone are
+deleted, also when it was deleted while no controller ran. For the same reason documents get no finalizer, and
+deleting one never waits for us.
+"""
+
+import asyncio
+import contextlib
+import hashlib
+import logging
+from collections.abc import Callable, Collection, Sequence
+from typing import Any, NamedTuple
+
+import msgspec
+
+from eventloop.fairness import checkpoint
+from kubernetes_controller.client.api import KubernetesError
+from kubernetes_controller.client.events import EventRecorder
+from kubernetes_controller.client.informer import Informer
+from kubernetes_controller.client.objects import Pod, Resource, Service
+from kubernetes_controller.cluster import ClusterApi, ClusterError
+from kubernetes_controller.documents.cluster_names import (
+    ClusterNames,
+    check_ownership,
+    find_foreign_documents,
+    routed_addresses,
+    with_documented_services,
+)
+from kubernetes_controller.documents.definitions import PEERING_KINDS
+from kubernetes_controller.documents.submission import Submission, encode_submission
+from kubernetes_controller.documents.watches import Documents, may_take_over, synced_status
+from kubernetes_controller.gateways.gateways import Binding, Destinations, GatewayController
+from kubernetes_controller.gateways.service_ports import service_documents
+from kubernetes_controller.pods.identities import Grant, OwnerLookup
+from kubernetes_controller.pods.workloads import PodTemplates, Workloads
+from kubernetes_controller.services.mesh_services import MeshServices
+from mesh.documents import smi
+from mesh.documents.consul import GROUP
+from mesh.documents.document import DENIES_MORE, Problem, Reference
+from mesh.documents.istio import security
+from mesh.documents.names import Names
+from mesh.documents.recorded_names import RecordingNames
+from mesh.documents.translation import SourceDocument, translate_all
+from mesh.entries.api_gateways import BOUND
+from mesh.entries.plan import Key, key_of
+from model.parsers.config_entry_input import parse_entry
+
+log = logging.getLogger("lictor.kubernetes")
+
+GATEWAY_API = "gateway.networking.k8s.io"
+CHANNEL = f"{GATEWAY_API}/channel"
+_POLICY_GROUPS = (f"{security.GROUP}/", f"{smi.ACCESS}/")
+"""The groups of documents that refer to Pods and accounts."""
+DEBOUNCE = 0.05
+"""Seconds after a change to wait for others."""
+RESYNC_INTERVAL = 60.0
+"""Seconds after which entries are compared though nothing has changed."""
+RETRY_INTERVAL = 3.0
+DELETED_GRACE_PERIOD = 60.0
+"""Seconds for which policies about a deleted Service stay: it may be recreated at once."""
+MAX_LOGGED_REASONS = 10
+"""Reasons that are logged when the servers refuse all documents."""
+
+
+class ConfigEntrySync:
+    """Syncs documents to configuration entries."""
+
+    def __init__(
+        self,
+        documents: Documents,
+        cluster: ClusterApi,
+        events: EventRecorder,
+        services: Informer[Service],
+        owner_of: OwnerLookup,
+        kubernetes: str,
+        mesh_services: MeshServices,
+        home: str,
+        gateways: GatewayController | None = None,
+        pods: Informer[Pod] | None = None,
+        grants: Callable[[], Collection[Grant] | None] = lambda: None,
+    ) -> None:
+        """`kubernetes` identifies this Kubernetes cluster among others that write entries here. Documents in the
+        namespace `home` may be about all services; "" if all may, as without access control. Without
+        `gateways`, those of the Gateway API are ignored. Policies are resolved by the `pods` and `grants`.
+        """
+        self._documents = documents
+        self._cluster = cluster
+        self._events = events
+        self._services = services
+        self._kubernetes = kubernetes
+        self._owner_of = owner_of
+        self._mesh_services = mesh_services
+        self._home = home
+        self._gateways = gateways
+        self._pods = pods
+        self._grants = grants
+        self._templates = PodTemplates(self._pods_changed)
+        self._has_policies = False
+        self._withdrawn: dict[Reference, tuple[Any, Problem]] = {}
+        """Documents that are not submitted while they have this spec, and why."""
+        self._changed = asyncio.Event()
+        self._last_sync: tuple[object, float] = None, 0.0
+        """The entries as they were at last, and when everything was looked at."""
+        self._submitted: tuple[object, list[Problem]] = None, []
+        """A digest of the documents and the entries as they were at last, and what was wrong with the documents."""
+        self._entries: dict[bytes, Any] = {}
+        """The entries as they were at last, by the digests of their JSON."""
+        self._deleted: dict[tuple[str, str], tuple[float, Service]] = {}
+        """Services by namespace and name, and when they were deleted."""
+        self._addresses: dict[str, str] = {}
+        """The addresses that services without Pods were given."""
+        self._observed: dict[Reference, int] = {}
+        """The generations of documents whose statuses were written: definitions of consul-k8s keep none in a status."""
+
+    def _service_changed(self, before: Service | None, after: Service | None) -> None:
+        """Trigger a sync if selectors or ports changed: documents may refer to all services of a namespace, to those
+        with a label, or to a port.
+        """
+        if before is not None and after is None:
+            self._deleted[before.metadata.key] = asyncio.get_running_loop().time(), before
+        old, new = (service and (service.spec.selector, service.spec.ports) for service in (before, after))
+        if old != new:
+            self._changed.set()
+
+    def _pods_changed(self) -> None:
+        if self._has_policies:
+            self._changed.set()
+
+    async def run(self) -> None:
+        """Sync until cancelled."""
+        self._templates = PodTemplates(self._pods_changed)  # After a failure, changes have been missed.
+        with (
+            self._documents.subscribe(lambda *_: self.trigger()),
+            self._services.subscribe(self._service_changed),
+            self._pods.subscribe(self._templates.update, present=False) if self._pods else contextlib.nullcontext(),
+        ):
+            if self._pods is not None:
+                await self._pods.synced.wait()
+                await self._pods.replay(self._templates.update)
+            while True:
+                await self._services.synced.wait()
+                await self._documents.wait_until_synced()  # Else entries of unknown documents would be deleted.
+                await self._mesh_services.synced.wait()
+                if self._gateways is not None:
+                    await self._gateways.wait_until_synced()
+                has_changed = self._changed.is_set()
+                self._changed.clear()
+                pause = RESYNC_INTERVAL
+                try:
+                    if not await self._sync(has_changed):
+                        pause = RETRY_INTERVAL
+                except (ClusterError, KubernetesError) as error:
+                    log.warning("cannot update the configuration entries: error=%s", error)
+                    pause = RETRY_INTERVAL
+                    self._last_sync = None, 0.0  # What has changed here is to be tried again.
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(pause):
+                        await self._changed.wait()
+                    await asyncio.sleep(DEBOUNCE)
+
+    async def _read_entries(self) -> dict[Key, Any]:
+        """Read all entries; those that have not changed are not parsed again."""
+        entries = {}
+        for raw in await self._cluster.get_items("/v1/config/"):
+            await checkpoint()
+            digest = hashlib.blake2b(raw, digest_size=16).digest()
+            entries[digest] = self._entries.get(digest) or parse_entry(msgspec.json.decode(raw))
+        self._entries = entries
+        return {key_of(entry): entry for entry in entries.values()}
+
+    async def _sync(self, has_changed: bool) -> bool:
+        """Compare everything once; returns whether nothing has to be retried. Without `has_changed`, it stops
+        early when the entries are the same as before.
+        """
+        entries = await self._read_entries()
+        if not self._documents.is_synced:
+            self._changed.set()  # A kind has another version since: its documents are not gone.
+            return False
+        versions = sorted((key, entry.modify_index) for key, entry in entries.items() if key[0] != BOUND)
+        now = asyncio.get_running_loop().time()
+        if not has_changed and versions == self._last_sync[0] and now < self._last_sync[1] + RESYNC_INTERVAL:
+            return False
+        self._deleted = {key: item for key, item in self._deleted.items() if now < item[0] + DELETED_GRACE_PERIOD}
+        deleted = [service for _, service in self._deleted.values()]
+        present = list(self._documents)
+        self._has_policies = any(item.api_version.startswith(_POLICY_GROUPS) for _, item in present)
+        pods = list(self._templates) if self._has_policies else []
+        draft = await asyncio.to_thread(self._translate, present, entries, deleted, pods, self._grants())
+        resources, binding, destinations = draft.resources, draft.binding, draft.destinations
+        if self._gateways is not None and destinations is not None:
+            await self._gateways.backends.require_ports(destinations.ports)
+        problems = await self._submit(draft, versions)
+        is_refused = any(problem.refused for problem in problems)
+        if is_refused and self._home:
+            await self._withdraw_foreign(draft)
+        await self._assign_addresses(draft.addresses)
+        problems = [*problems, *draft.foreign, *(binding.problems if binding is not None else ())]
+        self._observed = {key: number for key, number in self._observed.items() if key in resources}
+        by_document: dict[Reference, list[Problem]] = {}
+        for problem in problems:
+            by_document.setdefault(problem.document, []).append(problem)
+        for reference, (path, resource) in resources.items():
+            await checkpoint()
+            await self._report(path, resource, by_document.get(reference, []))
+        for problem in problems:
+            target = problem.document
+            subset_service = (
+                self._services.get((target.namespace, target.name)) if target[:2] == ("", "Service") else None
+            )
+            if subset_service is not None:
+                text = f"{problem.field} {problem.reason}".strip()
+                await self._events.warn("Service", "v1", subset_service.metadata, "NotTranslated", text)
+        if self._gateways is not None and binding is not None and destinations is not None:
+            await self._gateways.apply(binding, destinations.ports, problems)
+        self._last_sync = versions, now
+        return not is_refused
+
+    def _translate(
+        self,
+        present: list[tuple[str, Resource]],
+        entries: dict[Key, Any],
+        deleted: list[Service],
+        pods: Sequence[Pod] = (),
+        grants: Collection[Grant] | None = None,
+    ) -> "_Draft":
+        """Translate all documents, the oldest first. That takes long: call it in a thread."""
+        present.sort(key=lambda item: (item[1].metadata.creation_timestamp, item[1].metadata.key))
+        resources = {
+            _reference_to(resource): (path, resource) for path, resource in present if _is_mesh_document(resource)
+        }
+        withdrawn = self._withdrawn = {
+            reference: item
+            for reference, item in self._withdrawn.items()
+            if reference in resources and resources[reference][1].spec == item[0]
+        }
+        documents = [
+            _content(item)
+            for reference, (_, item) in resources.items()
+            if item.metadata.deletion_timestamp is None and reference not in withdrawn
+        ]
+        destinations = binding = None
+        live_documents = [item for _, item in present if item.metadata.deletion_timestamp is None]
+        if self._gateways is not None:
+            is_experimental = self._documents.annotations(f"httproutes.{GATEWAY_API}").get(CHANNEL) == "experimental"
+            binding = self._gateways.bind(live_documents, is_experimental)
+            destinations = Destinations(self._services, self._gateways.backends, binding.istio)
+            documents += binding.documents
+        running = binding.running if binding is not None else []
+        services = [*deleted, *self._services]
+
+        def names_for(owner_of: OwnerLookup) -> ClusterNames:
+            workloads = Workloads(pods, services, grants, owner_of, running)
+            return ClusterNames(
+                self._services, entries, owner_of, self._mesh_services, destinations, deleted, workloads
+            )
+
+        names, owner_of = names_for(self._owner_of), self._owner_of
+        subset_services = list(names.parts())
+        documents += service_documents(subset_services, live_documents, self._services.get)
+        written = _to_written(documents, names)
+        translation = translate_all(written, is_survey=True)
+        if self._home:
+            owner_of = with_documented_services(translation, self._services, self._owner_of, self._home)
+        is_contested = any(owner_of(service.metadata.name, service.metadata.namespace) for service in subset_services)
+        foreign = [problem for _, problem in withdrawn.values()]
+        if is_contested or find_foreign_documents(translation, owner_of):
+            # Neither a policy nor a gateway's route may take another namespace's service for a Service of its name.
+            names = names_for(owner_of)
+            while True:
+                written = _to_written(documents, names)
+                translation = translate_all(written, is_survey=True)
+                if not (problems := find_foreign_documents(translation, owner_of)):
+                    break
+                foreign += problems.values()
+                documents = [document for position, document in enumerate(documents) if position not in problems]
+        migrated = {reference for reference, (_, resource) in resources.items() if may_take_over(resource)}
+        submission = encode_submission(f"kubernetes/{self._kubernetes}", written, migrated, names)
+        addresses = routed_addresses(translation, self._services, self._mesh_services)
+        return _Draft(resources, submission, foreign, addresses, binding, destinations, owner_of)
+
+    def trigger(self) -> None:
+        """Sync again: something that documents depend on has changed."""
+        self._changed.set()
+
+    async def _submit(self, draft: "_Draft", versions: object) -> list[Problem]:
+        """Send the documents to the servers, unless they and the entries' `versions` are as before; returns the
+        documents' problems.
+        """
+        submission = draft.submission
+        digest = submission.digest, versions
+        if self._submitted[0] == digest:
+            return self._submitted[1]
+        reply = await self._cluster.put("/v1/config-documents", msgspec.Raw(submission.body))
+        if "Changes" not in reply:
+            raise ClusterError(
+                400,
+                "; ".join(problem["Reason"] for problem in reply["Problems"][:MAX_LOGGED_REASONS]),
+            )
+        for change in reply["Changes"]:
+            await checkpoint()
+            verb = "deleted" if change["After"] is None else "wrote"
+            log.info("%s a configuration entry: %s/%s", verb, change["Kind"], change["Name"])
+        problems = submission.problems(reply["Problems"])
+        if reply["Changes"]:
+            self.trigger()  # What services speak decides where routes of others may lead.
+        else:
+            self._submitted = digest, problems
+        return problems
+
+    async def _withdraw_foreign(self, draft: "_Draft") -> None:
+        """Withdraw documents whose stored version is about another namespace's service: the servers keep the earlier
+        version of a refused document, and the service may have had no owner then.
+        """
+        for row in await self._cluster.get_items("/v1/config-documents"):
+            await checkpoint()
+            stored = msgspec.json.decode(row)
+            reference = Reference(stored["Group"], stored["Kind"], stored["Namespace"], stored["Name"])
+            if stored["Source"] != f"kubernetes/{self._kubernetes}" or reference not in draft.resources:
+                continue
+            for kind, _, name in (text.partition("/") for text in stored.get("Entries") or ()):
+                if problem := check_ownership(reference, (kind, name), draft.owner_of):
+                    self._withdrawn[reference] = draft.resources[reference][1].spec, problem
+                    self.trigger()
+
+    async def _assign_addresses(self, addresses: dict[str, str]) -> None:
+        """Assign cluster IPs to services that may have no Pods, for transparent proxies. Those that are no longer
+        needed are taken back: Kubernetes gives them to other Services.
+        """
+        for name in {name for name, _ in addresses.items() ^ self._addresses.items()}:
+            body = {"Service": name, "ManualVIPs": [addresses[name]] if name in addresses else []}
+            try:
+                is_found = (await self._cluster.put("/v1/internal/service-virtual-ip", body))["Found"]
+            except ClusterError as error:
+                if error.status == 0:
+                    raise
+                log.warning("cannot set the virtual address of a service: service=%s error=%s", name, error)
+                continue
+            self._addresses.pop(name, None)
+            if is_found and name in addresses:
+                self._addresses[name] = addresses[name]
+
+    # Reporting
+
+    async def _report(self, path: str, resource: Resource, problems: list[Problem]) -> None:
+        """Report the result in the status of a document of consul-k8s, by an event, or for Istio's policies by both."""
+        text = "; ".join(f"{problem.field} {problem.reason}".strip() for problem in problems)
+        text = f"spec {resource.defect}" if resource.defect else text
+        if not path.startswith(f"/apis/{GROUP}/"):
+            if text:
+                await self._events.warn(resource.kind, resource.api_version, resource.metadata, "NotTranslated", text)
+            if not path.startswith(f"/apis/{security.GROUP}/"):
+                return
+        if resource.metadata.deletion_timestamp is not None:
+            await self._documents.release(path, resource)
+            return
+        reference = _reference_to(resource)
+        is_refused = any(problem.refused for problem in problems)
+        failure = "Refused" if is_refused else DENIES_MORE if any(item.code == DENIES_MORE for item in problems) else ""
+        status = synced_status(resource, bool(failure), text, self._observed.get(reference, -1), failure)
+        if status is not None:
+            await self._documents.update_status(path, resource, status)
+            self._observed[reference] = resource.metadata.generation
+
+
+class _Draft(NamedTuple):
+    """The result of a translation, before the servers have it."""
+
+    resources: dict[Reference, tuple[str, Resource]]
+    """The documents that are about the mesh, with the paths of their kinds."""
+    submission: Submission
+    foreign: list[Problem]
+    addresses: dict[str, str]
+    binding: Binding | None
+    destinations: Destinations | None
+    owner_of: OwnerLookup
+
+
+def _content(resource: Resource) -> dict[str, Any]:
+    """Return what the servers keep of a document: nothing else that changes makes them compile all again."""
+    metadata = resource.metadata
+    about: dict[str, Any] = {"name": metadata.name, "namespace": metadata.namespace}
+    about["creationTimestamp"] = metadata.creation_timestamp
+    if annotations := {key: metadata.annotations[key] for key in security.ANNOTATIONS if key in metadata.annotations}:
+        about["annotations"] = annotations
+    spec = {"spec": resource.defect or resource.spec} if resource.defect or resource.spec else {}
+    return {"metadata": about, "kind": resource.kind, "apiVersion": resource.api_version, **spec}
+
+
+def _to_written(documents: Sequence[Any], names: Names) -> list[SourceDocument]:
+    """Wrap documents for the translation; each records the names that it looks up."""
+    return [SourceDocument(document, RecordingNames(names)) for document in documents]
+
+
+def _is_mesh_document(resource: Resource) -> bool:
+    """Return whether a document is about the mesh. Of the Gateway API's only routes between services are: the rest
+    may be for other controllers, and `GatewayController.bind` picks ours.
+    """
+    if not resource.api_version.startswith(GATEWAY_API):
+        return resource.kind not in PEERING_KINDS
+    parents = resource.spec.get("parentRefs")
+    return isinstance(parents, list) and all(isinstance(to, dict) and to.get("kind") == "Service" for to in parents)
+
+
+def _reference_to(resource: Resource) -> Reference:
+    group = resource.api_version.rpartition("/")[0]
+    return Reference(group, resource.kind, resource.metadata.namespace or "default", resource.metadata.name)

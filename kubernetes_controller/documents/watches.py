@@ -1,0 +1,161 @@
+"""The documents of all kinds that concern the mesh: a watch for each kind that is defined, and their statuses."""
+
+import contextlib
+import logging
+from collections.abc import Iterator
+from typing import Any
+
+from eventloop.tasks import Tasks
+from kubernetes_controller.client.api import KubernetesApi, KubernetesError
+from kubernetes_controller.client.informer import Handler, Informer
+from kubernetes_controller.client.objects import Resource, timestamp
+from kubernetes_controller.documents.definitions import Definition
+from mesh.documents.consul import GROUP
+from mesh.documents.istio import security
+
+log = logging.getLogger("lictor.kubernetes")
+
+MIGRATE = f"{GROUP}/migrate-entry"
+FINALIZER = f"finalizers.{GROUP}"
+"""consul-k8s leaves it on documents, which then could not be deleted any more."""
+
+
+class Documents:
+    """A local copy of all documents."""
+
+    def __init__(self, api: KubernetesApi) -> None:
+        self._api = api
+        self._definitions = Informer(api, "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", Definition)
+        self._kinds: dict[str, Informer[Resource]] = {}
+        """By the path of their collection."""
+        self._watches: dict[str, Tasks] = {}
+        self._closing = Tasks(log)
+        self._handlers: list[Handler[Resource]] = []
+
+    def __iter__(self) -> Iterator[tuple[str, Resource]]:
+        """Yield each document with the path of its kind."""
+        return ((path, resource) for path, kind in list(self._kinds.items()) for resource in kind)
+
+    def of_kind(self, path: str) -> Iterator[Resource]:
+        """Return the documents of the kind at a path."""
+        return iter(self._kinds.get(path, ()))
+
+    @property
+    def is_synced(self) -> bool:
+        """Whether a document that is not here does not exist."""
+        return self._definitions.synced.is_set() and all(kind.synced.is_set() for kind in self._kinds.values())
+
+    async def wait_until_synced(self) -> None:
+        """Wait until all documents are known."""
+        await self._definitions.synced.wait()
+        while unsynced := [informer for informer in self._kinds.values() if not informer.synced.is_set()]:
+            await unsynced[0].synced.wait()
+
+    @contextlib.contextmanager
+    def subscribe(self, handler: Handler[Resource]) -> Iterator[None]:
+        """Call a handler for every change while the block lasts; without any document when a whole kind is gone."""
+        self._handlers.append(handler)
+        try:
+            yield
+        finally:
+            self._handlers.remove(handler)
+
+    def annotations(self, definition: str) -> dict[str, str]:
+        """Return the annotations of the definition with this name."""
+        found = self._definitions.get(("", definition))
+        return found.metadata.annotations if found is not None else {}
+
+    async def run(self) -> None:
+        """Watch until cancelled."""
+        try:
+            with self._definitions.subscribe(self._definition_changed):
+                await self._definitions.run()
+        finally:
+            self._definitions.synced.clear()  # Should this begin again, no document is gone meanwhile.
+            watches, self._watches, self._kinds = self._watches, {}, {}
+            for tasks in (*watches.values(), self._closing):
+                await tasks.close()
+
+    def _definition_changed(self, before: Definition | None, after: Definition | None) -> None:
+        old = before.path if before is not None and before.is_watched else ""
+        new = after.path if after is not None and after.is_watched else ""
+        if old and old != new:
+            self._kinds.pop(old).synced.set()  # Release the waiters: it will never sync.
+            self._closing.run(f"ending the watch of {old}", self._watches.pop(old).close())
+            self._notify(None, None)
+        if new and new not in self._kinds:
+            informer = self._kinds[new] = Informer(self._api, new, Resource)
+            if after is not None and not after.has_effect:
+                informer.synced.set()  # Nothing has to wait for them.
+            tasks = self._watches[new] = Tasks(log)
+            tasks.keep(f"watching {new}", lambda: self._watch(informer))
+
+    async def _watch(self, informer: Informer[Resource]) -> None:
+        with informer.subscribe(self._notify):
+            await informer.run()
+
+    def _notify(self, before: Resource | None, after: Resource | None) -> None:
+        for handler in self._handlers:
+            handler(before, after)
+
+    async def update_status(self, path: str, resource: Resource, status: dict[str, Any]) -> None:
+        """Merge fields into the status of a document of the kind at `path`."""
+        await self._patch(f"{document_path(path, resource)}/status", {"status": status})
+
+    async def release(self, path: str, resource: Resource) -> None:
+        """Let a deleted document go that only a finalizer of consul-k8s keeps."""
+        if FINALIZER in resource.metadata.finalizers:
+            finalizers = [name for name in resource.metadata.finalizers if name != FINALIZER]
+            await self._patch(document_path(path, resource), {"metadata": {"finalizers": finalizers}})
+
+    async def _patch(self, target: str, body: dict[str, Any]) -> None:
+        try:
+            await self._api.merge(target, body)
+        except KubernetesError as error:
+            if error.status not in (404, 409):
+                log.warning("cannot update a document: path=%s error=%s", target, error)
+
+
+def document_path(path: str, resource: Resource) -> str:
+    """Return the path of a document of the kind at `path`."""
+    base, _, plural = path.rpartition("/")
+    return f"{base}/namespaces/{resource.metadata.namespace}/{plural}/{resource.metadata.name}"
+
+
+def may_take_over(resource: Resource) -> bool:
+    """Return whether a document asks to take over what someone else has written."""
+    return resource.metadata.annotations.get(MIGRATE, "").lower() == "true"
+
+
+def synced_status(
+    resource: Resource, refused: bool, text: str, observed: int = -1, reason: str = "Refused"
+) -> dict[str, Any] | None:
+    """Return a document's new status; None if it is the same for this generation, or if that was `observed`
+    already. If it is `refused`, it does not have the effect that it asks for, for this `reason`.
+    """
+    new_condition = {
+        "type": "Synced",
+        "status": "False" if refused else "True",
+        "reason": reason if refused else "Synced",
+    }
+    if text:
+        new_condition["message"] = text[:1000]
+    conditions = resource.status.get("conditions")  # The status may hold anything: others may write it, too.
+    previous: dict[str, Any] = {}
+    others = []  # A patch replaces the whole list.
+    for condition in conditions if isinstance(conditions, list) else ():
+        if isinstance(condition, dict) and condition.get("type") == "Synced":
+            previous = condition
+        elif isinstance(condition, dict) and isinstance(condition.get("type"), str):
+            others.append(condition)
+    previous_condition = {
+        key: value for key, value in previous.items() if key not in ("lastTransitionTime", "observedGeneration")
+    }
+    generation = resource.metadata.generation
+    if previous_condition == new_condition and generation in (previous.get("observedGeneration"), observed):
+        return None
+    now = timestamp()
+    since = previous.get("lastTransitionTime") if previous.get("status") == new_condition["status"] else None
+    times = {"lastTransitionTime": since if isinstance(since, str) else now, "observedGeneration": generation}
+    status: dict[str, Any] = {"conditions": [{**new_condition, **times}, *others]}
+    return status if refused or resource.api_version.startswith(security.GROUP) else {**status, "lastSyncedTime": now}

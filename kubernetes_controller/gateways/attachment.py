@@ -1,0 +1,341 @@
+"""Attaches routes to the listeners of Gateways, and finds the problems of both. Pure.
+
+The results are the conditions that the Gateway API defines, in its own words.
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import NamedTuple
+
+import msgspec
+
+from kubernetes_controller.client.objects import Metadata, Resource
+from kubernetes_controller.gateways.objects import (
+    GROUP,
+    ClientValidation,
+    GatewaySpec,
+    Key,
+    Listener,
+    ListenerSetSpec,
+    ParentReference,
+    RouteKind,
+    RouteSpec,
+)
+from kubernetes_controller.gateways.references import (
+    NO_AUTHORITY,
+    Condition,
+    ProblemOf,
+    ReferenceGrants,
+    resolve_authorities,
+    resolve_certificate,
+)
+from mesh.documents.names import INVALID_KIND, NOT_PERMITTED
+from mesh.gateways.hosts import ANY, common_hosts
+
+KINDS = {
+    "HTTP": ("HTTPRoute", "GRPCRoute"),
+    "HTTPS": ("HTTPRoute", "GRPCRoute"),
+    "TCP": ("TCPRoute",),
+    "TLS": ("TLSRoute",),
+    "UDP": ("UDPRoute",),
+}
+"""The routes that a listener of each protocol can have."""
+RESERVED_PORTS = (19000, 21000)
+"""Ports that the gateway's Envoy uses itself."""
+
+GATEWAY, LISTENER_SET = "Gateway", "ListenerSet"
+LabelsOf = Callable[[str], Mapping[str, str]]
+"""Returns the labels of a namespace."""
+
+
+class AttachedListener(NamedTuple):
+    """A listener with its conditions and the routes that are attached to it. `certificates` are the valid ones.
+
+    `source` is the document that has it: the Gateway, or a ListenerSet. `authorities` are the valid ConfigMaps by
+    which it validates clients.
+    """
+
+    spec: Listener
+    source: Resource
+    kinds: tuple[str, ...]
+    conditions: tuple[Condition, ...]
+    certificates: tuple[Key, ...]
+    routes: list[tuple[str, Key]]
+    authorities: tuple[Key, ...] = ()
+
+    @property
+    def name(self) -> str:
+        """Its name among all listeners of the Gateway. No name in a document has a slash."""
+        if self.source.kind == GATEWAY:
+            return self.spec.name
+        return "/".join((*self.source.metadata.key, self.spec.name))
+
+    @property
+    def is_accepted(self) -> bool:
+        """Whether routes can be bound to it."""
+        return self.conditions[0].holds
+
+    @property
+    def is_working(self) -> bool:
+        """Whether it takes connections."""
+        return all(condition.holds for condition in self.conditions if condition.type in ("Accepted", "ResolvedRefs"))
+
+    @property
+    def transport(self) -> str:
+        """The protocol of its port in a Service."""
+        return "UDP" if self.spec.protocol == "UDP" else "TCP"
+
+
+class AttachedListenerSet(NamedTuple):
+    """A ListenerSet of one of our Gateways."""
+
+    document: Resource
+    accepted: Condition
+
+
+class AttachedGateway(NamedTuple):
+    """A Gateway with its listeners, also those of its ListenerSets.
+
+    It presents the `client_certificate` to Services, unless that has a `certificate_problem`.
+    """
+
+    document: Resource
+    spec: GatewaySpec
+    listeners: tuple[AttachedListener, ...]
+    accepted: Condition
+    listener_sets: tuple[AttachedListenerSet, ...] = ()
+    client_certificate: Key | None = None
+    certificate_problem: Condition | None = None
+
+    @property
+    def key(self) -> Key:
+        """Namespace and name."""
+        return self.document.metadata.key
+
+    def listeners_of(self, source: Resource) -> list[AttachedListener]:
+        """Return the listeners that a document has, the Gateway's own or one of its ListenerSets."""
+        wanted = source.kind, source.metadata.key
+        return [item for item in self.listeners if (item.source.kind, item.source.metadata.key) == wanted]
+
+
+class ParentAttachment(NamedTuple):
+    """The result for one parent of a route; `listeners` are those of `gateway` that the route is attached to."""
+
+    parent: ParentReference
+    accepted: Condition
+    place: Key
+    listeners: tuple[str, ...]
+    gateway: Key = ("", "")
+
+
+def parse_gateway(
+    document: Resource,
+    grants: ReferenceGrants,
+    certificate_problem: ProblemOf,
+    listener_sets: Iterable[tuple[Resource, ListenerSetSpec]] = (),
+    labels_of: LabelsOf = lambda namespace: {},
+    authority_problem: ProblemOf = lambda key: "",
+) -> AttachedGateway:
+    """Parse a Gateway, without any routes yet. Raises msgspec.ValidationError for an invalid one.
+
+    `listener_sets` are those that name it as their parent, the oldest first.
+    """
+    spec = msgspec.convert(document.spec, GatewaySpec)
+    by_port: dict[tuple[int, bool], tuple[str, ...]] = {}
+    hosts = set[tuple[tuple[int, bool], str]]()
+    listeners = []
+    allowed, own_namespace = spec.allowed_listeners.namespaces, document.metadata.namespace
+    sets = [
+        (source, source_spec, allowed.include(source.metadata.namespace, own_namespace, labels_of))
+        for source, source_spec in listener_sets
+    ]
+    candidates = [(document, listener) for listener in spec.listeners]
+    candidates += [(source, listener) for source, item, is_allowed in sets if is_allowed for listener in item.listeners]
+    for source, listener in candidates:
+        protocols = ("HTTPS", "TLS") if listener.protocol in ("HTTPS", "TLS") else (listener.protocol,)
+        conflict, port = "", (listener.port, listener.protocol == "UDP")
+        if listener.protocol in KINDS:  # Others are not served, so they conflict with none.
+            if by_port.setdefault(port, protocols) != protocols:
+                conflict = "ProtocolConflict"
+            elif (port, listener.hostname) in hosts:
+                conflict = "HostnameConflict"
+            hosts.add((port, listener.hostname))
+        kinds, kind_problem = _allowed_kinds(listener)
+        certificates, certificate_condition = _certificates(listener, source, grants, certificate_problem)
+        resolved = kind_problem or certificate_condition or Condition("ResolvedRefs", True, "ResolvedRefs")
+        conditions = (
+            _listener_accepted_condition(listener, conflict),
+            resolved,
+            Condition("Conflicted", bool(conflict), conflict or "NoConflicts"),
+        )
+        attached = AttachedListener(listener, source, kinds, conditions, certificates, [])
+        if listener.protocol == "HTTPS" and (validation := spec.tls.frontend.validation_at(listener.port)) is not None:
+            attached = _with_clients(attached, validation, document, grants, authority_problem)
+        listeners.append(attached)
+    accepted = _gateway_accepted_condition(spec, [item for item in listeners if item.source is document])
+    attached_sets = []
+    for source, _, is_allowed in sets:
+        set_accepted = Condition("Accepted", False, "NotAllowed", "the Gateway takes no ListenerSet from here")
+        if is_allowed:
+            set_accepted = _listeners_condition([item for item in listeners if item.source is source], is_set=True)
+        attached_sets.append(AttachedListenerSet(source, set_accepted))
+    own_certificate = _client_certificate(spec, document, grants, certificate_problem)
+    return AttachedGateway(document, spec, tuple(listeners), accepted, tuple(attached_sets), *own_certificate)
+
+
+def _listener_accepted_condition(listener: Listener, conflict: str) -> Condition:
+    if listener.protocol not in KINDS:
+        return Condition("Accepted", False, "UnsupportedProtocol", f"{listener.protocol} is none of {', '.join(KINDS)}")
+    if conflict:
+        conflicting_part = "another protocol" if conflict == "ProtocolConflict" else "the same host"
+        return Condition("Accepted", False, conflict, f"another listener of this port has {conflicting_part}")
+    if listener.port in RESERVED_PORTS:
+        return Condition("Accepted", False, "PortUnavailable", "the gateway itself uses this port")
+    if listener.protocol == "HTTPS" and not listener.ends_tls:
+        return Condition("Accepted", False, "UnsupportedValue", "HTTP routes need a listener that terminates TLS")
+    if listener.tls is not None and listener.tls.options:
+        return Condition("Accepted", True, "Accepted", "tls.options have no effect")
+    return Condition("Accepted", True, "Accepted")
+
+
+def _allowed_kinds(listener: Listener) -> tuple[tuple[str, ...], Condition | None]:
+    """Return the kinds of routes that a listener accepts; with a condition if it requests others, too."""
+    possible = KINDS.get(listener.protocol, ())
+    requested = listener.allowed_routes.kinds
+    if not requested:
+        return possible, None
+    invalid = [kind for kind in requested if kind.group != GROUP or kind.kind not in possible]
+    kinds = tuple(kind.kind for kind in requested if kind not in invalid)
+    if not invalid:
+        return kinds, None
+    return kinds, Condition("ResolvedRefs", False, "InvalidRouteKinds", f"{_kind_names(invalid)} cannot be bound here")
+
+
+def _kind_names(kinds: Iterable[RouteKind]) -> str:
+    return ", ".join(route_kind.kind for route_kind in kinds)
+
+
+def _certificates(
+    listener: Listener, source: Resource, grants: ReferenceGrants, problem_of: ProblemOf
+) -> tuple[tuple[Key, ...], Condition | None]:
+    """Return the valid certificates of a listener, and a condition if some are not valid."""
+    valid: list[Key] = []
+    problem: Condition | None = None
+    for reference in listener.tls.certificate_refs if listener.tls is not None and listener.ends_tls else ():
+        key, invalid = resolve_certificate(reference, source, grants, problem_of)
+        problem = invalid or problem
+        if invalid is None:
+            valid.append(key)
+    if listener.ends_tls and not valid and problem is None:
+        problem = Condition("ResolvedRefs", False, "InvalidCertificateRef", "the certificate does not exist")
+    return tuple(valid), problem
+
+
+def _with_clients(
+    attached: AttachedListener,
+    validation: ClientValidation,
+    gateway: Resource,
+    grants: ReferenceGrants,
+    problem_of: ProblemOf,
+) -> AttachedListener:
+    """Return a listener that validates its clients; without any valid authority it is not accepted."""
+    authorities, problem = resolve_authorities(validation.ca_certificate_refs, gateway, grants, problem_of)
+    accepted, resolved, conflicted = attached.conditions
+    if problem is not None:
+        reason = "InvalidCACertificateKind" if problem.reason == INVALID_KIND else problem.reason
+        resolved = problem._replace(reason=reason) if resolved.holds else resolved
+    if accepted.holds and not authorities:
+        accepted = NO_AUTHORITY
+    return attached._replace(conditions=(accepted, resolved, conflicted), authorities=authorities)
+
+
+def _client_certificate(
+    spec: GatewaySpec, document: Resource, grants: ReferenceGrants, problem_of: ProblemOf
+) -> tuple[Key | None, Condition | None]:
+    """Return the certificate that a Gateway presents to Services, or else the problem of its reference."""
+    reference = spec.tls.backend.client_certificate_ref
+    if reference is None:
+        return None, None
+    key, problem = resolve_certificate(reference, document, grants, problem_of)
+    if problem is not None and problem.reason != NOT_PERMITTED:
+        problem = problem._replace(reason="InvalidClientCertificateRef")
+    return None if problem else key, problem
+
+
+def _gateway_accepted_condition(spec: GatewaySpec, listeners: Iterable[AttachedListener]) -> Condition:
+    if unsupported := [item.type for item in spec.addresses if item.type != "IPAddress"]:
+        text = f"only an IPAddress can be requested, not a {unsupported[0]}"
+        return Condition("Accepted", False, "UnsupportedAddress", text)
+    if spec.infrastructure.parameters_ref is not None:
+        return Condition("Accepted", False, "InvalidParameters", "there are no parameters in objects of their own")
+    return _listeners_condition(listeners)
+
+
+def _listeners_condition(listeners: Iterable[AttachedListener], is_set: bool = False) -> Condition:
+    """Return whether a document is accepted that has these listeners: one has to be valid.
+
+    In a ListenerSet, one without its certificate is not.
+    """
+    valid = {item.spec.name: item.is_working if is_set else item.is_accepted for item in listeners}
+    rejected = [name for name, is_valid in valid.items() if not is_valid]
+    if not rejected:
+        return Condition("Accepted", True, "Accepted")
+    text = f"not valid: {', '.join(rejected)}"
+    return Condition("Accepted", any(valid.values()), "ListenersNotValid", text)
+
+
+def attach(
+    route: Resource,
+    gateways: Mapping[Key, AttachedGateway],
+    labels_of: LabelsOf,
+    is_service: Callable[[Key], bool],
+) -> Iterator[ParentAttachment]:
+    """Attach a route to its parents among the Gateways and Services, and yield the results; parents of other
+    controllers are left out.
+
+    Raises msgspec.ValidationError for an invalid route.
+    """
+    spec = msgspec.convert(route.spec, RouteSpec)
+    metadata = route.metadata
+    sets = {item.document.metadata.key: (owner, item) for owner in gateways.values() for item in owner.listener_sets}
+    for parent in spec.parent_refs:
+        key = parent.namespace or metadata.namespace, parent.name
+        if (parent.group, parent.kind) == ("", "Service"):
+            accepted_parent = Condition("Accepted", True, "Accepted")
+            missing_parent = Condition("Accepted", False, "NoMatchingParent", "the Service does not exist")
+            yield ParentAttachment(parent, accepted_parent if is_service(key) else missing_parent, key, ())
+            continue
+        gateway, source = gateways.get(key), None
+        if parent.kind == LISTENER_SET and key in sets:
+            gateway, listener_set = sets[key]
+            source = listener_set.document
+        if gateway is None or parent.group != GROUP or parent.kind != (source or gateway.document).kind:
+            continue
+        listeners = [
+            listener
+            for listener in gateway.listeners_of(source or gateway.document)
+            if parent.section_name in ("", listener.spec.name)
+        ]
+        listeners = [listener for listener in listeners if parent.port in (0, listener.spec.port)]
+        accepted = Condition("Accepted", True, "Accepted")
+        if not listeners:
+            accepted = Condition("Accepted", False, "NoMatchingParent", f"the {parent.kind} has no such listener")
+        elif not (listeners := [item for item in listeners if _accepts(item, route.kind, metadata, labels_of)]):
+            accepted = Condition("Accepted", False, "NotAllowedByListeners", "no listener takes such a route from here")
+        elif not (listeners := [listener for listener in listeners if _has_common_host(listener, spec)]):
+            accepted = Condition("Accepted", False, "NoMatchingListenerHostname", "no listener has such a host")
+        for listener in listeners:
+            if (route.kind, metadata.key) not in listener.routes:
+                listener.routes.append((route.kind, metadata.key))
+        yield ParentAttachment(parent, accepted, key, tuple(item.name for item in listeners), gateway.key)
+
+
+def _accepts(listener: AttachedListener, kind: str, route: Metadata, labels_of: LabelsOf) -> bool:
+    own_namespace = listener.source.metadata.namespace
+    is_allowed = listener.spec.allowed_routes.namespaces.include(route.namespace, own_namespace, labels_of)
+    return is_allowed and listener.is_accepted and kind in listener.kinds
+
+
+def _has_common_host(listener: AttachedListener, route: RouteSpec) -> bool:
+    return listener.spec.protocol in ("TCP", "UDP") or bool(
+        common_hosts(listener.spec.hostname or ANY, route.hostnames)
+    )

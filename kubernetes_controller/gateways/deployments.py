@@ -1,0 +1,148 @@
+"""The objects of a Gateway: a Deployment of Envoys, and the Service at which callers reach it. Pure.
+
+Both are in our own namespace. So we need no right to run anything elsewhere, and users with write access to the
+Gateway's namespace get neither its token nor its keys. There it has only an alias, for callers in the cluster.
+"""
+
+import hashlib
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+import msgspec
+
+from kubernetes_controller.client.objects import Service
+from kubernetes_controller.gateways.attachment import AttachedGateway
+from kubernetes_controller.gateways.backends import GATEWAY_ANNOTATION, port_label
+from kubernetes_controller.gateways.objects import GROUP, gateway_object_name
+from kubernetes_controller.pods.annotations import PREFIX
+from kubernetes_controller.pods.injection import READY_PORT, Injection, proxy_container, volumes
+
+ACCOUNT = "lictor-gateway"
+"""The service account of all gateways."""
+APPLIED = "lictor.io/applied"
+"""An annotation of our Services: the digest of the applied objects."""
+ALIAS = "lictor.io/alias-of"
+"""An annotation of aliases: the name of the Service that they stand for."""
+GATEWAY_NAME = f"{GROUP}/gateway-name"
+"""The label by which the Gateway API finds the objects of a Gateway."""
+_SERVICE_NAME = re.compile(r"[a-z][a-z0-9-]{0,61}[a-z0-9]")
+DRAIN = 5
+"""Seconds for which a terminating gateway keeps serving, until callers have noticed."""
+
+
+def compose_objects(gateway: AttachedGateway, injection: Injection, home: str) -> list[dict[str, Any]]:
+    """Return the Deployment and the Service of a Gateway; the Service comes last and has the digest of both."""
+    namespace, name = gateway.key
+    object_name = gateway_object_name(namespace, name)
+    selector = {
+        "app.kubernetes.io/name": "lictor",
+        "app.kubernetes.io/component": "gateway",
+        "lictor.io/gateway": object_name,
+    }
+    infrastructure = gateway.spec.infrastructure
+    labels = {**_gateway_labels(gateway), **selector}
+    user_annotations = _user_metadata(infrastructure.annotations)
+    annotations = {**user_annotations, GATEWAY_ANNOTATION: f"{namespace}/{name}"}
+    metadata = {"name": object_name, "namespace": home, "labels": labels, "annotations": annotations}
+    deployment = {
+        "apiVersion": "apps/v1",
+        "kind": "Deployment",
+        "metadata": metadata,
+        "spec": {
+            "selector": {"matchLabels": selector},
+            "template": {"metadata": {"labels": labels, "annotations": user_annotations}, "spec": _pod_spec(injection)},
+        },
+    }
+    requested = gateway.spec.requested_addresses
+    ports = sorted({(listener.spec.port, listener.transport) for listener in gateway.listeners if listener.is_accepted})
+    service = {
+        "apiVersion": "v1",
+        "kind": "Service",
+        "metadata": metadata,
+        "spec": {
+            "type": "LoadBalancer",
+            "selector": selector,
+            "ports": [_service_port(*port) for port in ports],
+            # It takes one address; the status names others as missing.
+            **({"loadBalancerIP": requested[0]} if requested else {}),
+        },
+    }
+    return [deployment, _with_digest(service, [deployment, service])]
+
+
+def compose_alias(gateway: AttachedGateway, home: str) -> dict[str, Any]:
+    """Return the Service in a Gateway's own namespace, named as the Gateway API recommends where that is possible."""
+    document, object_name = gateway.document, gateway_object_name(*gateway.key)
+    name = f"{document.metadata.name}-{gateway.spec.gateway_class_name}"
+    annotations = _user_metadata(gateway.spec.infrastructure.annotations)
+    # It would publish the Gateway's hosts a second time, with a name that only the cluster knows.
+    annotations = {key: value for key, value in annotations.items() if not key.startswith("external-dns.")}
+    owner = {"apiVersion": document.api_version, "kind": document.kind, "name": document.metadata.name}
+    alias = {
+        "apiVersion": "v1",
+        "kind": "Service",
+        "metadata": {
+            "name": name if _SERVICE_NAME.fullmatch(name) else f"alias-{object_name}",
+            "namespace": document.metadata.namespace,
+            "labels": _gateway_labels(gateway),
+            "annotations": {**annotations, ALIAS: object_name},
+            "ownerReferences": [{**owner, "uid": document.metadata.uid}],
+        },
+        "spec": {"type": "ExternalName", "externalName": f"{object_name}.{home}.svc.cluster.local"},
+    }
+    return _with_digest(alias, alias)
+
+
+def _with_digest(service: dict[str, Any], applied: Any) -> dict[str, Any]:
+    digest = hashlib.sha256(msgspec.json.encode(applied, order="sorted")).hexdigest()[:16]
+    metadata = service["metadata"]
+    return {**service, "metadata": {**metadata, "annotations": {**metadata["annotations"], APPLIED: digest}}}
+
+
+def _service_port(port: int, transport: str) -> dict[str, Any]:
+    protocol = {"protocol": transport} if transport != "TCP" else {}
+    return {"name": f"port-{port_label(port, transport)}", "port": port, "targetPort": port, **protocol}
+
+
+def _gateway_labels(gateway: AttachedGateway) -> dict[str, str]:
+    name = gateway.key[1]
+    label = name if len(name) < 64 else gateway_object_name(*gateway.key)  # A label cannot have the longest names.
+    return {**_user_metadata(gateway.spec.infrastructure.labels), GATEWAY_NAME: label}
+
+
+def _user_metadata(metadata: Mapping[str, str]) -> dict[str, str]:
+    """Remove what configures a Service for us: it would count as set by our own namespace, which may give a
+    Service any name in the catalog.
+    """
+    return {key: value for key, value in metadata.items() if not key.startswith((PREFIX, "lictor.io/"))}
+
+
+def _pod_spec(injection: Injection) -> dict[str, Any]:
+    container = {
+        **proxy_container(injection),
+        "name": "gateway",
+        "readinessProbe": {"httpGet": {"path": "/ready", "port": READY_PORT}, "periodSeconds": 2},
+        "lifecycle": {"preStop": {"sleep": {"seconds": DRAIN}}},
+    }
+    return {
+        "serviceAccountName": ACCOUNT,
+        "automountServiceAccountToken": False,
+        # It listens at 80 and 443 without any right to do more.
+        "securityContext": {"sysctls": [{"name": "net.ipv4.ip_unprivileged_port_start", "value": "0"}]},
+        "containers": [container],
+        "volumes": list(volumes()),
+    }
+
+
+def addresses(service: Service | None) -> Sequence[str]:
+    """Return the addresses at which callers reach a gateway."""
+    ingresses = service.status.load_balancer.ingress if service is not None else ()
+    return [ingress.ip or ingress.hostname for ingress in ingresses if ingress.ip or ingress.hostname]
+
+
+def object_paths(service: Service) -> Iterator[str]:
+    """Yield the API paths of a Gateway's objects, the Service last: by it the rest is found."""
+    namespace, name = service.metadata.key
+    yield f"/apis/apps/v1/namespaces/{namespace}/deployments/{name}"
+    yield f"/api/v1/namespaces/{namespace}/services/{name}"

@@ -1,0 +1,1 @@
+"""Pods in the mesh: annotations, proxy injection, identities and logins."""

@@ -1,0 +1,432 @@
+"""Parses Pod annotations, in the format of consul-k8s.
+
+An invalid annotation is ignored and reported as an event on the Pod: a Pod must not fail to start for it. None of
+them grants a right; those come from the service account.
+"""
+
+import json
+from collections.abc import Callable, Mapping
+from typing import Any, TypeVar
+from urllib.parse import parse_qsl
+
+import msgspec
+
+from kubernetes_controller.client.objects import Pod
+from mesh.services.metadata import metadata_problem
+from mesh.services.ports import MAX_PORTS, is_port_name
+
+PREFIX = "consul.hashicorp.com/"
+INJECT = f"{PREFIX}connect-inject"
+SERVICE = f"{PREFIX}connect-service"
+STATUS = f"{PREFIX}connect-inject-status"
+TRANSPARENT_STATUS = f"{PREFIX}transparent-proxy-status"
+MANAGED_BY = f"{PREFIX}connect-inject-managed-by"
+MANAGER = "consul-k8s-endpoints-controller"
+"""What consul-k8s' controller calls itself, in labels and in the catalog; dashboards and scripts look for it."""
+EXPOSED = "lictor.io/exposed-paths"
+"""Written by the injection: probes that go through the proxy."""
+PROXY = "lictor.io/proxy"
+"""Of a Pod or namespace: `pod` for a proxy of its own, `node` for the one of its node."""
+META = "service-meta-"
+IGNORE = f"{PREFIX}service-ignore"
+MAX_UPSTREAMS = 500
+MAX_SERVICES = 16
+"""Services of one Pod."""
+
+_MANAGED_ANNOTATIONS = (
+    "connect-inject-status",
+    "connect-inject-managed-by",
+    "transparent-proxy-status",
+    "consul-k8s-version",
+)
+_UNSUPPORTED_ANNOTATIONS = (
+    "connect-inject-mount-volume",
+    "connect-service-default-port",
+    "consul-namespace",
+    "merged-metrics-port",
+    "use-proxy-health-check",
+)
+_BOOLS = {
+    **dict.fromkeys(("1", "t", "T", "TRUE", "true", "True"), True),
+    **dict.fromkeys(("0", "f", "F", "FALSE", "false", "False"), False),
+}
+
+_TARGET_FIELDS = ("DestinationType", "DestinationName", "DestinationPeer", "Datacenter", "DestinationPort")
+"""The fields that identify an upstream."""
+
+_SIDECAR_ONLY = (
+    "envoy-extra-args",
+    "consul-envoy-proxy-concurrency",
+    "enable-metrics-merging",
+)
+"""Annotations about an Envoy that is the Pod's own."""
+
+T = TypeVar("T")
+
+
+class Defaults(msgspec.Struct, frozen=True):
+    """The defaults for Pods without annotations."""
+
+    inject: bool = False
+    proxies: str = "pod"
+    """Whose proxies there are: `pod`, `node`, or `both`: then Pods have their own unless they say otherwise."""
+    transparent: bool = False
+    metrics: bool = False
+    drain: int = 5
+
+
+class PodSettings(msgspec.Struct, frozen=True):
+    """What a Pod's annotations ask for: its proxy, and its services in the catalog."""
+
+    inject: bool = False
+    service: str = ""
+    """Its name in the mesh; "" is that of its Kubernetes Service."""
+    kubernetes_service: str = ""
+    """The only one of its Kubernetes Services that counts; "" are all."""
+    port: int = 0
+    ports: tuple[int, ...] = ()
+    """All ports that it has in the mesh, if an annotation names them; else they are those of its Kubernetes Service."""
+    beside: dict[str, int] = {}
+    """Further services that it is, with their ports; each has a proxy of its own."""
+    shared: bool = False
+    """Whether it has the proxy of its node."""
+    upstreams: tuple[dict[str, Any], ...] = ()
+    tags: tuple[str, ...] = ()
+    meta: dict[str, str] = {}
+    transparent: bool = False
+    open_ports: tuple[int, ...] = ()
+    skipped_ports: tuple[int, ...] = ()
+    skipped_networks: tuple[str, ...] = ()
+    skipped_users: tuple[int, ...] = ()
+    rewrite_probes: bool = True
+    proxy_settings: dict[str, Any] = {}
+    metrics_port: int = 0
+    metrics_path: str = "/metrics"
+    service_metrics_port: int = 0
+    """Where the Pod's own metrics are, which the proxy puts behind its own; 0: it does not."""
+    service_metrics_path: str = "/metrics"
+    drain: int = 5
+    """Seconds for which a Pod that ends goes on serving, so that all callers hear of it first."""
+    envoy_arguments: tuple[str, ...] = ()
+    resources: dict[str, dict[str, str]] = {}
+    problems: tuple[str, ...] = ()
+
+
+class _InvalidValue(ValueError):
+    """The reason why a value is invalid."""
+
+
+def parse_annotations(
+    pod: Pod, defaults: Defaults = Defaults(), namespace_labels: Mapping[str, str] | None = None
+) -> PodSettings:
+    """Parse the annotations of a Pod; labels of its namespace stand in for some that are missing."""
+    return _Parser(pod, namespace_labels or {}).parse(defaults)
+
+
+class _Parser:
+    def __init__(self, pod: Pod, labels: Mapping[str, str]) -> None:
+        self._pod = pod
+        self._labels = labels
+        annotations = pod.metadata.annotations
+        self._unread = {key.removeprefix(PREFIX): value for key, value in annotations.items() if key.startswith(PREFIX)}
+        self._problems: list[str] = []
+
+    def parse(self, defaults: Defaults) -> PodSettings:
+        pop, flag = self._pop, self._pop_flag
+        additional = self._additional_services()
+        metrics = flag("enable-metrics", defaults.metrics)
+        metrics_port = pop("prometheus-scrape-port", self._parse_port, 20200)
+        has_several = "," in self._unread.get("connect-service", "")
+        transparent = flag("transparent-proxy", defaults.transparent)
+        shared = self._uses_node_proxy(defaults.proxies, bool(additional), transparent)
+        if additional and transparent:
+            self._problems.append(f"{PREFIX}transparent-proxy: not for a Pod that is several services")
+        no_ports: tuple[int, ...] = ()
+        ports = pop("connect-service-port", self._parse_ports, no_ports)
+        port = ports[0] if ports else self._first_port()
+        merged = flag("enable-metrics-merging", False)
+        service_metrics = pop("service-metrics-port", self._parse_port, port)
+        settings = PodSettings(
+            inject=flag("connect-inject", defaults.inject),
+            beside=additional,
+            shared=shared,
+            service=pop("connect-service", _parse_service, ""),
+            kubernetes_service=pop("kubernetes-service", str, ""),
+            port=port,
+            ports=() if has_several else ports,
+            upstreams=self._upstreams(),
+            tags=pop("service-tags", split_tags, ()),
+            meta=self._meta(),
+            transparent=transparent and not additional,
+            open_ports=pop("transparent-proxy-exclude-inbound-ports", _parse_port_list, ()),
+            skipped_ports=pop("transparent-proxy-exclude-outbound-ports", _parse_port_list, ()),
+            skipped_networks=pop("transparent-proxy-exclude-outbound-cidrs", _parse_networks, ()),
+            skipped_users=pop("transparent-proxy-exclude-uids", _parse_users, ()),
+            rewrite_probes=flag("transparent-proxy-overwrite-probes", True),
+            proxy_settings=pop("proxy-config-map", _parse_object, {}),
+            metrics_port=metrics_port if metrics else 0,
+            metrics_path=pop("prometheus-scrape-path", _parse_path, "/metrics"),
+            service_metrics_port=service_metrics if metrics and merged else 0,
+            service_metrics_path=pop("service-metrics-path", _parse_path, "/metrics"),
+            drain=pop("sidecar-proxy-lifecycle-shutdown-grace-period-seconds", _parse_seconds, defaults.drain),
+            envoy_arguments=self._envoy_arguments(),
+            resources=self._resources(),
+        )
+        for name in self._unread:
+            if name in _UNSUPPORTED_ANNOTATIONS:
+                self._problems.append(f"{PREFIX}{name} has no effect")
+            elif name not in _MANAGED_ANNOTATIONS and not name.startswith(
+                ("sidecar-proxy-lifecycle-", "enable-sidecar-proxy-")
+            ):
+                self._problems.append(f"{PREFIX}{name} is not known")
+        return msgspec.structs.replace(settings, problems=tuple(self._problems[:20]))
+
+    def _pop(self, name: str, parse: Callable[[str], T], default: T) -> T:
+        text = self._unread.pop(name, "").strip()
+        if not text:
+            return default
+        try:
+            return parse(text)
+        except ValueError as error:
+            self._problems.append(f"{PREFIX}{name}: {error}")
+            return default
+
+    def _pop_flag(self, name: str, default: bool) -> bool:
+        label = _BOOLS.get(self._labels.get(PREFIX + name, ""), default)
+        return self._pop(name, _parse_bool, label)
+
+    def _uses_node_proxy(self, proxies: str, has_several: bool, transparent: bool) -> bool:
+        """Return whether the Pod uses the proxy of its node."""
+        annotation = self._pod.metadata.annotations.get(PROXY) or self._labels.get(PROXY, "")
+        mode = annotation or ("node" if proxies == "node" else "pod")
+        if mode not in ("pod", "node"):
+            self._problems.append(f"{PROXY}: must be pod or node, not {annotation[:64]!r}")
+        if mode != "node":
+            return False
+        if proxies == "pod":
+            self._problems.append(f"{PROXY}: this cluster has no proxies of nodes: install it with -proxies=both")
+            return False
+        reason = "a Pod that is several services has proxies of its own" if has_several else ""
+        if transparent and self._pod.spec.host_users is False:
+            # The node's proxy is known by its user. Here it would be nobody, and its connections lead back to it.
+            reason = "a Pod with hostUsers: false and a transparent proxy has one of its own"
+        if reason:
+            if annotation:
+                self._problems.append(f"{PROXY}: {reason}")
+            return False
+        for name in _SIDECAR_ONLY:
+            if self._unread.pop(name, ""):
+                self._problems.append(f"{PREFIX}{name} has no effect on the proxy of a node")
+        return True
+
+    def _additional_services(self) -> dict[str, int]:
+        """Return the services after the first one with their ports, if the annotations name several."""
+        names, ports = (_split(self._unread.get(name, "")) for name in ("connect-service", "connect-service-port"))
+        if len(names) < 2:
+            return {}
+        try:
+            if len(names) != len(ports) or len(set(names)) != len(names):
+                raise _InvalidValue(f"{len(names)} services need as many ports, and names that differ")
+            if len(names) > MAX_SERVICES:
+                raise _InvalidValue(f"has more than {MAX_SERVICES} services")
+            services = [(_parse_service(name), self._parse_port(port)) for name, port in zip(names, ports, strict=True)]
+            return dict(services[1:])
+        except ValueError as error:
+            self._problems.append(f"{PREFIX}connect-service: {error}; only the first one counts")
+            return {}
+
+    def _parse_port(self, text: str) -> int:
+        port = self._pod.resolve_port(text)
+        if not port:
+            raise _InvalidValue(f"{text[:64]!r} is neither a port nor the name of one of the Pod's ports")
+        return port
+
+    def _parse_ports(self, text: str) -> tuple[int, ...]:
+        if len(parts := _split(text)) > MAX_PORTS:
+            raise _InvalidValue(f"has more than {MAX_PORTS} ports")
+        return tuple(dict.fromkeys(map(self._parse_port, parts)))
+
+    def _first_port(self) -> int:
+        return next((port.container_port for container in self._pod.spec.containers for port in container.ports), 0)
+
+    def _meta(self) -> dict[str, str]:
+        meta = {}
+        for name in [name for name in self._unread if name.startswith(META)]:
+            value = self._unread.pop(name)
+            value = self._pod.metadata.name if value == "$POD_NAME" else value
+            if problem := metadata_problem({name.removeprefix(META): value}):
+                self._problems.append(f"{PREFIX}{name}: {problem[:200]}")
+            else:
+                meta[name.removeprefix(META)] = value
+        return meta
+
+    def _envoy_arguments(self) -> tuple[str, ...]:
+        words: list[str] = self._pop("envoy-extra-args", lambda text: text.split(), [])
+        threads = self._pop("consul-envoy-proxy-concurrency", _parse_seconds, 0)
+        return (*words, "--concurrency", str(threads)) if threads else tuple(words)
+
+    def _resources(self) -> dict[str, dict[str, str]]:
+        resources: dict[str, dict[str, str]] = {}
+        for bound in ("limit", "request"):
+            for resource in ("cpu", "memory"):
+                amount = self._pop(f"sidecar-proxy-{resource}-{bound}", _parse_quantity, "")
+                if amount:
+                    resources.setdefault(f"{bound}s", {})[resource] = amount
+        return resources
+
+    def _upstreams(self) -> tuple[dict[str, Any], ...]:
+        """Parse each upstream by itself: an invalid one does not affect the others."""
+        upstreams: list[dict[str, Any]] = []
+        taken: set[Any] = set()
+        for text in self._unread.pop("connect-service-upstreams", "").replace("\n", ",").split(","):
+            if not text.strip():
+                continue
+            try:
+                if len(upstreams) == MAX_UPSTREAMS:
+                    raise _InvalidValue(f"has more than {MAX_UPSTREAMS}")
+                upstream = self._parse_upstream(text.strip())
+                # The catalog refuses a proxy that has one of them twice.
+                target = tuple(upstream.get(key) for key in _TARGET_FIELDS)
+                address = upstream.get("LocalBindAddress") or "127.0.0.1", upstream["LocalBindPort"]
+                if not taken.isdisjoint((target, address)):
+                    raise _InvalidValue("another upstream has the same port, or leads to the same service")
+                taken |= {target, address}
+                upstreams.append(upstream)
+            except ValueError as error:
+                self._problems.append(f"{PREFIX}connect-service-upstreams: {text.strip()[:200]!r}: {error}")
+        return tuple(upstreams)
+
+    def _parse_upstream(self, text: str) -> dict[str, Any]:
+        """Parse `name:port[:datacenter]`, `prepared_query:name:port`, or `name.svc[.place.peer|dc]:port`."""
+        first, _, remaining = text.partition(":")
+        if first == "prepared_query":
+            name, _, port = remaining.rpartition(":")
+            if not name.strip():
+                raise _InvalidValue("must be prepared_query:NAME:PORT")
+            return self._with_bind_port({"DestinationType": "prepared_query", "DestinationName": name.strip()}, port)
+        port, mark, options = remaining.partition("?" if "?" in remaining.partition(":")[0] else ":")
+        options = f"?{options}" if mark == "?" else options
+        name, *labels = first.split(".")
+        upstream: dict[str, Any] = {"DestinationType": "service", "DestinationName": _parse_service(name.strip())}
+        if labels[:1] == ["svc"]:
+            upstream |= _parse_location(labels[1:])
+        elif any(label != "default" for label in labels):
+            raise _InvalidValue("there is no other namespace or partition than default")
+        return self._with_bind_port(upstream | _parse_options(options), port)
+
+    def _with_bind_port(self, upstream: dict[str, Any], text: str) -> dict[str, Any]:
+        port = self._pod.resolve_port(text.strip())
+        if not port:
+            raise _InvalidValue(f"{text.strip()!r} is not a port; it must end in :PORT")
+        return {**upstream, "LocalBindPort": port}
+
+
+def _parse_location(labels: list[str]) -> dict[str, str]:
+    """Parse the location of a service from pairs of a name and its kind."""
+    location = {}
+    names = {"peer": "DestinationPeer", "dc": "Datacenter"}
+    for value, kind in zip(labels[::2], labels[1::2], strict=False):
+        if kind in names:
+            location[names[kind]] = value
+        elif kind not in ("ns", "ap") or value != "default":
+            raise _InvalidValue(f"{value}.{kind} is not a place: there are NAME.peer and NAME.dc")
+    if len(labels) % 2:
+        raise _InvalidValue(f"{labels[-1]!r} does not say what it is: peer or dc")
+    return location
+
+
+def _parse_options(text: str) -> dict[str, Any]:
+    """Parse what follows the port: a datacenter, options as in a URL, or both."""
+    if not text:
+        return {}
+    datacenter, _, query = text.partition("?") if "?" in text or "=" not in text else ("", "", text)
+    options: dict[str, Any] = {"Datacenter": datacenter.strip()} if datacenter.strip() else {}
+    for key, value in parse_qsl(query):
+        if key == "local_bind_address":
+            options["LocalBindAddress"] = value
+        elif key == "mesh_gateway_mode":
+            options["MeshGateway"] = {"Mode": value}
+        elif key == "destination_port":
+            if not is_port_name(value):
+                raise _InvalidValue(f"destination_port {value[:64]!r} is not the name of a port")
+            options["DestinationPort"] = value
+        else:
+            raise _InvalidValue(f"there is no option {key!r}")
+    return options
+
+
+def _parse_service(text: str) -> str:
+    name = text.partition(",")[0].strip()
+    if (
+        not name
+        or len(name) > 128
+        or not all(character.isalnum() or character in "-_" for character in name)
+        or not name.isascii()
+    ):
+        raise _InvalidValue(f"{name[:128]!r} is not the name of a service")
+    return name
+
+
+def _parse_bool(text: str) -> bool:
+    if text not in _BOOLS:
+        raise _InvalidValue(f"must be true or false, not {text[:64]!r}")
+    return _BOOLS[text]
+
+
+def split_tags(text: str) -> tuple[str, ...]:
+    r"""Tags between commas; `\,` is a comma in a tag."""
+    parts = text.replace("\\,", "\0").split(",")
+    return tuple(part.strip().replace("\0", ",") for part in parts if part.strip())
+
+
+def _parse_number(text: str, minimum: int, maximum: int, expected: str) -> int:
+    if not (text.isascii() and text.isdigit() and len(text) < 12 and minimum <= int(text) <= maximum):
+        raise _InvalidValue(f"{text[:64]!r} is not {expected}")
+    return int(text)
+
+
+def _parse_seconds(text: str) -> int:
+    return _parse_number(text, 0, 3600, "a number from 0 to 3600")
+
+
+def _split(text: str) -> list[str]:
+    return [part.strip() for part in text.split(",") if part.strip()]
+
+
+def _parse_port_list(text: str) -> tuple[int, ...]:
+    return tuple(_parse_number(part, 1, 65535, "a port") for part in _split(text))
+
+
+def _parse_users(text: str) -> tuple[int, ...]:
+    return tuple(_parse_number(part, 0, (1 << 32) - 2, "the number of a user") for part in _split(text))
+
+
+def _parse_path(text: str) -> str:
+    if not text.startswith("/") or not text.isascii() or not text.isprintable() or " " in text or len(text) > 512:
+        raise _InvalidValue(f"{text[:64]!r} is not a path such as /metrics")
+    return text
+
+
+def _parse_networks(text: str) -> tuple[str, ...]:
+    import ipaddress
+
+    return tuple(str(ipaddress.ip_network(part, strict=False)) for part in _split(text))
+
+
+def _parse_object(text: str) -> dict[str, Any]:
+    try:
+        value = json.loads(text)
+    except (ValueError, RecursionError):
+        value = None
+    if not isinstance(value, dict):
+        raise _InvalidValue("is not a JSON object")
+    return value
+
+
+def _parse_quantity(text: str) -> str:
+    """Validate a quantity in Kubernetes' notation; the API server would refuse the Pod for any other."""
+    import re
+
+    if re.fullmatch(r"\d{1,9}(\.\d{1,3})?(m|k|[KMGT]i?)?", text) is None:
+        raise _InvalidValue(f"{text[:64]!r} is not an amount such as 100m or 64Mi")
+    return text

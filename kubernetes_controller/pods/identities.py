@@ -1,0 +1,196 @@
+"""Which namespace owns which service.
+
+The service account `web` of one namespace is the service `web`, and no other account is. A name belongs to the
+namespace that used it first, for as long as that exists: creating service accounts in another one does not give their
+identity. Ownership is stored as the servers' binding rules, by which they authorize logins; so it holds for them and
+for the controller alike, and operators manage it with `lictor acl binding-rule`.
+"""
+
+import asyncio
+import re
+from collections.abc import Callable, Container
+from typing import Any, NamedTuple
+
+from kubernetes_controller.client.informer import Informer
+from kubernetes_controller.client.objects import Namespace, Pod, ServiceAccount
+from kubernetes_controller.cluster import ClusterApi
+from kubernetes_controller.pods.access_control import account_selector
+from mesh.documents.names import ISTIO_ROOT
+
+_SELECTOR = re.compile(
+    r'\s*serviceaccount\.namespace\s*==\s*"?([a-z0-9-]+)"?\s+and\s+serviceaccount\.name\s*==\s*"?([a-z0-9.-]+)"?\s*'
+)
+_PROXY = "-sidecar-proxy"
+"""Ends the names of proxies. Who is `web` may change what the catalog says of `web-sidecar-proxy`, too."""
+
+OwnerLookup = Callable[[str, str], str]
+"""Returns the namespace that owns a service, if it is not the given one; else ""."""
+
+
+class Grant(NamedTuple):
+    """The right of a namespace's service account to be a service."""
+
+    namespace: str
+    account: str
+    service: str
+
+
+def binding_rule(method: str, grant: Grant) -> dict[str, Any]:
+    """Return the binding rule of a grant."""
+    return {
+        "AuthMethod": method,
+        "Description": f"The service {grant.service} belongs to the Kubernetes namespace {grant.namespace}",
+        "BindType": "service",
+        "BindName": grant.service,
+        "Selector": account_selector(grant.namespace, grant.account),
+    }
+
+
+def parse_grant(rule: dict[str, Any]) -> Grant | None:
+    """Parse the grant of a binding rule, also of one that an operator wrote; None for rules of another kind."""
+    match = _SELECTOR.fullmatch(rule.get("Selector") or "")
+    return Grant(match[1], match[2], rule["BindName"]) if match and rule["BindType"] == "service" else None
+
+
+class ServiceOwners:
+    """The services that each namespace owns."""
+
+    def __init__(
+        self,
+        cluster: ClusterApi,
+        method: str,
+        namespaces: Informer[Namespace],
+        accounts: Informer[ServiceAccount],
+        home: str,
+        on_claim: Callable[[], None] = lambda: None,
+    ) -> None:
+        """`method` is the auth method with which this cluster's Pods log in; "": there is no access control, and
+        every Pod may be any service. Documents in the namespace `home` may be about all services.
+
+        `on_claim` is called when the grants change: they decide whom policies mean, and which documents are valid.
+        """
+        self._cluster = cluster
+        self.method = method
+        self._namespaces = namespaces
+        self._accounts = accounts
+        self._home = home
+        self._owners = self._reserved_names()
+        """Namespaces by service, also those of other clusters: a namespace is the same one everywhere."""
+        self._on_claim = on_claim
+        self._granted: set[Grant] = set()
+        """What our auth method's rules say."""
+        self._unwritten: set[Grant] = set()
+        self._known: frozenset[Grant] = frozenset()
+        """What the rules of all auth methods said at the last refresh."""
+        self._lock = asyncio.Lock()
+
+    def _reserved_names(self) -> dict[str, set[str]]:
+        """Return the names that only the controller's own namespace may use."""
+        return {"consul": {self._home}, "*": {self._home, ISTIO_ROOT}} if self.method else {}
+
+    def claim_problem(self, pod: Pod, service: str, others: Container[str] = ()) -> str:
+        """Claim a service for a Pod: return why it may not be that service, or "". A free name belongs to the
+        Pod's namespace from now on.
+
+        `others` are services that the Pod's annotations name. It may be those if its namespace has their accounts:
+        with the right to create Pods one could as well create a Pod with such an account.
+        """
+        grant = Grant(pod.metadata.namespace, pod.spec.service_account_name, service)
+        if not self.method or self.is_granted(pod, service):
+            return ""
+        if service != grant.account and service in others:
+            if self._accounts.get((grant.namespace, service)) is None:
+                return f"its namespace has no service account {service!r}"
+        elif service != grant.account:
+            return (
+                f"its service account is {grant.account!r}, and only the service account of the same name may be that "
+                "service"
+            )
+        if service.endswith(_PROXY):
+            return f"names that end in {_PROXY} are those of proxies"
+        owners = self._owners.setdefault(service.lower(), set())
+        if owners and grant.namespace not in owners:
+            return f"that is a service of the namespace {min(owners)!r}"
+        if grant not in self._unwritten:
+            self._on_claim()
+        owners.add(grant.namespace)
+        self._unwritten.add(grant)
+        return ""
+
+    def is_granted(self, pod: Pod, service: str) -> bool:
+        """Return whether the servers already let a Pod's account be a service."""
+        return Grant(pod.metadata.namespace, pod.spec.service_account_name, service) in self._granted
+
+    def grants(self) -> frozenset[Grant] | None:
+        """Return all grants, including those of other clusters; None without access control."""
+        return self._known.union(self._granted, self._unwritten) if self.method else None
+
+    def owner_of(self, service: str, namespace: str) -> str:
+        """Return the namespace that owns a service, if it is neither this one nor the controller's own; else ""."""
+        # To the catalog `Web` is `web`.
+        owners = self._owners.get(service.lower().removesuffix(_PROXY), ())
+        if not owners or namespace in (*owners, self._home):
+            return ""
+        return self._home if self._home in owners else min(owners)
+
+    async def write_grants(self) -> None:
+        """Write new grants to the servers. Raises ClusterError."""
+        async with self._lock:
+            for grant in list(self._unwritten):
+                await self._cluster.put("/v1/acl/binding-rule", binding_rule(self.method, grant))
+                self._granted.add(grant)
+                self._unwritten.discard(grant)
+
+    async def refresh(self) -> bool:
+        """Read the grants from the servers, and free the names of deleted namespaces. Raises ClusterError.
+
+        Returns whether a grant was revoked: then check all Pods again.
+        """
+        if not self.method:
+            return False
+        async with self._lock:
+            return await self._refresh()
+
+    async def _refresh(self) -> bool:
+        owners = self._reserved_names()
+        granted, known = set(), set()
+        withdrawn = []
+        rules = await self._cluster.get("/v1/acl/binding-rules") or ()
+        for rule in sorted(rules, key=lambda row: int(row.get("CreateIndex", 0))):
+            grant = parse_grant(rule)
+            if grant is None:
+                continue
+            namespaces = owners.setdefault(grant.service.lower(), set())
+            if rule["AuthMethod"] == self.method:
+                # Controllers of two clusters may have given one name away at the same time: the first rule counts.
+                is_conflicting = bool(namespaces) and grant.namespace not in namespaces
+                # What operators have written is theirs: they may do so before there is the namespace.
+                is_ours = rule.get("Description") == binding_rule(self.method, grant)["Description"]
+                if is_ours and (is_conflicting or await self._namespaces.is_gone(("", grant.namespace))):
+                    withdrawn.append(rule)
+                    continue
+                granted.add(grant)
+            namespaces.add(grant.namespace)
+            known.add(grant)
+        if withdrawn:
+            await self._withdraw(withdrawn, {grant.service for grant in granted})
+        revoked = self._granted - granted
+        self._unwritten -= granted
+        for grant in self._unwritten:
+            owners.setdefault(grant.service.lower(), set()).add(grant.namespace)
+        before = self.grants()
+        self._owners, self._granted, self._known = owners, granted, frozenset(known)
+        if self.grants() != before:
+            self._on_claim()
+        return bool(revoked)
+
+    async def _withdraw(self, rules: list[dict[str, Any]], retained: set[str]) -> None:
+        """Delete rules, and before them the tokens that they gave: the next owner of a name must not share it
+        with a holder of an old token. Tokens of services in `retained` may be those of other namespaces.
+        """
+        services = {rule["BindName"] for rule in rules} - retained
+        for token in await self._cluster.get("/v1/acl/tokens", authmethod=self.method) or ():
+            if not services.isdisjoint(identity["ServiceName"] for identity in token.get("ServiceIdentities") or ()):
+                await self._cluster.call("DELETE", f"/v1/acl/token/{token['AccessorID']}")
+        for rule in rules:
+            await self._cluster.call("DELETE", f"/v1/acl/binding-rule/{rule['ID']}")

@@ -1,0 +1,323 @@
+"""Adds the sidecar proxy to a Pod. Pure: a Pod's document in, another one out.
+
+The proxy is a native sidecar where the cluster supports them: it starts before the Pod's own containers and ends
+after them, so Jobs complete, and their first and last requests use the mesh, too. On older clusters it is an ordinary
+container.
+"""
+
+import copy
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+import msgspec
+
+from kubernetes_controller.client.objects import Pod
+from kubernetes_controller.pods.annotations import (
+    EXPOSED,
+    MANAGED_BY,
+    MANAGER,
+    STATUS,
+    TRANSPARENT_STATUS,
+    Defaults,
+    PodSettings,
+    parse_annotations,
+)
+from kubernetes_controller.pods.transparency import BY_DEFAULT, TRANSPARENT, find_obstacle
+
+SIDECAR = "lictor-proxy"
+WAIT = "lictor-wait"
+JOIN = "lictor-join"
+REDIRECTION = "lictor-redirect"
+TOKEN_DIRECTORY = "/var/run/secrets/lictor"
+USER = 5995
+"""The proxy's user ID, by which a transparent proxy's own connections are recognized."""
+INBOUND_PORT = 20000
+READY_PORT = 21000
+"""The port of the proxy's readiness endpoint."""
+FIRST_EXPOSED_PORT = 20300
+"""The first port for probes that bypass mTLS."""
+NATIVE_SIDECARS, PRESTOP_SLEEP = 29, 30
+"""The minor versions of Kubernetes 1 since which it has sidecars, and a pause before containers are ended."""
+DEFAULT_GRACE_PERIOD = 30
+"""Seconds that Kubernetes gives a Pod to end unless it says something else."""
+_UNPRIVILEGED: dict[str, Any] = {
+    "runAsUser": USER,
+    "runAsGroup": USER,
+    "runAsNonRoot": True,
+    "allowPrivilegeEscalation": False,
+    "readOnlyRootFilesystem": True,
+    "capabilities": {"drop": ["ALL"]},
+    "seccompProfile": {"type": "RuntimeDefault"},
+}
+"""The security context of containers that run as the proxy's user."""
+_VARIABLE = re.compile(r"[A-Z_.][A-Z0-9_.]*")
+"""What can be the name of an environment variable."""
+
+
+class Injection(msgspec.Struct, frozen=True, kw_only=True):
+    """The settings that all Pods of a cluster share."""
+
+    image: str
+    servers: str
+    """Addresses or names of the servers, with commas between them."""
+    http_port: int = 8501
+    grpc_port: int = 8503
+    ca: str = ""
+    """Authorities (PEM) of the servers; "": they speak without TLS."""
+    datacenter: str = "dc1"
+    auth_method: str = ""
+    """With which the Pod's service account logs in; "": there is no access control."""
+    defaults: Defaults = Defaults()
+    prefers_transparent: bool = False
+    """Whether proxies are transparent where nothing says otherwise, and their Pods would run with that."""
+    minor: int = 37
+    """The cluster's version: Kubernetes 1.minor."""
+
+
+def read_pod_settings(
+    pod: Mapping[str, Any], injection: Injection, labels: Mapping[str, str] | None = None
+) -> PodSettings:
+    """Parse a Pod's annotations. Raises msgspec.ValidationError for an invalid Pod."""
+    return parse_annotations(msgspec.convert({"metadata": {}, **pod}, Pod), injection.defaults, labels)
+
+
+def inject(
+    pod: Mapping[str, Any], injection: Injection, labels: Mapping[str, str] | None = None
+) -> dict[str, Any] | None:
+    """Return the Pod with its proxy; None if it wants none or has one. `labels` are those of its namespace.
+
+    Raises msgspec.ValidationError for an invalid Pod.
+    """
+    settings = read_pod_settings(pod, injection, labels)
+    labels, metadata, spec = labels or {}, pod.get("metadata") or {}, pod.get("spec") or {}
+    if not settings.inject or STATUS in (metadata.get("annotations") or {}) or spec.get("hostNetwork"):
+        return None
+    injected = copy.deepcopy(dict(pod))
+    metadata, spec = injected.setdefault("metadata", {}), injected.setdefault("spec", {})
+    annotations = metadata["annotations"] = {**(metadata.get("annotations") or {}), STATUS: "injected"}
+    if injection.prefers_transparent and TRANSPARENT not in annotations and TRANSPARENT not in labels:
+        obstacle = find_obstacle(pod, settings, labels)
+        annotations[BY_DEFAULT] = obstacle or "true"
+        settings = read_pod_settings(pod, injection, {**labels, TRANSPARENT: str(not obstacle)})
+    metadata["labels"] = {**(metadata.get("labels") or {}), STATUS: "injected", MANAGED_BY: MANAGER}
+    containers = spec["containers"] = list(spec.get("containers") or ())
+    init_containers = list(spec.get("initContainers") or ())
+    for container in (*init_containers, *containers):
+        _set_upstream_variables(container, settings)
+    exposed: list[dict[str, Any]] = []
+    if settings.transparent:
+        annotations[TRANSPARENT_STATUS] = "enabled"
+        if settings.rewrite_probes:
+            exposed = _redirect_probes(
+                [*containers, *(item for item in init_containers if item.get("restartPolicy") == "Always")]
+            )
+            annotations[EXPOSED] = msgspec.json.encode(exposed).decode()
+    if settings.metrics_port and not settings.shared:
+        prometheus = {"scrape": "true", "path": settings.metrics_path, "port": str(settings.metrics_port)}
+        for name, value in prometheus.items():
+            annotations.setdefault(f"prometheus.io/{name}", value)
+    sidecars = [_sidecar(settings, injection, number) for number in range(len(settings.beside) + 1)]
+    if settings.shared:
+        init_containers = [_join_container(settings, injection), *init_containers]
+    elif injection.minor >= NATIVE_SIDECARS:
+        native_sidecars = [{**item, "restartPolicy": "Always"} for item in sidecars]
+        init_containers = [*native_sidecars, _wait_container(settings, injection), *init_containers]
+    else:
+        containers += sidecars
+    if settings.transparent:
+        init_containers = [_redirect_container(settings, injection, exposed), *init_containers]
+    if init_containers:
+        spec["initContainers"] = init_containers
+    if injection.minor >= PRESTOP_SLEEP:
+        _delay_shutdown(containers, settings.drain, spec.get("terminationGracePeriodSeconds", DEFAULT_GRACE_PERIOD))
+    spec["volumes"] = [*(spec.get("volumes") or ()), *volumes()]
+    return injected
+
+
+def _sidecar(settings: PodSettings, injection: Injection, number: int) -> dict[str, Any]:
+    """Return the proxy container for the Pod's service with this number; 0 is the first one."""
+    services = [settings.service, *settings.beside]
+    flags = [f"-service={services[number]}", f"-number={number}"] if settings.beside else []
+    if settings.metrics_port and not number:
+        flags.append(f"-metrics-path={settings.metrics_path}")
+        if settings.service_metrics_port:
+            flags.append(f"-service-metrics={settings.service_metrics_port}{settings.service_metrics_path}")
+    container = proxy_container(injection, settings.envoy_arguments, flags)
+    name = f"{SIDECAR}-{number}" if number else SIDECAR
+    ready = {"path": "/ready", "port": READY_PORT + number}
+    # A busy proxy must not take its Pod out of service: only half a minute without a response counts.
+    probe = {"httpGet": ready, "periodSeconds": 2, "timeoutSeconds": 2, "failureThreshold": 15}
+    return {**container, "name": name, "resources": settings.resources, "readinessProbe": probe}
+
+
+def _wait_container(settings: PodSettings, injection: Injection) -> dict[str, Any]:
+    """Return the init container that ends once the Pod's proxies run; the other containers start only then.
+
+    A `postStart` hook of the proxy could not do this. Before Kubernetes 1.36, a kubelet reports the Pod's address only
+    after the hook, but the proxy is configured only once the Pod has an address.
+    """
+    return {
+        "name": WAIT,
+        "image": injection.image,
+        "command": ["lictor"],
+        "args": ["kubernetes", "await-proxy", f"-number={len(settings.beside)}"],
+        "resources": settings.resources,
+        "securityContext": _UNPRIVILEGED,
+    }
+
+
+def proxy_container(
+    injection: Injection, envoy_arguments: Sequence[str] = (), flags: Sequence[str] = ()
+) -> dict[str, Any]:
+    """Return a container that runs Envoy; it needs `volumes()`. `flags` are those of `kubernetes proxy`."""
+    servers = [
+        f"-servers={injection.servers}",
+        f"-http-port={injection.http_port}",
+        f"-grpc-port={injection.grpc_port}",
+        f"-datacenter={injection.datacenter}",
+    ]
+    container = _login_container(injection, SIDECAR, ["proxy", *servers, *flags])
+    if injection.ca:
+        container["env"].append({"name": "CONSUL_CACERT_PEM", "value": injection.ca})
+    if envoy_arguments:
+        container["args"] += ["--", *envoy_arguments]
+    return container
+
+
+def _join_container(settings: PodSettings, injection: Injection) -> dict[str, Any]:
+    """Return the init container that registers the Pod with its node's proxy, before anything else runs there."""
+    return {**_login_container(injection, JOIN, ["join-node"]), "resources": settings.resources}
+
+
+def _login_container(injection: Injection, name: str, arguments: Sequence[str]) -> dict[str, Any]:
+    """Return a container that runs a command of `lictor kubernetes` with the token of the Pod's service account."""
+    login = [f"-auth-method={injection.auth_method}"] if injection.auth_method else []
+    fields = {
+        "POD_NAME": "metadata.name",
+        "POD_NAMESPACE": "metadata.namespace",
+        "POD_UID": "metadata.uid",
+        "NODE_NAME": "spec.nodeName",
+    }
+    environment = [{"name": key, "valueFrom": {"fieldRef": {"fieldPath": path}}} for key, path in fields.items()]
+    return {
+        "name": name,
+        "image": injection.image,
+        "command": ["lictor"],
+        "args": ["kubernetes", *arguments, *login],
+        "env": environment,
+        "volumeMounts": [
+            {"name": "lictor-token", "mountPath": TOKEN_DIRECTORY, "readOnly": True},
+            {"name": "lictor-tmp", "mountPath": "/tmp"},
+        ],
+        "securityContext": _UNPRIVILEGED,
+    }
+
+
+def _redirect_container(settings: PodSettings, injection: Injection, exposed: list[dict[str, Any]]) -> dict[str, Any]:
+    """Return the init container that redirects the Pod's connections through the proxy. It needs NET_ADMIN."""
+    open_ports = {READY_PORT, *settings.open_ports, *(path["ListenerPort"] for path in exposed)}
+    if settings.metrics_port:
+        open_ports.add(settings.metrics_port)
+    return {
+        "name": REDIRECTION,
+        "image": injection.image,
+        "command": ["lictor"],
+        "args": [
+            "connect",
+            "redirect-traffic",
+            f"-proxy-uid={USER}",
+            f"-proxy-inbound-port={INBOUND_PORT}",
+            *(f"-exclude-inbound-port={port}" for port in sorted(open_ports)),
+            *(f"-exclude-outbound-port={port}" for port in settings.skipped_ports),
+            *(f"-exclude-outbound-cidr={network}" for network in settings.skipped_networks),
+            *(f"-exclude-uid={user}" for user in settings.skipped_users),
+        ],
+        "resources": settings.resources,
+        "securityContext": {
+            "runAsUser": 0,
+            "runAsGroup": 0,
+            "runAsNonRoot": False,
+            "capabilities": {"drop": ["ALL"], "add": ["NET_ADMIN"]},
+        },
+    }
+
+
+def volumes() -> Iterator[dict[str, Any]]:
+    """Yield the proxy's volumes; its token is that of the Pod's service account, valid for an hour and renewed
+    by Kubernetes.
+    """
+    token = {"serviceAccountToken": {"path": "token", "expirationSeconds": 3600}}
+    yield {"name": "lictor-token", "projected": {"sources": [token]}}
+    yield {"name": "lictor-tmp", "emptyDir": {"medium": "Memory", "sizeLimit": "16Mi"}}
+
+
+def _set_upstream_variables(container: dict[str, Any], settings: PodSettings) -> None:
+    """Set the environment variables by which containers find their upstreams, as consul-k8s does."""
+    existing = {entry.get("name") for entry in container.get("env") or ()}
+    variables = []
+    for upstream in settings.upstreams:
+        words = upstream["DestinationName"], upstream.get("DestinationPort", "")
+        name = "_".join(word for word in words if word).upper().replace("-", "_")
+        if _VARIABLE.fullmatch(name) is None:
+            continue  # Many versions of Kubernetes would refuse the Pod.
+        values = {"HOST": upstream.get("LocalBindAddress") or "127.0.0.1", "PORT": str(upstream["LocalBindPort"])}
+        for suffix, value in values.items():
+            variable = f"{name}_CONNECT_SERVICE_{suffix}"
+            if variable not in existing:
+                variables.append({"name": variable, "value": value})
+    if variables:
+        container["env"] = [*(container.get("env") or ()), *variables]
+
+
+def _redirect_probes(containers: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Redirect the kubelet's HTTP and gRPC probes to ports where the proxy lets only them through.
+
+    Returns the paths to expose.
+    """
+    exposed: list[dict[str, Any]] = []
+    for container in containers:
+        ports = {
+            container_port.get("name"): container_port.get("containerPort")
+            for container_port in container.get("ports") or ()
+        }
+        for name in ("livenessProbe", "readinessProbe", "startupProbe"):
+            probe = container.get(name) or {}
+            check = probe.get("httpGet") or probe.get("grpc")
+            if not check or check.get("scheme", "HTTP") != "HTTP":
+                continue
+            port = ports.get(check.get("port"), check.get("port"))
+            if not isinstance(port, int):
+                continue
+            listener = FIRST_EXPOSED_PORT + len(exposed)
+            path = {"Path": (check.get("path") or "/").partition("?")[0]}
+            if "grpc" in probe:
+                path = {"Path": "/grpc.health.v1.Health/Check", "Protocol": "http2"}
+            exposed.append({"ListenerPort": listener, "LocalPathPort": port, **path})
+            check["port"] = listener
+    return exposed
+
+
+def _delay_shutdown(containers: list[dict[str, Any]], seconds: int, grace: int) -> None:
+    """Keep containers serving for a while after the Pod began to end: until callers have noticed."""
+    seconds = min(seconds, grace - 1)
+    for container in containers:
+        lifecycle = container.get("lifecycle") or {}
+        if seconds > 0 and "preStop" not in lifecycle and not container["name"].startswith(SIDECAR):
+            container["lifecycle"] = {**lifecycle, "preStop": {"sleep": {"seconds": seconds}}}
+
+
+def json_patch(before: Mapping[str, Any], after: Mapping[str, Any]) -> list[dict[str, Any]]:
+    """Return the changes of a Pod as a JSON patch."""
+    operations = []
+    for part in ("metadata", "spec"):
+        old, new = before.get(part), after[part]
+        if old is None:
+            operations.append({"op": "add", "path": f"/{part}", "value": new})
+            continue
+        for name, value in new.items():
+            if name not in old:
+                operations.append({"op": "add", "path": f"/{part}/{name}", "value": value})
+            elif old[name] != value:
+                operations.append({"op": "replace", "path": f"/{part}/{name}", "value": value})
+    return operations

@@ -1,0 +1,69 @@
+"""Injects proxies into documents without a webhook: where none may be installed, or everything is kept in Git."""
+
+import copy
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any
+
+import msgspec
+import yaml
+
+from kubernetes_controller.pods.injection import Injection, inject, read_pod_settings
+
+_POD_PATHS = {
+    "Pod": (),
+    "CronJob": ("spec", "jobTemplate", "spec", "template"),
+    **dict.fromkeys(
+        ("Deployment", "StatefulSet", "DaemonSet", "ReplicaSet", "ReplicationController", "Job"), ("spec", "template")
+    ),
+}
+"""Where in a document of a kind its Pod is."""
+
+
+class InjectError(ValueError):
+    """A document cannot be read; the text says which and why."""
+
+
+def inject_documents(texts: Iterable[str], injection: Injection) -> tuple[list[dict[str, Any]], list[str]]:
+    """Return all documents with proxies in their Pods, and notes for the user. Raises InjectError."""
+    documents: list[dict[str, Any]] = []
+    notes: list[str] = []
+    for document in _documents(texts):
+        label = f"{document.get('kind')} {(document.get('metadata') or {}).get('name', '')}".strip()
+        try:
+            result, problems = _inject_document(document, injection)
+        except (msgspec.ValidationError, KeyError, TypeError, AttributeError) as error:
+            raise InjectError(f"{label} is not valid: {error}") from None
+        documents.append(result)
+        notes += [f"{label}: {text}" for text in problems]
+    return documents, notes
+
+
+def _documents(texts: Iterable[str]) -> Iterator[dict[str, Any]]:
+    for text in texts:
+        try:
+            documents = list(yaml.safe_load_all(text))
+        except (yaml.YAMLError, ValueError, RecursionError) as error:
+            raise InjectError(f"not YAML: {' '.join(str(error).split())[:300]}") from None
+        for document in documents:
+            if document is None:
+                continue
+            if not isinstance(document, dict):
+                raise InjectError("a document must be an object with apiVersion and kind")
+            yield from document.get("items") or () if document.get("kind") == "List" else (document,)
+
+
+def _inject_document(document: Mapping[str, Any], injection: Injection) -> tuple[dict[str, Any], tuple[str, ...]]:
+    result = copy.deepcopy(dict(document))
+    path = _POD_PATHS.get(str(result.get("kind")))
+    if path is None:
+        return result, ()
+    parent: dict[str, Any] = {"": result}
+    key = ""
+    for part in path:
+        parent, key = parent[key], part
+    pod = parent[key]
+    injected_pod = inject(pod, injection)
+    if injected_pod is None:
+        return result, ()
+    parent[key] = injected_pod
+    return parent[""] if not path else result, read_pod_settings(pod, injection).problems

@@ -1,0 +1,91 @@
+"""Pods in the mesh that no Service selects, such as those of most Jobs: they get a synthetic Service. Pure."""
+
+from collections.abc import Iterator
+
+from kubernetes_controller.client.informer import Key
+from kubernetes_controller.client.objects import (
+    Conditions,
+    Endpoint,
+    EndpointSlice,
+    Metadata,
+    Pod,
+    Reference,
+    Service,
+    ServiceSpec,
+)
+from kubernetes_controller.pods.annotations import PREFIX, STATUS, PodSettings
+
+_Words = tuple[str, ...]
+_KEY_MARK = "/"
+"""Begins the names of such Services, which no object of Kubernetes can have."""
+
+
+def key_of(pod: Key) -> Key:
+    """Return the key of a Pod's synthetic Service."""
+    return pod[0], f"{_KEY_MARK}{pod[1]}"
+
+
+def pod_of(key: Key) -> Key | None:
+    """Return the key of the Pod that a synthetic Service stands for; None for a Service of Kubernetes."""
+    return (key[0], key[1][1:]) if key[1].startswith(_KEY_MARK) else None
+
+
+def is_in_mesh(pod: Pod) -> bool:
+    """Return whether a Pod has a proxy and has not ended."""
+    return pod.metadata.annotations.get(STATUS) == "injected" and pod.status.phase not in ("Succeeded", "Failed")
+
+
+class Selectors:
+    """An index of Services by their selectors."""
+
+    def __init__(self) -> None:
+        self._by_namespace: dict[str, dict[_Words, dict[_Words, set[str]]]] = {}
+        """Names by the keys of their selectors, of which a namespace has few combinations, and then by the values."""
+
+    def update(self, before: Service | None, after: Service | None) -> None:
+        """Follow the change of a Service."""
+        if before is not None and before.spec.selector:
+            (namespace, name), (keys, values) = before.metadata.key, _split(before.spec.selector)
+            by_keys = self._by_namespace.get(namespace, {})
+            by_values = by_keys.get(keys, {})
+            by_values.get(values, set()).discard(name)
+            if not by_values.get(values):
+                by_values.pop(values, None)
+            if not by_values:
+                by_keys.pop(keys, None)
+            if not by_keys:
+                self._by_namespace.pop(namespace, None)
+        if after is not None and after.spec.selector:
+            (namespace, name), (keys, values) = after.metadata.key, _split(after.spec.selector)
+            self._by_namespace.setdefault(namespace, {}).setdefault(keys, {}).setdefault(values, set()).add(name)
+
+    def selecting(self, pod: Pod) -> Iterator[str]:
+        """Yield the names of the Services that select a Pod. Their slices may not list it yet."""
+        labels = pod.metadata.labels
+        for keys, by_values in self._by_namespace.get(pod.metadata.namespace, {}).items():
+            if all(key in labels for key in keys):
+                yield from by_values.get(tuple(labels[key] for key in keys), ())
+
+
+def _split(selector: dict[str, str]) -> tuple[_Words, _Words]:
+    keys = tuple(sorted(selector))
+    return keys, tuple(selector[key] for key in keys)
+
+
+def synthetic_service(pod: Pod, settings: PodSettings) -> tuple[Service, EndpointSlice]:
+    """Return a synthetic Service for a Pod, named as its annotations say, or else as its service account."""
+    namespace = pod.metadata.namespace
+    service = Service(
+        metadata=Metadata(
+            name=settings.service or pod.spec.service_account_name,
+            namespace=namespace,
+            annotations={f"{PREFIX}service-sync": "false"},
+        ),
+        spec=ServiceSpec(cluster_ip="None"),
+    )
+    endpoint = Endpoint(
+        addresses=[pod.status.pod_ip] if pod.status.pod_ip else [],
+        conditions=Conditions(ready=pod.status.phase == "Running"),
+        target_ref=Reference("Pod", namespace, pod.metadata.name),
+    )
+    return service, EndpointSlice(metadata=Metadata(namespace=namespace), endpoints=[endpoint])

@@ -1,0 +1,61 @@
+"""Tells Pods why they do not become ready: they wait for their proxies."""
+
+import asyncio
+import time
+from collections.abc import Callable
+
+from eventloop.fairness import checkpoint
+from kubernetes_controller.client.events import EventRecorder
+from kubernetes_controller.client.informer import Informer
+from kubernetes_controller.client.objects import Pod
+from kubernetes_controller.pods.injection import JOIN, SIDECAR, WAIT
+
+CHECK_INTERVAL = 3.0
+PATIENCE = 10.0
+"""Seconds for which a Pod may wait without an event."""
+REASON = "WaitingForProxy"
+
+
+def waiting_container(pod: Pod) -> str:
+    """Return the container that waits for the proxy; "" if there is none."""
+    if pod.status.phase != "Pending":  # Before Kubernetes 1.29, the proxy is an ordinary container.
+        unready = (item.name for item in pod.status.container_statuses if item.state.running and not item.ready)
+        return next((name for name in unready if name.startswith(SIDECAR)), "")
+    running = (status.name for status in pod.status.init_container_statuses if status.state.running is not None)
+    return next((name for name in running if name in (WAIT, JOIN)), "")
+
+
+class StartupMonitor:
+    """Records an event on each Pod that waits for longer than usual."""
+
+    def __init__(
+        self, pods: Informer[Pod], events: EventRecorder, obstacle: Callable[[Pod], str], patience: float = PATIENCE
+    ) -> None:
+        """`obstacle` returns why a Pod is not in the catalog, or "" if it is."""
+        self._pods = pods
+        self._events = events
+        self._obstacle = obstacle
+        self._patience = patience
+        self._waiting_since: dict[str, float] = {}
+        """By the UID of the Pod."""
+
+    async def run(self) -> None:
+        """Watch until cancelled."""
+        while True:
+            await self.check(time.monotonic())
+            await asyncio.sleep(CHECK_INTERVAL)
+
+    async def check(self, now: float) -> None:
+        """Record what is due at this time."""
+        waiting = {pod.metadata.uid: pod for pod in self._pods if waiting_container(pod)}
+        self._waiting_since = {uid: self._waiting_since.get(uid, now) for uid in waiting}
+        for uid, pod in waiting.items():
+            await checkpoint()
+            if now - self._waiting_since[uid] >= self._patience:
+                await self._events.warn("Pod", "v1", pod.metadata, REASON, self._describe(pod))
+
+    def _describe(self, pod: Pod) -> str:
+        container = JOIN if waiting_container(pod) == JOIN else SIDECAR
+        namespace, name = pod.metadata.key
+        reason = self._obstacle(pod) or f"`kubectl -n {namespace} logs {name} -c {container}` says why"
+        return f"it is not ready until its proxy is: {reason}"

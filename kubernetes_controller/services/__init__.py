@@ -1,0 +1,1 @@
+"""Syncs Kubernetes' Services to the catalog, and imports the catalog's services into Kubernetes."""

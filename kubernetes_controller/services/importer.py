@@ -1,0 +1,92 @@
+"""Imports the cluster's other services into Kubernetes: each as a Service that is an alias of its DNS name.
+
+As consul-k8s has it: `db` on a VM is `db` for Pods, and resolves to `db.service.consul`. Services that Kubernetes
+itself registered are left out, and a Service that this module did not create is never touched.
+"""
+
+import asyncio
+import json
+import logging
+import re
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from kubernetes_controller.client.api import KubernetesApi, KubernetesError
+from kubernetes_controller.client.informer import Informer
+from kubernetes_controller.client.objects import Service
+from kubernetes_controller.cluster import ClusterApi, ClusterError
+from kubernetes_controller.services.registrations import SYNTHETIC
+
+log = logging.getLogger("lictor.kubernetes")
+
+LABEL = "consul"
+"""Of the Services that were made here; consul-k8s has the same, so they can be taken over."""
+ROLE = "lictor-services"
+"""The Role and RoleBinding by which they are written."""
+_NAME = re.compile(r"[a-z]([a-z0-9-]{0,61}[a-z0-9])?")
+BLOCKING_WAIT = "55s"
+RETRY_INTERVAL = 3.0
+
+
+def dns_aliases(names: Iterable[str], domain: str = "consul") -> dict[str, str]:
+    """Return DNS names by the names of the Services that are their aliases."""
+    lower = {name.lower() for name in names}
+    return {name: f"{name}.service.{domain}" for name in lower if _NAME.fullmatch(name) and name != "consul"}
+
+
+class ServiceImporter:
+    """Keeps the aliases in one namespace."""
+
+    def __init__(
+        self, api: KubernetesApi, cluster: ClusterApi, services: Informer[Service], namespace: str, tag: str
+    ) -> None:
+        self._api = api
+        self._cluster = cluster
+        self._services = services
+        self._namespace = namespace
+        # Neither proxies, nor Pods, nor what the catalog sync has put there.
+        tagged = f"{json.dumps(tag)} in ServiceTags"
+        self._filter = f'ServiceKind == "" and NodeMeta["{SYNTHETIC}"] != "true" and not {tagged}'
+        self._path = f"/api/v1/namespaces/{namespace}/services"
+
+    async def run(self) -> None:
+        """Sync until cancelled."""
+        await self._services.synced.wait()
+        index = ""
+        while True:
+            try:
+                catalog, index = await self._cluster.blocking_get(
+                    "/v1/catalog/services", index, BLOCKING_WAIT, filter=self._filter
+                )
+                await self._sync(dns_aliases(catalog or ()))
+            except (ClusterError, KubernetesError) as error:
+                log.warning("cannot create Services for the catalog's services: error=%s", error)
+                index = ""
+                await asyncio.sleep(RETRY_INTERVAL)
+
+    async def _sync(self, hosts: Mapping[str, str]) -> None:
+        present = {
+            service.metadata.name: service
+            for service in self._services
+            if service.metadata.namespace == self._namespace
+        }
+        for name, service in present.items():
+            if service.metadata.labels.get(LABEL) == "true" and name not in hosts:
+                await self._api.delete(f"{self._path}/{name}")
+        for name, host in hosts.items():
+            existing = present.get(name)
+            if existing is None:
+                await self._create(name, host)
+            elif existing.metadata.labels.get(LABEL) == "true" and existing.spec.external_name != host:
+                await self._api.merge(f"{self._path}/{name}", {"spec": {"externalName": host}})
+
+    async def _create(self, name: str, host: str) -> None:
+        body: dict[str, Any] = {
+            "metadata": {"name": name, "labels": {LABEL: "true"}},
+            "spec": {"type": "ExternalName", "externalName": host},
+        }
+        try:
+            await self._api.create(self._path, body)
+        except KubernetesError as error:
+            if error.status != 409:  # It was created just now.
+                raise

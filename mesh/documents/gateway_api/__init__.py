@@ -1,0 +1,1 @@
+"""Translates the Kubernetes Gateway API: Gateways, routes and policies."""

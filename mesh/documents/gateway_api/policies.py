@@ -1,0 +1,112 @@
+"""Translates policies for gateways: BackendTLSPolicy, and consul-k8s' GatewayPolicy and RouteAuthFilter."""
+
+import msgspec
+
+from mesh.documents.access import DENY_ALL
+from mesh.documents.definitions import BackendPolicy, ListenerPolicy
+from mesh.documents.document import Document, DocumentRefused, Fields
+from mesh.documents.draft import Draft
+from mesh.documents.gateway_api.listeners import read_authorities
+from mesh.gateways.tokens import requirement_problem
+from model.structs.api_gateway import APIGatewayListener, APIGatewayPolicy
+from model.structs.intentions import IntentionJWTClaimVerification, IntentionJWTProvider, IntentionJWTRequirement
+from model.structs.routing import BackendTLS
+
+
+def translate_backend_tls_policy(document: Document, draft: Draft) -> None:
+    """Record the TLS with which gateways call some Services."""
+    if not draft.names.in_kubernetes:
+        document.note("", "has an effect in Kubernetes only: gateways call the services of documents in the mesh")
+        document.fields.ignore()
+        return
+    spec = document.spec()
+    policy = BackendPolicy(_read_backend_tls(draft, spec), document)
+    for target in spec.objects("targetRefs"):
+        target.ignore("group", "kind")  # The controller passes Services only, each with the policy that wins.
+        section = document.reference.namespace, target.required("name"), target.string("sectionName")
+        draft.definitions.backend_policies.setdefault(section, policy)
+
+
+def _read_backend_tls(draft: Draft, spec: Fields) -> BackendTLS | None:
+    validation = spec.object("validation")
+    if validation is None:
+        return None
+    names = [_read_alternative_name(item) for item in validation.objects("subjectAltNames")]
+    tls = BackendTLS(validation.required("hostname"), read_authorities(draft, validation), names or None)
+    return tls if validation.string("wellKnownCACertificates") == "System" or tls.ca_certificates else None
+
+
+def _read_alternative_name(fields: Fields) -> str:
+    return fields.required("uri" if fields.string("type") == "URI" else "hostname")
+
+
+def translate_route_auth_filter(document: Document, draft: Draft) -> None:
+    """Record the tokens that rules with this filter require."""
+    requirement = _read_requirement(document.spec())
+    if requirement is None:
+        raise document.refuse("spec.jwt.providers", "is required")
+    draft.definitions.auth_filters[document.reference.namespace, document.reference.name] = requirement
+
+
+def _read_requirement(fields: Fields) -> IntentionJWTRequirement | None:
+    jwt = fields.object("jwt")
+    providers = []
+    for item in jwt.objects("providers") if jwt is not None else ():
+        claims = [
+            IntentionJWTClaimVerification(claim.strings("path"), claim.string("value"))
+            for claim in item.objects("verifyClaims")
+        ]
+        providers.append(IntentionJWTProvider(item.required("name"), claims or None))
+        if item.names():  # Without a misspelled condition, more tokens would pass.
+            raise item.refuse(item.names()[0], "has no counterpart, and without it more would be allowed")
+    requirement = IntentionJWTRequirement(providers)
+    if problem := requirement_problem(requirement):
+        raise fields.refuse("jwt", f"is not valid: {problem}")
+    return requirement if providers else None
+
+
+def translate_gateway_policy(document: Document, draft: Draft) -> None:
+    """Add required tokens to the listeners of a Gateway; a policy for one listener wins over that for all."""
+    spec, namespace = document.spec(), document.reference.namespace
+    target = spec.object("targetRef")
+    if target is None:
+        raise spec.refuse("targetRef", "is required")
+    target.ignore("group")
+    if target.string("kind", "Gateway") != "Gateway":
+        raise target.refuse("kind", "must be Gateway")
+    if target.string("namespace", namespace) != namespace:
+        raise target.refuse("namespace", "must be the policy's own")
+    name, policies = target.required("name"), draft.definitions.listener_policies
+    entry_name = draft.names.entry("Gateway", namespace, name)
+    document.mark_restricting()
+    try:
+        section = target.string("sectionName")
+        policy = ListenerPolicy(_read_policy(spec.object("default")), _read_policy(spec.object("override")), document)
+        if policy.default is None and policy.override is None:
+            raise spec.refuse("", "needs jwt.providers in default or in override")
+        if (other := policies.setdefault((namespace, name, section), policy).document) is not document:
+            raise target.refuse("", f"is that of {other.reference} already")
+    except DocumentRefused as refusal:
+        document.deny_instead(refusal, "the gateway is closed")
+        draft.add_gateway_rule(document, [entry_name], DENY_ALL)
+        return
+    gateway = draft.definitions.gateways.get((namespace, name))
+    if gateway is None or not any(
+        item.protocol == "http" and section in ("", item.name) for item in gateway.listeners or ()
+    ):
+        document.note(target.path, "is no HTTP listener of a Gateway that lictor runs, so the policy has no effect")
+        return
+
+    def with_policies(listener: APIGatewayListener) -> APIGatewayListener:
+        keys = ((namespace, name, listener.name), (namespace, name, "")) if listener.protocol == "http" else ()
+        applying = [policies[key] for key in keys if key in policies]
+        default = next((item.default for item in applying if item.default is not None), None)
+        override = next((item.override for item in applying if item.override is not None), None)
+        return msgspec.structs.replace(listener, default=default, override=override)
+
+    draft.amend(document, msgspec.structs.replace(gateway, listeners=list(map(with_policies, gateway.listeners or ()))))
+
+
+def _read_policy(fields: Fields | None) -> APIGatewayPolicy | None:
+    requirement = _read_requirement(fields) if fields is not None else None
+    return None if requirement is None else APIGatewayPolicy(requirement)

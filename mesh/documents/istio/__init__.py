@@ -1,0 +1,1 @@
+"""Translates Istio's traffic rules and security policies."""

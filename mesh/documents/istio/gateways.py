@@ -1,0 +1,153 @@
+"""Translates Istio's Gateway, and the routes that VirtualServices have for it."""
+
+from collections.abc import Iterator, Sequence
+
+from mesh.documents.definitions import IstioListener
+from mesh.documents.document import Document, Fields
+from mesh.documents.draft import Draft
+from mesh.documents.gateways import compose_http_route
+from mesh.documents.istio.routes import Origin, ReadRoute
+from mesh.documents.names import Unresolved
+from mesh.documents.routing import Backend, Route
+from mesh.gateways.hosts import ANY, common_hosts
+from model.structs.api_gateway import (
+    APIGatewayConfigEntry,
+    APIGatewayListener,
+    APIGatewayTLSConfiguration,
+    ResourceReference,
+)
+from model.structs.routing import HTTPRedirect, ServiceRouteDestination
+
+_PROTOCOLS = {"HTTP": "http", "HTTP2": "http", "GRPC": "http", "HTTPS": "http", "TCP": "tcp", "TLS": "tcp"}
+_TO_HTTPS = Route((), (), ServiceRouteDestination(redirect=HTTPRedirect(scheme="https", status=301)))
+_NOT_RUN = "is not run: that needs lictor to be installed with gateways, and the selector istio: ingressgateway"
+
+
+def translate_gateway(document: Document, draft: Draft) -> None:
+    """Translate a Gateway. Outside Kubernetes, `lictor connect envoy -gateway=api` defines where it runs."""
+    spec, key = document.spec(), (document.reference.namespace, document.reference.name)
+    spec.ignore("selector")
+    running = draft.names.istio_gateway(*key)
+    if draft.names.in_kubernetes and not running:
+        document.note("", _NOT_RUN)
+    name = running or draft.names.resource(*key)
+    listeners: list[APIGatewayListener] = []
+    routed, redirecting = list[IstioListener](), list[ResourceReference]()
+    for server in spec.objects("servers"):
+        number, protocol = _read_port(server)
+        tls = server.object("tls")
+        redirects = tls is not None and tls.flag("httpsRedirect") and "credentialName" not in tls
+        certificates = None if tls is None or not tls.names() else [_read_certificate(draft, tls, bool(running))]
+        server.ignore("name")
+        if protocol == "tcp":
+            document.note(server.path, "has no effect: routes of gateways have a counterpart for HTTP only")
+        for host, namespaces in _read_hosts(server).items():
+            hostname = "" if host == ANY or protocol == "tcp" else host
+            listener_name = f"{number}-{len(listeners) + 1}"
+            listeners.append(
+                APIGatewayListener(listener_name, hostname, number, protocol, APIGatewayTLSConfiguration(certificates))
+            )
+            if redirects:
+                redirecting.append(ResourceReference("api-gateway", name, listener_name))
+            routed.append(IstioListener(listener_name, hostname or ANY, frozenset(() if redirects else namespaces)))
+    draft.definitions.istio_gateways[key] = routed
+    if listeners:
+        draft.add(document, APIGatewayConfigEntry(kind="api-gateway", name=name, listeners=listeners))
+    if redirecting:
+        draft.add(document, *compose_http_route(document, "", f"{name}_redirect", redirecting, (), [_TO_HTTPS]))
+
+
+def _read_port(server: Fields) -> tuple[int, str]:
+    port = server.object("port")
+    if port is None:
+        raise server.refuse("port", "is required")
+    protocol = port.required("protocol").upper()
+    if protocol not in _PROTOCOLS:
+        raise port.refuse("protocol", f"{protocol} has no counterpart")
+    port.ignore("name", "targetPort")
+    return port.integer("number") or 0, _PROTOCOLS[protocol]
+
+
+def _read_hosts(server: Fields) -> dict[str, set[str]]:
+    """Read the hosts of a server, each with the namespaces whose VirtualServices may route it."""
+    hosts: dict[str, set[str]] = {}
+    for text in server.strings("hosts"):
+        namespace, _, host = text.rpartition("/")
+        hosts.setdefault(host, set()).add({"": ANY, ".": server.document.reference.namespace}.get(namespace, namespace))
+    return hosts
+
+
+def _read_certificate(draft: Draft, tls: Fields, is_running: bool) -> ResourceReference:
+    if tls.string("mode", "SIMPLE") != "SIMPLE":
+        raise tls.refuse("mode", "has no counterpart other than SIMPLE")
+    key = tls.document.reference.namespace, tls.required("credentialName")
+    return ResourceReference(
+        "inline-certificate", draft.names.entry("Secret", *key) if is_running else draft.names.resource(*key)
+    )
+
+
+def add_gateway_routes(
+    document: Document, draft: Draft, gateways: Sequence[str], hosts: Sequence[str], read: Sequence[ReadRoute]
+) -> None:
+    """Add the routes for callers from outside: one entry for all gateways with the same routes."""
+    own_key = own_namespace, _ = document.reference.namespace, document.reference.name
+    hostnames = [] if ANY in hosts else hosts
+    groups: list[tuple[list[Route], list[ResourceReference]]] = []
+    keys = dict.fromkeys((text.rpartition("/")[0] or own_namespace, text.rpartition("/")[2]) for text in gateways)
+    is_running = {key: bool(draft.names.istio_gateway(*key)) for key in keys}
+    with_services = [_with_services(draft, item) for item in read] if any(is_running.values()) else read
+    for key in keys:
+        aliases = ("/".join(key), *([key[1]] if key[0] == own_namespace else ()))
+        candidates = with_services if is_running[key] else read
+        routes = [route for item in candidates if (route := item.at_gateway(*aliases)) is not None]
+        parents = next((parents for existing, parents in groups if existing == routes), None)
+        if parents is None:
+            parents = []
+            groups.append((routes, parents))
+        parents += [item for item in _parents(document, draft, key, hostnames) if item not in parents]
+    name = draft.names.entry("VirtualService", *own_key) if any(is_running.values()) else draft.names.resource(*own_key)
+    for number, (routes, parents) in enumerate(groups, 1):
+        if routes and parents:
+            entry_name = name if number == 1 else f"{name}-{number}"
+            draft.add(document, *compose_http_route(document, "spec.http", entry_name, parents, hostnames, routes))
+
+
+def _parents(
+    document: Document, draft: Draft, key: tuple[str, str], hosts: Sequence[str]
+) -> Iterator[ResourceReference]:
+    """Yield a gateway, or those of its listeners that take the routes of a document."""
+    name = draft.names.istio_gateway(*key) or draft.names.resource(*key)
+    listeners = draft.definitions.istio_gateways.get(key)
+    if listeners is None:  # It may have been written as an entry, unless its document was refused.
+        if draft.names.in_kubernetes:
+            document.note("spec.gateways", f"names {'/'.join(key)}, which is no valid Gateway of this cluster")
+        if not draft.names.istio_gateway(*key):
+            yield ResourceReference("api-gateway", name)
+        return
+    allowed = [item for item in listeners if not item.namespaces.isdisjoint((ANY, document.reference.namespace))]
+    matching = [item for item in allowed if common_hosts(item.hostname, hosts)]
+    if not matching:
+        document.note("spec.gateways", f"has no effect at {'/'.join(key)}: no server takes these hosts from here")
+    elif allowed == listeners:
+        yield ResourceReference("api-gateway", name)
+    else:
+        yield from (ResourceReference("api-gateway", name, item.name) for item in matching)
+
+
+def _with_services(draft: Draft, read: ReadRoute) -> ReadRoute:
+    """Return a route that leads to Kubernetes' Services as gateways find them, inside the mesh or outside."""
+
+    def resolve(backend: Backend, origin: Origin | None) -> Backend:
+        if origin is None or has_subsets:
+            return backend
+        try:
+            place = draft.names.backend(*origin)
+        except Unresolved as error:
+            read.fields.document.note(read.fields.path_of("route"), f"{error}, so nothing answers there", error.code)
+            return backend
+        if place.outside:
+            draft.require_protocol(read.fields.document, [place.service], place.protocol)
+        return backend._replace(service=place.service, port=place.port, outside=place.outside)
+
+    has_subsets = any(backend.subset for backend in read.route.backends)  # Only the mesh knows them.
+    return read._replace(route=read.route._replace(backends=tuple(map(resolve, read.route.backends, read.origins))))

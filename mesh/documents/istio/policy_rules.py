@@ -1,0 +1,370 @@
+"""Translates the conditions of an AuthorizationPolicy into access rules for one service.
+
+Where a translation cannot be exact, a rule that denies matches more requests, and one that allows matches fewer.
+"""
+
+import re
+from collections.abc import Iterator, Sequence
+from typing import Any, NamedTuple
+
+import msgspec
+
+from mesh.computed_headers import Claim, Computed, Port, compose_header, parse_pattern
+from mesh.documents.access import WILDCARD, AccessRule, compose_permission
+from mesh.documents.document import DENIES_MORE, Document
+from mesh.documents.istio.policy_conditions import MAX_PERMISSIONS, Condition
+from mesh.documents.istio.policy_paths import normalized_forms
+from mesh.documents.names import ISTIO_ROOT
+from mesh.documents.tokens import Issuer
+from mesh.entries.permissions import check_permissions
+from mesh.entries.traffic import methods_problem
+from mesh.intentions import PLAIN_CALLERS
+from model.errors import RpcError
+from model.structs.intentions import (
+    IntentionHTTPHeaderPermission,
+    IntentionHTTPPermission,
+    IntentionJWTClaimVerification,
+    IntentionJWTProvider,
+    IntentionJWTRequirement,
+    IntentionPermission,
+)
+
+_TRUST_DOMAIN = "cluster.local"
+"""Stands for the mesh's own trust domain in Istio's policies."""
+_ANY_IDENTITY = ("/*", "/ns/*", "/ns/*/sa/*")
+_TOKEN_ATTRIBUTES = ("claim", "request.auth.principal")
+_REQUEST_ATTRIBUTES = ("path", "method", "host", "header", *_TOKEN_ATTRIBUTES)
+
+
+class Destination(NamedTuple):
+    """What a rule's translation depends on in a service.
+
+    Tokens of its `issuers` may be valid there, and those of the `trusted` ones are at all Pods that the policy is for.
+    `ports` has at least the numbers of all its ports, or is None.
+    """
+
+    issuers: tuple[Issuer, ...] = ()
+    trusted: tuple[Issuer, ...] = ()
+    ports: tuple[int, ...] | None = None
+    has_requests: bool = False
+    """Whether its protocol is one with requests."""
+
+
+class _Unsupported(Exception):
+    """A condition has no counterpart; the message is the reason."""
+
+
+class _Match(NamedTuple):
+    """The parts of a permission: `http` has its fields but for the `headers`."""
+
+    http: tuple[tuple[str, Any], ...] = ()
+    headers: tuple[IntentionHTTPHeaderPermission, ...] = ()
+    provider: str = ""
+    claims: tuple[IntentionJWTClaimVerification, ...] = ()
+
+
+_NO_REQUEST = _Match(headers=(IntentionHTTPHeaderPermission(name=":method", present=True, invert=True),))
+
+
+def translate_conditions(
+    document: Document, conditions: Sequence[Condition], allows: bool, destination: Destination
+) -> AccessRule | None:
+    """Return the rule for requests that meet all conditions; None if it matches none. Raises DocumentRefused."""
+    return _RuleBuilder(document, conditions, allows, destination).build()
+
+
+class _RuleBuilder:
+    def __init__(
+        self, document: Document, conditions: Sequence[Condition], allows: bool, destination: Destination
+    ) -> None:
+        self._document = document
+        self._conditions = conditions
+        self._allows = allows
+        self._destination = destination
+        self._is_for_requests = any(item.attribute in _REQUEST_ATTRIBUTES for item in conditions)
+        self._sources = [WILDCARD]
+        self._excepted: list[str] = []
+        self._matches = [_Match()]
+
+    def build(self) -> AccessRule | None:
+        for condition in self._conditions:
+            try:
+                self._add(condition)
+            except _Unsupported as reason:
+                if self._allows:
+                    self._document.note(condition.field, f"{reason}, so this rule allows nothing", DENIES_MORE)
+                    return None
+                if not self._document.is_applied:
+                    raise self._document.refuse(condition.field, f"{reason}, and without it more is denied") from None
+                self._document.note(condition.field, f"{reason}, so the rule denies without it", DENIES_MORE)
+        if not self._matches and not self._allows and self._is_for_requests:
+            self._matches = [_NO_REQUEST]  # It still denies connections whose requests cannot be read.
+        if set(self._sources) <= set(self._excepted) or not self._matches:
+            return None
+        is_for_connections = _Match() in self._matches and not (self._allows and self._is_for_requests)
+        permissions = () if is_for_connections else tuple(map(self._compose_permission, self._matches))
+        return AccessRule(self._allows, tuple(self._sources), permissions, tuple(self._excepted))
+
+    def _compose_permission(self, match: _Match) -> IntentionPermission:
+        fields = dict(match.http)
+        if any(header.name == ":path" for header in match.headers) and fields.keys() <= {"methods"}:
+            fields["path_prefix"] = "/"  # Proxies normalize paths only for permissions that have one.
+        http = IntentionHTTPPermission(**fields, header=list(match.headers) or None)
+        provider = IntentionJWTProvider(match.provider, list(match.claims) or None)
+        permission = compose_permission(
+            self._allows,
+            http if http != IntentionHTTPPermission() else IntentionHTTPPermission(path_prefix="/"),
+            IntentionJWTRequirement([provider]) if match.provider else None,
+        )
+        try:
+            check_permissions("", "", [permission])
+        except RpcError as error:
+            rule = self._conditions[0].field.partition("]")[0] + "]"
+            raise self._document.refuse(rule, f"makes an invalid permission: {error.text.partition('].')[2]}") from None
+        return permission
+
+    def _add(self, condition: Condition) -> None:
+        if not condition.attribute:
+            raise _Unsupported(condition.reason)
+        if "" in condition.values:
+            raise _Unsupported("has no counterpart for an empty value")
+        if condition.attribute.startswith("source."):
+            self._restrict_callers(condition)
+            return
+        alternatives = self._translate(condition)
+        if len(alternatives) * len(self._matches) > MAX_PERMISSIONS:
+            raise self._document.refuse(condition.field, "has too many combinations with the other conditions")
+        self._matches = [
+            _Match(
+                (*first.http, *second.http),
+                (*first.headers, *second.headers),
+                first.provider or second.provider,
+                (*first.claims, *second.claims),
+            )
+            for first in self._matches
+            for second in alternatives
+            if not (first.provider and second.provider and first.provider != second.provider)
+        ]
+
+    def _is_wide(self, condition: Condition) -> bool:
+        """Return whether it is safe for a condition's values to match too much, rather than too little."""
+        return condition.holds != self._allows
+
+    def _translate(self, condition: Condition) -> list[_Match]:
+        """Return the matches of which a request must meet one."""
+        if condition.attribute in _TOKEN_ATTRIBUTES:
+            return self._translate_tokens(condition)
+        if condition.attribute == "destination.port":
+            return self._translate_ports(condition)
+        if condition.attribute == "path":
+            return _translate_paths(self._with_normalized_paths(condition))
+        if condition.attribute == "host":
+            port = "(:[0-9]+)?" if self._is_wide(condition) else ""
+            hosts = "|".join(f"{_expression(host.lower())}{port}" for host in condition.values)
+            header = IntentionHTTPHeaderPermission(
+                name=":authority", regex=f"(?i)({hosts})", invert=not condition.holds
+            )
+            return [_Match(headers=(header,))]
+        if condition.attribute == "method" and condition.holds and not methods_problem(condition.values):
+            return [_Match(http=(("methods", list(condition.values)),))]
+        name = condition.key[0] if condition.key else ":method"
+        headers = tuple(_header_matches(name, condition, self._is_wide(condition)))
+        return [_Match(headers=(header,)) for header in headers] if condition.holds else [_Match(headers=headers)]
+
+    def _with_normalized_paths(self, condition: Condition) -> Condition:
+        """Return a condition that also has the normalized forms of its paths, where that denies more."""
+        is_wide, values = self._is_wide(condition), list(condition.values)
+        for value in condition.values:
+            if forms := normalized_forms(value):
+                effect = f"{forms[-1]!r} is denied, too" if is_wide else "it matches no request"
+                self._document.note(condition.field, f"has {value!r}: paths are normalized, so {effect}", DENIES_MORE)
+                values += forms if is_wide else ()
+        return condition._replace(values=tuple(values))
+
+    # Callers
+
+    def _restrict_callers(self, condition: Condition) -> None:
+        callers = self._find_callers(condition)
+        if condition.holds:  # It needs an identity.
+            self._excepted.append(PLAIN_CALLERS)
+            if WILDCARD not in callers:
+                common = set(callers)
+                self._sources = callers if WILDCARD in self._sources else [x for x in self._sources if x in common]
+        elif WILDCARD in callers:  # Only callers without an identity remain.
+            self._sources = [] if PLAIN_CALLERS in self._excepted else [PLAIN_CALLERS]
+        else:
+            self._excepted += callers
+
+    def _find_callers(self, condition: Condition) -> list[str]:
+        namespace = self._document.reference.namespace
+        patterns = [item for value in condition.values if (item := _identity_pattern(condition, value, namespace))]
+        if any(pattern in _ANY_IDENTITY for pattern in patterns):
+            return [WILDCARD]
+        callers = self._document.names.callers(patterns)
+        if callers is None or (WILDCARD in callers.possible and not condition.holds):
+            raise _Unsupported("has no counterpart: which services these callers are is not known")
+        if not self._is_wide(condition):
+            self._report_other_namespaces(condition, patterns)
+        if uncertain := sorted(set(callers.possible) - set(callers.certain)):
+            reason = f"cannot be decided for {', '.join(uncertain[:5])}, which other accounts may be, too"
+            self._document.note(condition.field, f"{reason}; in doubt they are denied", DENIES_MORE)
+        return list(callers.possible if self._is_wide(condition) else callers.certain)
+
+    def _report_other_namespaces(self, condition: Condition, patterns: Sequence[str]) -> None:
+        """Report callers of other namespaces where services have none.
+
+        Policies in `default` may just lack their namespace, and those in Istio's root are for any.
+        """
+        own = self._document.reference.namespace
+        if self._document.names.in_kubernetes or own in ("default", ISTIO_ROOT):
+            return
+        if any(not pattern.startswith(f"/ns/{own}/") for pattern in patterns):
+            reason = "names another namespace, but namespaces do not distinguish services: it matches callers in any"
+            self._document.note(condition.field, reason)
+
+    # Ports and tokens
+
+    def _computed(self, condition: Claim | Port, holds: bool) -> IntentionHTTPHeaderPermission:
+        return compose_header(Computed(condition, holds), assumed=not self._allows)
+
+    def _translate_ports(self, condition: Condition) -> list[_Match]:
+        if not all(value.isascii() and value.isdigit() and len(value) <= 5 for value in condition.values):
+            raise _Unsupported("has no counterpart other than numbers of ports")
+        numbers = tuple(map(int, condition.values))
+        results = {(port in numbers) == condition.holds for port in self._destination.ports or ()}
+        if results == {True}:
+            return [_Match()]
+        if self._is_for_requests or (self._destination.has_requests and results != {False}):
+            return [_Match(headers=(self._computed(Port(numbers), condition.holds),))]
+        if results == {False}:
+            return []
+        raise _Unsupported("has no counterpart for some of the ports of a service whose protocol is tcp")
+
+    def _translate_tokens(self, condition: Condition) -> list[_Match]:
+        destination = self._destination
+        claims = [
+            claim
+            for issuer in (destination.issuers if self._is_wide(condition) else destination.trusted)
+            if (claim := _claim_of(issuer, condition)).values
+        ]
+        if not condition.holds:
+            return [_Match(headers=tuple(self._computed(claim, False) for claim in claims))]
+        if not claims:
+            reason = "matches no request without a RequestAuthentication for such tokens"
+            if not self._allows and not self._document.is_applied:
+                raise self._document.refuse(condition.field, reason)
+            self._document.note(condition.field, reason)
+        return [match for claim in claims for match in self._claim_matches(claim)]
+
+    def _claim_matches(self, claim: Claim) -> Iterator[_Match]:
+        """Yield the matches for a claim: plain verifications where possible, which proxies of every release know."""
+        if claim.path == ("sub",) and WILDCARD in claim.values:  # To earlier releases, any valid token has one.
+            yield _Match(headers=(compose_header(Computed(claim, True), assumed=True),), provider=claim.provider)
+            return
+        exact = [value for value in claim.values if parse_pattern(value).kind == "exact"]
+        for value in exact:
+            if not claim.split or (self._allows and " " not in value):
+                yield _Match(provider=claim.provider, claims=(IntentionJWTClaimVerification(list(claim.path), value),))
+        if others := tuple(value for value in claim.values if claim.split or value not in exact):
+            header = self._computed(msgspec.structs.replace(claim, values=others), True)
+            yield _Match(headers=(header,), provider=claim.provider)
+
+
+def _identity_pattern(condition: Condition, value: str, namespace: str) -> str:
+    """Return a value as a pattern of `Names.callers`; "" if it matches no identity."""
+    if "?" in value or "[" in value:
+        return ""
+    if condition.attribute == "source.namespace":
+        return "" if "/" in value else f"/ns/{value}/sa/*"
+    if condition.attribute == "source.serviceaccount":
+        own, _, account = value.rpartition("/")
+        if WILDCARD in value:
+            raise _Unsupported(f"has no counterpart for the pattern {value!r}")
+        return f"/ns/{own or namespace}/sa/{account}"
+    kind, text = parse_pattern(value.removeprefix("spiffe://"))
+    domain, slash, rest = text.partition("/")
+    if WILDCARD in text:
+        raise _Unsupported(f"has no counterpart for {value!r}: * is a pattern only at one end")
+    if kind == "suffix":
+        return f"/{rest}" if text.count("/") == 4 else f"*{text}"
+    if kind == "exact":
+        return f"/{rest}"
+    is_own = domain == _TRUST_DOMAIN if slash else _TRUST_DOMAIN.startswith(domain)
+    if "ns/".startswith(rest):
+        if not is_own:
+            raise _Unsupported(f"has no counterpart for {value!r}, which is a whole trust domain")
+        return "/*"
+    return f"/{rest}sa/*" if re.fullmatch("ns/[^/]+/", rest) else f"/{rest}*"
+
+
+def _claim_of(issuer: Issuer, condition: Condition) -> Claim:
+    """Return a condition on the tokens of one issuer; it has no values if none of them can match."""
+    if condition.attribute == "claim":
+        return Claim(issuer.provider, condition.key, condition.values, ".".join(condition.key) in issuer.split_claims)
+    subjects = (subject for value in condition.values for subject in _subjects(f"{issuer.issuer}/", value))
+    return Claim(issuer.provider, ("sub",), tuple(dict.fromkeys(subjects)))
+
+
+def _subjects(start: str, principal: str) -> Iterator[str]:
+    """Yield the patterns of subjects that match a principal's pattern when they follow `start`."""
+    kind, text = parse_pattern(principal)
+    subjects = []
+    if kind == "any" or (kind == "prefix" and start.startswith(text)):
+        yield WILDCARD
+    elif kind == "suffix":
+        yield principal
+        ends = range(1, min(len(text), len(start) + 1))
+        subjects = [text[end:] for end in ends if text[end - 1] == "/" and start.endswith(text[:end])]
+    elif text.startswith(start) and text != start:
+        subjects = [principal.removeprefix(start)]
+    for subject in subjects:
+        if subject.startswith(WILDCARD) or (kind == "suffix" and subject.endswith(WILDCARD)):
+            raise _Unsupported(f"has no counterpart for {principal!r}: * is a pattern only at one end")
+        yield subject
+
+
+def _expression(value: str, anything: str = ".") -> str:
+    """Return a pattern as a regular expression, in which `anything` is a character that the asterisk stands for."""
+    kind, text = parse_pattern(value)
+    text = re.escape(text)
+    return {"any": f"{anything}+", "suffix": f"{anything}*{text}", "prefix": f"{text}{anything}*"}.get(kind, text)
+
+
+def _path_expression(value: str, anything: str = ".") -> str:
+    """Return the same for a path, which may be a template: {*} is a segment, {**} any number of them."""
+    parts = re.split(r"(\{\*\*?\})", value)
+    if len(parts) == 1:
+        return _expression(value, anything)
+    operators = {"{**}": f"{anything}*", "{*}": "[^/]+" if anything == "." else "[^/?]+"}
+    return "".join(operators.get(part) or re.escape(part) for part in parts)
+
+
+def _translate_paths(condition: Condition) -> list[_Match]:
+    if not condition.holds:
+        # The header has the query, too.
+        paths = "|".join(_path_expression(value, "[^?]") for value in condition.values)
+        header = IntentionHTTPHeaderPermission(name=":path", regex=rf"(?:{paths})(?:\?.*)?", invert=True)
+        return [_Match(headers=(header,))]
+    matches = []
+    for value in condition.values:
+        kind, text = parse_pattern(value)
+        if kind == "any":
+            path = "path_prefix", "/"
+        elif kind == "suffix" or not text.startswith("/") or "{*" in value:
+            path = "path_regex", _path_expression(value)
+        else:
+            path = f"path_{kind}", text
+        matches.append(_Match(http=(path,)))
+    return matches
+
+
+def _header_matches(name: str, condition: Condition, is_wide: bool) -> Iterator[IntentionHTTPHeaderPermission]:
+    """Yield the matches for a header's values. Prefixes and suffixes are no expressions, which need valid UTF-8."""
+    patterns = list(map(parse_pattern, dict.fromkeys(condition.values)))
+    exact = [pattern.text for pattern in patterns if pattern.kind == "exact"]
+    fields: list[dict[str, Any]] = [{kind: text} for kind, text in patterns if kind in ("prefix", "suffix")]
+    if exact:
+        fields.append({"exact": exact[0]} if len(exact) == 1 else {"regex": "|".join(map(re.escape, exact))})
+    if WILDCARD in condition.values:
+        fields = [{"present": True} if is_wide else {"regex": ".+"}]
+    return (IntentionHTTPHeaderPermission(name=name, invert=not condition.holds, **item) for item in fields)

@@ -1,0 +1,125 @@
+"""Validates what routes of gateways and routes in the mesh have in common: redirects, mirrors, faults and the like.
+
+Functions return what is wrong, or "".
+"""
+
+import re
+from collections.abc import Sequence
+
+from cryptography import x509
+
+from mesh.entries.headers import line_problem
+from mesh.services.ports import port_problem
+from model.go.durations import SECOND
+from model.structs.routing import (
+    BackendTLS,
+    HTTPDirectResponse,
+    HTTPFault,
+    HTTPMirror,
+    HTTPRedirect,
+    SessionPersistence,
+)
+
+_LABEL = r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?"
+HOST = re.compile(rf"{_LABEL}(\.{_LABEL})*")
+"""A host's name in small letters."""
+TOKEN = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]{1,256}")
+"""The name of a method, a header or a cookie."""
+_URI = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://[!-~]{1,2048}")
+_REDIRECTS = (301, 302, 303, 307, 308)
+MAX_BODY_BYTES = 4096
+"""Maximum size of a direct response: Envoy refuses all routes for a longer one."""
+
+
+def host_problem(host: str) -> str:
+    """Return what is wrong with the name of a host, which may be missing."""
+    return f'host "{host}" must be a valid DNS hostname' if host and not HOST.fullmatch(host.lower()) else ""
+
+
+def response_problem(redirect: HTTPRedirect | None, response: HTTPDirectResponse | None) -> str:
+    """Return what is wrong with the redirect or the direct response of a route."""
+    if redirect is not None and response is not None:
+        return "Redirect and DirectResponse cannot both be set"
+    if redirect is not None and (problem := _redirect_problem(redirect)):
+        return f"Redirect, {problem}"
+    if response is None:
+        return ""
+    if not 200 <= response.status <= 599:
+        return f"DirectResponse, Status must be from 200 to 599, not {response.status}"
+    if len(response.body.encode()) > MAX_BODY_BYTES:
+        return f"DirectResponse, Body must have at most {MAX_BODY_BYTES} bytes"
+    return ""
+
+
+def _redirect_problem(redirect: HTTPRedirect) -> str:
+    if redirect.status and redirect.status not in _REDIRECTS:
+        return f"Status must be one of {', '.join(map(str, _REDIRECTS))}"
+    if redirect.scheme not in ("", "http", "https"):
+        return "Scheme must be http or https"
+    if not 0 <= redirect.port <= 65535:
+        return "Port must be from 1 to 65535"
+    if redirect.path and not redirect.path.startswith("/"):
+        return f"Path doesn't start with '/': \"{redirect.path}\""  # It would become a part of the host's name.
+    return line_problem("Path", redirect.path) or host_problem(redirect.host)
+
+
+def mirrors_problem(mirrors: Sequence[HTTPMirror]) -> str:
+    """Return what is wrong with the services that get copies of requests."""
+    for mirror in mirrors:
+        if not mirror.name:
+            return "Mirrors, missing required Name field"
+        if not 0 <= mirror.percent <= 100:
+            return "Mirrors, Percent must be from 0 to 100"
+        if problem := port_problem(mirror.port) or backend_tls_problem(mirror.tls, mirror.outside):
+            return f"Mirrors, {problem}"
+    return ""
+
+
+def fault_problem(fault: HTTPFault | None) -> str:
+    """Return what is wrong with the faults of a route."""
+    if fault is None:
+        return ""
+    if fault.delay < 0 or not (fault.delay or fault.status):
+        return "Fault needs a Delay above 0 or a Status"
+    if fault.status and not 200 <= fault.status <= 599:
+        return f"Fault, Status must be from 200 to 599, not {fault.status}"
+    if not (0 <= fault.delay_percent <= 100 and 0 <= fault.status_percent <= 100):
+        return "Fault, DelayPercent and StatusPercent must be from 0 to 100"
+    return ""
+
+
+def persistence_problem(persistence: SessionPersistence | None) -> str:
+    """Return what is wrong with the session persistence of a route."""
+    if persistence is None:
+        return ""
+    if bool(persistence.cookie) == bool(persistence.header):
+        return "SessionPersistence needs either a Cookie or a Header"
+    if not TOKEN.fullmatch(name := persistence.cookie or persistence.header):
+        return f'SessionPersistence, "{name[:256]}" is not the name of a cookie or header'
+    if persistence.lifetime and (persistence.header or persistence.lifetime < SECOND):
+        return "SessionPersistence, Lifetime is for a Cookie, and must be at least 1s"
+    return ""
+
+
+def backend_tls_problem(tls: BackendTLS | None, is_outside: bool) -> str:
+    """Return what is wrong with TLS to a service."""
+    if tls is None:
+        return ""
+    if not is_outside:
+        return "TLS is for services that are Outside: those in the mesh are called with its mutual TLS"
+    if not HOST.fullmatch(tls.sni.lower()) or len(tls.sni) > 253:
+        return "TLS, SNI must be a valid DNS hostname"
+    for name in tls.subject_alt_names or ():
+        if not HOST.fullmatch(name.lower().removeprefix("*.")) and not _URI.fullmatch(name):
+            return f'TLS, SubjectAltNames, "{name[:256]}" is neither a DNS hostname nor a URI'
+    problem = authorities_problem(tls.ca_certificates) if tls.ca_certificates else ""
+    return problem and f"TLS, CACertificates {problem}"
+
+
+def authorities_problem(text: str) -> str:
+    """Return what is wrong with the certificates of some authorities."""
+    try:
+        x509.load_pem_x509_certificates(text.encode())
+    except (ValueError, x509.InvalidVersion):
+        return "must be certificates in the form PEM"
+    return ""

@@ -1,0 +1,198 @@
+"""Plans the writes and removals that give a cluster some configuration entries, in a valid order. Pure.
+
+Every step leaves entries that fit together: servers check each by the same rules, and proxies follow all of them.
+"""
+
+from collections.abc import Collection, Iterable, Mapping
+from typing import Any, NamedTuple
+
+import msgspec
+
+from mesh.entries.graph import check_change, referenced_services
+from mesh.entries.validation import normalize_entry
+from mesh.proxy_code import unmark_entry
+from model.errors import RpcError
+from model.go.json import to_json
+from model.structs.api_gateway import Status
+from model.structs.config_rpc import kind_of
+
+Key = tuple[str, str]
+"""Kind and name of an entry."""
+SINGLETON_NAMES = {"mesh": "mesh", "proxy-defaults": "global", "exported-services": "default"}
+"""Names of entries of which there is only one."""
+WRITE_ORDER = (
+    *("proxy-defaults", "mesh", "jwt-provider", "service-defaults", "service-resolver", "service-splitter"),
+    *("service-router", "service-intentions", "inline-certificate", "ingress-gateway", "terminating-gateway"),
+    *("file-system-certificate", "api-gateway", "http-route", "tcp-route", "exported-services", "rate-limit"),
+)
+"""Kinds of entries, each after those that its entries refer to."""
+
+
+class Change(NamedTuple):
+    """A step: an entry that is written, or removed when `after` is None."""
+
+    key: Key
+    before: Any | None
+    after: Any | None
+
+
+class PlanError(Exception):
+    """Some changes are not possible in any order; `reasons` has the error of each."""
+
+    def __init__(self, reasons: Mapping[Key, str]) -> None:
+        super().__init__("; ".join(f"{kind}/{name}: {reason}" for (kind, name), reason in reasons.items()))
+        self.reasons = reasons
+
+
+def key_of(entry: Any) -> Key:
+    """Return kind and name, also of an entry without them."""
+    kind = kind_of(entry)
+    return kind, getattr(entry, "name", "") or SINGLETON_NAMES.get(kind, "")
+
+
+def write_sort_key(key: Key) -> tuple[int, str]:
+    """Return a key that sorts entries so that each comes after those that it refers to."""
+    return WRITE_ORDER.index(key[0]), key[1]
+
+
+def strip_server_fields(entry: Any) -> Any:
+    """Return an entry without the fields that servers add, so that entries with equal settings are equal."""
+    try:
+        entry = normalize_entry(entry)
+    except RpcError:  # An older server accepted it.
+        pass
+    entry = unmark_entry(entry)
+    added = {"hash": 0, "create_index": 0, "modify_index": 0, "status": Status()}
+    return msgspec.structs.replace(
+        entry, **{name: value for name, value in added.items() if name in entry.__struct_fields__}
+    )
+
+
+def format_entry(entry: Any) -> dict[str, Any]:
+    """Return an entry as files have it, without empty fields."""
+    fields = to_json(strip_server_fields(entry))
+    for added in ("CreateIndex", "ModifyIndex", "Hash", "Status"):
+        fields.pop(added, None)
+    name_field = {"Name": fields["Name"]} if "Name" in fields else {}
+    return {
+        "Kind": kind_of(entry),
+        **name_field,
+        **{key: _simplify_numbers(value) for key, value in fields.items() if value not in ({}, None)},
+    }
+
+
+def _simplify_numbers(value: Any) -> Any:
+    """Turn whole floats into integers: 90, not 90.0."""
+    if isinstance(value, dict):
+        return {key: _simplify_numbers(item) for key, item in value.items()}
+    if isinstance(value, list):
+        return [_simplify_numbers(item) for item in value]
+    return int(value) if isinstance(value, float) and value.is_integer() else value
+
+
+_OF_SERVICES = ("service-defaults", "service-resolver", "service-splitter", "service-router", "service-intentions")
+
+
+def _group_related(entries: Iterable[Any]) -> dict[Key, Collection[Key]]:
+    """Return for each entry of a service the entries that its change may affect.
+
+    Those are the entries of services that lead to one another, and those about all services: mostly a few of
+    thousands.
+    """
+    groups: dict[str, set[str]] = {}
+    common: dict[Key, None] = {}
+    by_service: dict[str, list[Key]] = {}
+    for entry in entries:
+        key = key_of(entry)
+        if key[0] not in _OF_SERVICES or key[1] == "*":
+            common[key] = None
+            continue
+        by_service.setdefault(key[1], []).append(key)
+        for name in (key[1], *referenced_services(entry)):
+            first, other = groups.setdefault(key[1], {key[1]}), groups.setdefault(name, {name})
+            if first is not other:
+                small, large = sorted((first, other), key=len)
+                large |= small
+                groups.update(dict.fromkeys(small, large))
+    members = {
+        id(group): [*common, *dict.fromkeys(key for name in sorted(group) for key in by_service.get(name, ()))]
+        for group in groups.values()
+    }
+    return {key: members[id(groups[name])] for name, keys in by_service.items() for key in keys}
+
+
+def plan_changes(
+    current: Mapping[Key, Any],
+    desired: Mapping[Key, Any],
+    obsolete: Collection[Key],
+    datacenter: str,
+    checked: bool = True,
+) -> list[Change]:
+    """Return the changes that turn the `current` entries into the `desired` ones, without the `obsolete` ones.
+
+    Where not all current entries are known, changes cannot be `checked`: they come in the order that mostly fits.
+    Raises PlanError.
+    """
+    pending = [
+        Change(key, current.get(key), desired[key])
+        for key in sorted(desired, key=write_sort_key)
+        if key not in current or strip_server_fields(current[key]) != strip_server_fields(desired[key])
+    ]
+    pending += [Change(key, current[key], None) for key in sorted(obsolete, key=write_sort_key, reverse=True)]
+    if not checked:
+        return pending
+    state = dict(current)
+    related = _group_related([*current.values(), *desired.values()])
+    steps: list[Change] = []
+    while pending:
+        reasons: dict[Key, str] = {}
+        for change in pending:
+            try:
+                others = related.get(change.key)
+                entries = state.values() if others is None else [state[key] for key in others if key in state]
+                check_change(lambda kind, name: state.get((kind, name)), entries, *change.key, change.after, datacenter)
+            except RpcError as error:
+                reasons[change.key] = error.text
+                continue
+            steps.append(change)
+            if change.after is None:
+                del state[change.key]
+            else:
+                state[change.key] = change.after
+        if len(reasons) == len(pending):
+            raise PlanError(reasons)
+        pending = [change for change in pending if change.key in reasons]
+    return steps
+
+
+def plan_without_routes(
+    error: PlanError,
+    current: Mapping[Key, Any],
+    desired: Mapping[Key, Any | None],
+    replaceable: Mapping[Key, Any | None],
+    datacenter: str,
+) -> list[Change]:
+    """Plan changes that failed with an `error` by removing routers and splitters first, and writing them again last.
+
+    A protocol cannot change in any order while routes need the old one and their successors the new one. Only
+    `replaceable` entries are removed, which has their new forms. None stands for an obsolete entry. Raises `error`.
+    """
+    routes = {
+        key: {key[1], *referenced_services(current[key])}
+        for key in replaceable.keys() & current.keys()
+        if key[0] in ("service-router", "service-splitter")
+    }
+    services, removed = {name for _, name in error.reasons}, dict[Key, Any]()
+    while leading := [key for key, names in routes.items() if key not in removed and names & services]:
+        removed |= {key: replaceable[key] for key in leading}
+        services |= {name for _, name in leading}
+    if not removed:
+        raise error
+    remaining = {key: entry for key, entry in current.items() if key not in removed}
+    wanted = {**desired, **removed}
+    written = {key: entry for key, entry in wanted.items() if entry is not None}
+    try:
+        first = plan_changes(current, {}, removed, datacenter)
+        return first + plan_changes(remaining, written, (wanted.keys() - written.keys()) & remaining.keys(), datacenter)
+    except PlanError:
+        raise error from None

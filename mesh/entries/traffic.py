@@ -1,0 +1,459 @@
+"""Validates service-router, service-splitter and service-resolver entries by themselves.
+
+How entries fit together is checked in `chains.py`. Functions named `normalize_…` return the entry in its stored form
+and raise RpcError for the first problem.
+
+Source: error texts as recorded from Consul 1.16, lists of allowed values from its documentation.
+"""
+
+import functools
+import math
+import re
+import struct
+from collections.abc import Sequence
+
+import msgspec
+
+from mesh.entries.direct_responses import (
+    fault_problem,
+    host_problem,
+    mirrors_problem,
+    persistence_problem,
+    response_problem,
+)
+from mesh.entries.headers import MAX_PARAMETER_BYTES, headers_problem, line_problem
+from mesh.entries.numbers import count_problem
+from mesh.services.localities import BY_LOCALITY, check_localities
+from mesh.services.ports import port_problem
+from model.errors import RpcError
+from model.filter import FilterError
+from model.filter.grammar import parse as parse_filter
+from model.go.durations import MILLISECOND, format_duration
+from model.go.regexp import RegexpError, compile_regexp
+from model.structs.config_entries import IngressService
+from model.structs.routing import (
+    HashPolicy,
+    LoadBalancer,
+    ServiceResolverConfigEntry,
+    ServiceResolverFailover,
+    ServiceResolverFailoverTarget,
+    ServiceResolverRedirect,
+    ServiceResolverSubset,
+    ServiceRoute,
+    ServiceRouteDestination,
+    ServiceRouteHTTPMatch,
+    ServiceRouteMatch,
+    ServiceRouterConfigEntry,
+    ServiceSplit,
+    ServiceSplitterConfigEntry,
+)
+
+_SUBSET_NAME = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?", re.ASCII)
+_METHODS = frozenset(("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "CONNECT", "OPTIONS", "TRACE"))
+_RETRY_ON = frozenset(
+    (
+        *("5xx", "gateway-error", "reset", "connect-failure", "envoy-ratelimited", "retriable-4xx", "refused-stream"),
+        *("cancelled", "deadline-exceeded", "internal", "resource-exhausted", "unavailable"),
+    )
+)
+_BALANCING = frozenset(("", "random", "round_robin", "least_request", "ring_hash", "maglev"))
+_HASHING = frozenset(("ring_hash", "maglev"))
+MAX_RING_SIZE = 8 << 20
+"""The largest hash ring of Envoy, which refuses a service whose bounds do not fit."""
+_HASH_FIELDS = frozenset(("header", "cookie", "query_parameter"))
+
+
+def require_name(name: str) -> None:
+    """Raise RpcError unless an entry has a name."""
+    if not name:
+        raise RpcError("Name is required")
+
+
+# Resolvers
+
+
+def normalize_resolver(entry: ServiceResolverConfigEntry) -> ServiceResolverConfigEntry:
+    """Return the stored form of a service-resolver."""
+    require_name(entry.name)
+    for subset, definition in (entry.subsets or {}).items():
+        _check_subset(subset, definition.filter)
+        try:
+            _check_connection_settings(definition)
+        except RpcError as error:
+            raise RpcError(f'Subset "{subset}": {error.text}') from None
+    if not _has_subset(entry, entry.default_subset):
+        raise RpcError(f'DefaultSubset "{entry.default_subset}" is not a valid subset')
+    if entry.redirect is not None:
+        _check_redirect(entry, entry.redirect)
+    for subset, failover in (entry.failover or {}).items():
+        _check_failover(entry, subset, failover)
+    _check_connection_settings(entry)
+    check_localities(entry.prioritize_by_locality, None)
+    return msgspec.structs.replace(entry, kind="service-resolver")
+
+
+@functools.lru_cache(4096)
+def _check_filter(expression: str) -> None:
+    """Raise FilterError for an invalid expression. Cached, as entries are checked often and seldom change."""
+    parse_filter(expression)
+
+
+def _check_subset(name: str, expression: str) -> None:
+    if not name:
+        raise RpcError("Subset defined with empty name")
+    if not _SUBSET_NAME.fullmatch(name):
+        raise RpcError(
+            f'Subset "{name}" is invalid: must be 63 characters or fewer, begin or end with lower case alphanumeric '
+            "characters, and contain lower case alphanumeric characters or '-' in between"
+        )
+    if expression:
+        try:
+            _check_filter(expression)
+        except FilterError as error:
+            raise RpcError(f'Filter for subset "{name}" is not a valid expression: {error}') from None
+
+
+def _has_subset(entry: ServiceResolverConfigEntry, name: str) -> bool:
+    return not name or name in (entry.subsets or {})
+
+
+def _check_redirect(entry: ServiceResolverConfigEntry, redirect: ServiceResolverRedirect) -> None:
+    if redirect == ServiceResolverRedirect():
+        raise RpcError("Redirect is empty")
+    for field, value in (("Namespace", redirect.namespace), ("Partition", redirect.partition)):
+        if value not in ("", "default"):
+            raise RpcError(f"Redirect: Setting {field} requires Consul Enterprise")
+    if redirect.sameness_group:
+        raise RpcError("Redirect: Setting SamenessGroup requires Consul Enterprise")
+    if redirect.peer:
+        conflicting = {"ServiceSubset": redirect.service_subset, "Datacenter": redirect.datacenter}
+        for field, value in conflicting.items():
+            if value:
+                raise RpcError(f"Redirect.Peer cannot be set with Redirect.{field}")
+    if not redirect.service:
+        for field, value in (
+            ("ServiceSubset", redirect.service_subset),
+            ("Namespace", redirect.namespace),
+            ("Partition", redirect.partition),
+            ("Peer", redirect.peer),
+        ):
+            if value:
+                raise RpcError(f"Redirect.{field} defined without Redirect.Service")
+    elif redirect.service == entry.name and not _has_subset(entry, redirect.service_subset):
+        raise RpcError(
+            f'Redirect.ServiceSubset "{redirect.service_subset}" is not a valid subset of "{redirect.service}"'
+        )
+    if entry.failover:
+        raise RpcError("Redirect and Failover cannot both be set")
+
+
+def _check_failover(entry: ServiceResolverConfigEntry, subset: str, failover: ServiceResolverFailover) -> None:
+    bad = f'Bad Failover["{subset}"]'
+    if subset != "*" and subset not in (entry.subsets or {}):
+        raise RpcError(f"{bad}: not a valid subset subset")
+    if failover == ServiceResolverFailover(policy=failover.policy):
+        required = "one of Service, ServiceSubset, Namespace, Targets, SamenessGroup, or Datacenters is required"
+        raise RpcError(f"{bad}: {required}")
+    if failover.namespace not in ("", "default"):
+        raise RpcError(f"{bad}: Setting Namespace requires Consul Enterprise")
+    if failover.sameness_group:
+        raise RpcError(f"{bad}: Setting SamenessGroup requires Consul Enterprise")
+    try:
+        check_localities(None, failover.policy)
+    except RpcError as error:
+        raise RpcError(f"{bad}: {error.text}") from None
+    if failover.policy is not None and failover.policy.regions and failover.policy.mode != BY_LOCALITY:
+        raise RpcError(f"{bad}: Failover-policy regions have no effect without the mode '{BY_LOCALITY}'")
+    if failover.service in ("", entry.name) and not _has_subset(entry, failover.service_subset):
+        raise RpcError(
+            f'{bad}: ServiceSubset "{failover.service_subset}" is not a valid subset of "{failover.service}"'
+        )
+    if "" in (failover.datacenters or ()):
+        raise RpcError(f"{bad}.Datacenters: found empty datacenter")
+    if failover.targets:
+        for field, value in (
+            ("Service", failover.service),
+            ("ServiceSubset", failover.service_subset),
+            ("Namespace", failover.namespace),
+            ("Datacenters", failover.datacenters),
+        ):
+            if value:
+                raise RpcError(f"{bad}: Targets cannot be set with {field}")
+        for number, target in enumerate(failover.targets):
+            _check_target(entry, f"{bad}.Targets[{number}]", target)
+
+
+def _check_target(entry: ServiceResolverConfigEntry, bad: str, target: ServiceResolverFailoverTarget) -> None:
+    if target == ServiceResolverFailoverTarget():
+        raise RpcError(f"{bad}: one of Service, ServiceSubset, Namespace, Partition, Peer or Datacenter is required")
+    if target.peer:
+        for field, value in (
+            ("ServiceSubset", target.service_subset),
+            ("Partition", target.partition),
+            ("Datacenter", target.datacenter),
+        ):
+            if value:
+                raise RpcError(f"{bad}: Peer cannot be set with {field}")
+    for field, value in (("Namespace", target.namespace), ("Partition", target.partition)):
+        if value not in ("", "default"):
+            raise RpcError(f"{bad}: Setting {field} requires Consul Enterprise")
+    if target.service in ("", entry.name) and not _has_subset(entry, target.service_subset):
+        raise RpcError(f'{bad}: ServiceSubset "{target.service_subset}" is not a valid subset of "{entry.name}"')
+
+
+def _check_connection_settings(settings: ServiceResolverConfigEntry | ServiceResolverSubset) -> None:
+    if settings.connect_timeout < 0:
+        raise RpcError(f"Bad ConnectTimeout '{format_duration(settings.connect_timeout)}', must be >= 0")
+    if settings.load_balancer is not None:
+        _check_balancer(settings.load_balancer)
+
+
+def _check_balancer(balancer: LoadBalancer) -> None:
+    policy = balancer.policy
+    if policy not in _BALANCING:
+        raise RpcError(f'Bad LoadBalancer policy: "{policy}" is not supported')
+    for field, value, required_policy in (
+        ("RingHashConfig", balancer.ring_hash_config, "ring_hash"),
+        ("LeastRequestConfig", balancer.least_request_config, "least_request"),
+    ):
+        if value is not None and policy != required_policy:
+            raise RpcError(
+                f'Bad LoadBalancer configuration. {field} specified for incompatible load balancing policy "{policy}"'
+            )
+    ring = balancer.ring_hash_config
+    if ring is not None:
+        minimum, maximum = ring.minimum_ring_size, ring.maximum_ring_size or MAX_RING_SIZE
+        if not 0 <= minimum <= maximum <= MAX_RING_SIZE:
+            raise RpcError(
+                f"Bad LoadBalancer configuration. RingHashConfig has a MinimumRingSize of {minimum} and a "
+                f"MaximumRingSize of {maximum}: the first must not be above the second, nor that above {MAX_RING_SIZE}"
+            )
+    least_request = balancer.least_request_config
+    if least_request is not None and least_request.choice_count < 0:
+        raise RpcError("Bad LoadBalancer configuration. LeastRequestConfig has a negative ChoiceCount")
+    if least_request is not None and (problem := count_problem({"ChoiceCount": least_request.choice_count})):
+        raise RpcError(f"Bad LoadBalancer configuration. LeastRequestConfig, {problem}")
+    if balancer.hash_policies and policy not in _HASHING:
+        raise RpcError(f'Bad LoadBalancer configuration: HashPolicies specified for non-hash-based Policy: "{policy}"')
+    for number, hash_policy in enumerate(balancer.hash_policies or ()):
+        problem = _hash_policy_problem(hash_policy)
+        if problem:
+            raise RpcError(f"Bad LoadBalancer HashPolicy[{number}]: {problem}")
+
+
+def _hash_policy_problem(policy: HashPolicy) -> str:
+    cookie = policy.cookie_config
+    if policy.field and policy.field not in _HASH_FIELDS:
+        return f'"{policy.field}" is not a supported field'
+    if policy.source_ip and policy.field:
+        return f'A single hash policy cannot hash both a source address and a "{policy.field}"'
+    if policy.field and not policy.field_value:
+        return f'Field "{policy.field}" was specified without a FieldValue'
+    if policy.field_value and not policy.field:
+        return "FieldValue requires a Field to apply to"
+    if cookie is not None and policy.field != "cookie":
+        return f'cookie_config provided for "{policy.field}"'
+    if cookie is not None and cookie.session and cookie.ttl:
+        return "a session cookie cannot have an associated TTL"
+    if cookie is not None and cookie.ttl < 0:
+        return "the TTL of a cookie cannot be negative"
+    return line_problem("FieldValue", policy.field_value)
+
+
+# Splitters
+
+
+def normalize_splitter(entry: ServiceSplitterConfigEntry) -> ServiceSplitterConfigEntry:
+    """Return the stored form of a service-splitter, with weights rounded to hundredths."""
+    require_name(entry.name)
+    if not entry.splits:
+        raise RpcError("no splits configured")
+    splits = [msgspec.structs.replace(split, weight=_to_hundredths(split.weight) / 100) for split in entry.splits]
+    destinations = set()
+    for split in splits:
+        _check_weight(split.weight)
+        if problem := header_changes_problem(split) or port_problem(split.port):
+            raise RpcError(f'split destination "{split.service or entry.name}": {problem}')
+        destination = (split.service or entry.name, split.service_subset, split.namespace, split.partition, split.port)
+        if split.request_headers is not None or split.response_headers is not None:
+            continue  # One destination may get requests with different headers.
+        if destination in destinations:
+            raise RpcError(
+                f'split destination occurs more than once: service="{destination[0]}", subset="{destination[1]}", '
+                f'namespace="{destination[2]}", partition="{destination[3]}"'
+            )
+        destinations.add(destination)
+    total = sum(_to_hundredths(split.weight) for split in splits)
+    if total != 100_00:
+        raise RpcError(f"the sum of all split weights must be 100, not {total / 100:f}")
+    return msgspec.structs.replace(entry, kind="service-splitter", splits=splits)
+
+
+def _to_hundredths(weight: float) -> int:
+    """Return a weight in hundredths, halves rounded up, in the single precision of weights on the wire."""
+    weight = min(max(weight, -1000.0), 1000.0)  # Far outside of what is allowed, and never too much to reckon with.
+    return math.floor(_to_single_precision(_to_single_precision(weight) * 100) + 0.5)
+
+
+def _to_single_precision(number: float) -> float:
+    rounded: float = struct.unpack("f", struct.pack("f", number))[0]
+    return rounded
+
+
+def _check_weight(weight: float) -> None:
+    if not 0 <= weight <= 100:
+        raise RpcError("all weights must be either 0 or in the range 0.01 to 100")
+
+
+# Routers
+
+
+def normalize_router(entry: ServiceRouterConfigEntry) -> ServiceRouterConfigEntry:
+    """Return the stored form of a service-router: methods are in capitals."""
+    require_name(entry.name)
+    routes = [_uppercase_methods(route) for route in entry.routes or ()]
+    for number, route in enumerate(routes):
+        problem = _route_problem(route)
+        if problem:
+            raise RpcError(f"Route[{number}] {problem}")
+    return msgspec.structs.replace(entry, kind="service-router", routes=routes or None)
+
+
+def _uppercase_methods(route: ServiceRoute) -> ServiceRoute:
+    match = route.match
+    if match is None or match.http is None or not match.http.methods:
+        return route
+    http = msgspec.structs.replace(match.http, methods=[method.upper() for method in match.http.methods])
+    return msgspec.structs.replace(route, match=msgspec.structs.replace(match, http=http))
+
+
+def _route_problem(route: ServiceRoute) -> str:
+    http = route.match.http if route.match is not None else None
+    destination = route.destination
+    problem = _ports_problem(route.match or ServiceRouteMatch()) or (http_match_problem(http) if http else "")
+    if problem or destination is None:
+        return problem
+    has_prefix = http is not None and bool(http.path_exact or http.path_prefix)
+    if destination.prefix_rewrite and not has_prefix:
+        return "cannot make use of PrefixRewrite without configuring either PathExact or PathPrefix"
+    if problem := _lictor_fields_problem(destination, has_prefix):
+        return problem
+    return (
+        line_problem("PrefixRewrite", destination.prefix_rewrite)
+        or header_changes_problem(destination)
+        or retry_problem(destination)
+    )
+
+
+def _ports_problem(match: ServiceRouteMatch) -> str:
+    if match.dialed_port and (match.port or not 0 < match.dialed_port <= 65535):
+        return "DialedPort must be from 1 to 65535, and cannot be set with Port"
+    return port_problem(match.port)
+
+
+def header_changes_problem(changing: ServiceRouteDestination | ServiceSplit | IngressService) -> str:
+    """Return what is wrong with the changes to headers of requests and responses, or ""."""
+    return headers_problem("RequestHeaders", changing.request_headers) or headers_problem(
+        "ResponseHeaders", changing.response_headers
+    )
+
+
+def retry_problem(destination: ServiceRouteDestination) -> str:
+    """Return what is wrong with the retries and timeouts of a route, or "". A negative total timeout means none."""
+    for condition in destination.retry_on or ():
+        if condition not in _RETRY_ON:
+            return f'contains an invalid retry condition: "{condition}"'
+    if destination.per_try_timeout < 0:
+        return f"Bad PerTryTimeout '{format_duration(destination.per_try_timeout)}', must be >= 0"
+    if destination.num_retries < 0:
+        return "NumRetries must not be negative"
+    codes = {
+        f"RetryOnStatusCodes[{number}]": code for number, code in enumerate(destination.retry_on_status_codes or ())
+    }
+    if problem := count_problem({"NumRetries": destination.num_retries, **codes}):
+        return problem
+    if destination.per_try_timeout and not destination.has_retries:
+        return "cannot make use of PerTryTimeout without NumRetries or a condition for retries"
+    if destination.retry_backoff and (destination.retry_backoff < MILLISECOND or not destination.has_retries):
+        return "a backoff must be at least 1ms, and needs NumRetries or a condition for retries"
+    return ""
+
+
+def _lictor_fields_problem(destination: ServiceRouteDestination, has_prefix: bool) -> str:
+    """Return what is wrong with the fields that only lictor's routers have."""
+    redirect = destination.redirect
+    if redirect is not None and redirect.path and not redirect.whole and not has_prefix:
+        return "cannot make use of Redirect.Path without Whole, PathExact or PathPrefix"
+    if destination.responds_directly and (destination.service or destination.service_subset or destination.mirrors):
+        return "cannot lead to a service and have a Redirect or a DirectResponse"
+    if destination.path_rewrite and destination.prefix_rewrite:
+        return "cannot have both PathRewrite and PrefixRewrite"
+    if destination.path_rewrite and not destination.path_rewrite.startswith("/"):
+        return f"PathRewrite doesn't start with '/': \"{destination.path_rewrite}\""
+    if problem := line_problem("PathRewrite", destination.path_rewrite):
+        return problem
+    if problem := host_problem(destination.host_rewrite):
+        return f"HostRewrite, {problem}"
+    return (
+        response_problem(redirect, destination.direct_response)
+        or mirrors_problem(destination.mirrors or ())
+        or port_problem(destination.port)
+        or fault_problem(destination.fault)
+        or persistence_problem(destination.session_persistence)
+    )
+
+
+def http_match_problem(http: ServiceRouteHTTPMatch) -> str:
+    """Return what is wrong with the conditions of a route, or ""."""
+    for field, path in (("PathExact", http.path_exact), ("PathPrefix", http.path_prefix)):
+        if path and not path.startswith("/"):
+            return f"{field} doesn't start with '/': \"{path}\""
+    if count_set((http.path_exact, http.path_prefix, http.path_regex)) > 1:
+        return "should only contain at most one of PathExact, PathPrefix, or PathRegex"
+    if problem := regex_problem(http.path_regex):
+        return f"PathRegex is invalid: {problem}"
+    for number, header in enumerate(http.header or ()):
+        if not header.name:
+            return f"Header[{number}] missing required Name field"
+        if count_set((header.present, header.exact, header.prefix, header.suffix, header.regex)) != 1:
+            return f"Header[{number}] should only contain one of Present, Exact, Prefix, Suffix, or Regex"
+        if problem := regex_problem(header.regex):
+            return f"Header[{number}].Regex is invalid: {problem}"
+        if problem := line_problem("Name", header.name):
+            return f"Header[{number}].{problem}"
+    for number, parameter in enumerate(http.query_param or ()):
+        if not parameter.name:
+            return f"QueryParam[{number}] missing required Name field"
+        if count_set((parameter.present, parameter.exact, parameter.regex)) != 1:
+            return f"QueryParam[{number}] should only contain one of Present, Exact, or Regex"
+        if problem := regex_problem(parameter.regex):
+            return f"QueryParam[{number}].Regex is invalid: {problem}"
+        if problem := line_problem("Name", parameter.name, MAX_PARAMETER_BYTES):
+            return f"QueryParam[{number}].{problem}"
+    return methods_problem(http.methods or ())
+
+
+def regex_problem(pattern: str) -> str:
+    """Return why proxies could not compile a regular expression, or "": they would keep their old rules."""
+    try:
+        compile_regexp(pattern)
+    except RegexpError as error:
+        return str(error)
+    return ""
+
+
+def methods_problem(methods: Sequence[str]) -> str:
+    """Return what is wrong with a list of methods, or ""."""
+    unique = set()
+    for method in methods:
+        if method not in _METHODS:
+            return f'Methods contains an invalid method "{method}"'
+        if method in unique:
+            return f'Methods contains "{method}" more than once'
+        unique.add(method)
+    return ""
+
+
+def count_set(values: Sequence[str | bool]) -> int:
+    """Return how many of some values are set."""
+    return sum(1 for value in values if value)

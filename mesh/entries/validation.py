@@ -1,0 +1,63 @@
+"""Validates any configuration entry by itself, and brings it into its stored form."""
+
+from collections.abc import Callable
+from typing import Any
+
+from mesh import intentions as intention_logic
+from mesh.entries import api_gateways, defaults, gateways, jwt_providers, rate_limits, traffic
+from mesh.intention_changes import check_entry
+from model.errors import RpcError
+from model.structs.api_gateway import (
+    APIGatewayConfigEntry,
+    BoundAPIGatewayConfigEntry,
+    FileSystemCertificateConfigEntry,
+    HTTPRouteConfigEntry,
+    InlineCertificateConfigEntry,
+    TCPRouteConfigEntry,
+)
+from model.structs.config_entries import (
+    ExportedServicesConfigEntry,
+    GlobalRateLimitConfigEntry,
+    IngressGatewayConfigEntry,
+    MeshConfigEntry,
+    ProxyConfigEntry,
+    ServiceConfigEntry,
+    ServiceIntentionsConfigEntry,
+    TerminatingGatewayConfigEntry,
+)
+from model.structs.jwt import JWTProviderConfigEntry
+from model.structs.routing import ServiceResolverConfigEntry, ServiceRouterConfigEntry, ServiceSplitterConfigEntry
+
+
+def _normalize_intentions(entry: ServiceIntentionsConfigEntry) -> ServiceIntentionsConfigEntry:
+    if not entry.sources:
+        raise RpcError("At least one source is required")
+    check_entry(entry)
+    return intention_logic.normalize_intentions(entry)
+
+
+_NORMALIZERS: dict[type, Callable[[Any], Any]] = {
+    ServiceConfigEntry: defaults.normalize_service_defaults,
+    ProxyConfigEntry: defaults.normalize_proxy_defaults,
+    ExportedServicesConfigEntry: defaults.normalize_exported_services,
+    MeshConfigEntry: defaults.normalize_mesh,
+    ServiceIntentionsConfigEntry: _normalize_intentions,
+    ServiceRouterConfigEntry: traffic.normalize_router,
+    ServiceSplitterConfigEntry: traffic.normalize_splitter,
+    ServiceResolverConfigEntry: traffic.normalize_resolver,
+    IngressGatewayConfigEntry: gateways.normalize_ingress,
+    TerminatingGatewayConfigEntry: gateways.normalize_terminating,
+    JWTProviderConfigEntry: jwt_providers.normalize_provider,
+    APIGatewayConfigEntry: api_gateways.normalize_gateway,
+    HTTPRouteConfigEntry: api_gateways.normalize_http_route,
+    TCPRouteConfigEntry: api_gateways.normalize_tcp_route,
+    InlineCertificateConfigEntry: api_gateways.normalize_certificate,
+    FileSystemCertificateConfigEntry: api_gateways.normal_certificate_files,
+    BoundAPIGatewayConfigEntry: lambda entry: entry,
+    GlobalRateLimitConfigEntry: rate_limits.normalize_rate_limit,
+}
+
+
+def normalize_entry(entry: Any) -> Any:
+    """Return an entry in its stored form. Raises RpcError when it is not valid by itself."""
+    return _NORMALIZERS[type(entry)](entry)

@@ -1,0 +1,489 @@
+"""The bootstrap configuration of an Envoy: its agent, the tags of its metrics, and its few static listeners.
+
+The names of tags, clusters and listeners are the ones that Consul's dashboards and scripts know. Needs no protobuf.
+"""
+
+import ipaddress
+import json
+import os
+import re
+from collections.abc import Iterable, Mapping
+from functools import partial
+from typing import Any, NamedTuple
+from urllib.parse import urlsplit
+
+from mesh import telemetry_socket
+from mesh.envoy.bootstrap import consul_tags
+from mesh.envoy.bootstrap import template as bootstrap_template
+from mesh.envoy.bootstrap.metric_tags import OWNER, SOURCE, cluster_tags, upstream_tags
+from mesh.envoy.log_format import admin_log, file_log
+
+_TYPE = "type.googleapis.com/envoy."
+AGENT_CLUSTER = "local_agent"
+"""The cluster that leads to the agent."""
+WHOLE_HOST = "whole_host"
+"""The key in `node.metadata` of an Envoy that is the proxy of all services of its host."""
+ADMIN_ADDRESS = "admin_address"
+"""The key in `node.metadata` with `HOST:PORT` of the admin interface, for `mesh.envoy.admin_guard`."""
+PROXY_SEPARATOR = "~"
+"""Separates the name of a proxy from those of its resources, where one Envoy is several proxies."""
+
+
+class BootstrapError(ValueError):
+    """An invalid setting; the message names it."""
+
+
+def name_prefix(proxy_id: str) -> str:
+    """Return the prefix of a proxy's names, from which metrics can tell the rest."""
+    return re.sub(r"[.~:]", "_", proxy_id)
+
+
+class Address(NamedTuple):
+    """An IP address or name and a port, or the path of a Unix socket with port 0."""
+
+    host: str
+    port: int
+
+    @property
+    def is_host_name(self) -> bool:
+        """Whether the host has to be resolved."""
+        try:
+            ipaddress.ip_address(self.host)
+        except ValueError:
+            return bool(self.port)
+        return False
+
+    def to_message(self) -> dict[str, Any]:
+        """Return the address as Envoy's JSON."""
+        if not self.port:
+            return {"pipe": {"path": self.host}}
+        return {"socket_address": {"address": self.host, "port_value": self.port}}
+
+
+DEFAULT_ADMIN = Address("127.0.0.1", 19000)
+"""The admin interface of an Envoy that names no other, as with Consul's launchers."""
+
+
+def parse_admin_address(text: str) -> Address:
+    """Return the address in the metadata `ADMIN_ADDRESS`; the default if it has none."""
+    match = re.fullmatch(r"(.+):([0-9]{1,5})", text)
+    return Address(match[1], int(match[2])) if match else DEFAULT_ADMIN
+
+
+class Bootstrap(NamedTuple):
+    """The options of a bootstrap configuration. `settings` are those of the proxy, central defaults included."""
+
+    proxy_id: str
+    service: str
+    datacenter: str
+    agent: Address
+    """The agent; a host name is resolved periodically."""
+    admin: Address
+    settings: Mapping[str, Any] = {}
+    token: str = ""
+    source: str = ""
+    """The service's name in metrics; "" is `service`."""
+    more_agents: tuple[Address, ...] = ()
+    """Other agents that can serve the proxy."""
+    node: str = ""
+    """The node that a proxy without an agent belongs to."""
+    whole_host: bool = False
+    """Whether it is the proxy of all services of this host."""
+    holds_keys: bool = False
+    """Whether it is a gateway with the keys of others."""
+    agent_ca: str | None = None
+    """Authorities (PEM) of an agent with TLS; None without TLS."""
+    admin_log: str = "/dev/null"
+    """The log of requests to the admin interface, unless `access_logs`, those of the proxy, are enabled."""
+    access_logs: Mapping[str, Any] = {}
+    ready: Address | None = None
+    """The listener of /ready for load balancers."""
+    old_tags: bool = True
+    for_others: bool = False
+    """Whether the document is for other tools rather than for the Envoy that is started with it."""
+    metrics_backend: int = 0
+    """Port of a process that merges the service's metrics with Envoy's; 0 is Envoy itself."""
+    metrics_path: str = "/metrics"
+    service_metrics: Address | None = None
+    """The address of the service's own metrics, which Envoy appends to its own."""
+    service_metrics_path: str = "/metrics"
+    metrics_tls: tuple[str, str, str, str] | None = None
+    """Files for the metrics' listener: CA file, CA directory, certificate, key."""
+
+
+def compose_bootstrap(options: Bootstrap) -> dict[str, Any]:
+    """Compose the whole document. Raises BootstrapError."""
+    document = _compose_default(options)
+    template = str(options.settings.get(bootstrap_template.SETTING) or "")
+    if not template:
+        return document
+    try:
+        written = bootstrap_template.render(template, _template_fields(options, document))
+    except bootstrap_template.TemplateError as error:
+        raise BootstrapError(f"{bootstrap_template.SETTING}: {error}") from None
+    return _parse_object({bootstrap_template.SETTING: written}, bootstrap_template.SETTING)
+
+
+def _template_fields(options: Bootstrap, document: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the fields of custom templates by Consul's names; some are parts of the default document as JSON."""
+
+    def join_json(rows: Iterable[Mapping[str, Any]]) -> str:
+        return ",\n".join(map(json.dumps, rows))
+
+    agent = {
+        "AgentAddress": options.agent.host if options.agent.port else "",
+        "AgentPort": str(options.agent.port or ""),
+        "AgentTLS": options.agent_ca is not None,
+        "AgentSocket": "" if options.agent.port else options.agent.host,
+    }
+    resources = document["static_resources"]
+    ca_file, ca_path, certificate, key = options.metrics_tls or ("", "", "", "")
+    return {
+        **agent,
+        "GRPC": agent,
+        "ProxyCluster": options.service,
+        "ProxyID": options.proxy_id,
+        "NodeName": options.node,
+        "ProxySourceService": options.source or options.service,
+        "AgentCAPEM": json.dumps(options.agent_ca or "")[1:-1],
+        "AdminAccessLogConfig": [json.dumps(item) for item in _admin_logs(options)],
+        "AdminAccessLogPath": options.admin_log,
+        "AdminBindAddress": options.admin.host,
+        "AdminBindPort": str(options.admin.port),
+        "LocalAgentClusterName": AGENT_CLUSTER,
+        "Token": options.token,
+        "StaticClustersJSON": join_json(item for item in resources["clusters"] if item["name"] != AGENT_CLUSTER),
+        "StaticListenersJSON": join_json(resources.get("listeners", ())),
+        "StaticSecretsJSON": "",
+        "StatsSinksJSON": join_json(document.get("stats_sinks", ())),
+        "StatsConfigJSON": json.dumps(document["stats_config"]),
+        "StatsFlushInterval": document.get("stats_flush_interval", ""),
+        "TracingConfigJSON": json.dumps(document["tracing"]) if "tracing" in document else "",
+        "Namespace": "",
+        "Partition": "",
+        "Datacenter": options.datacenter,
+        "PrometheusBackendPort": str(options.metrics_backend or ""),
+        "PrometheusScrapePath": options.metrics_path,
+        "PrometheusCAFile": ca_file,
+        "PrometheusCAPath": ca_path,
+        "PrometheusCertFile": certificate,
+        "PrometheusKeyFile": key,
+    }
+
+
+def _admin_logs(options: Bootstrap) -> list[dict[str, Any]]:
+    try:
+        log = admin_log(options.access_logs)
+    except ValueError as error:
+        raise BootstrapError(f"AccessLogs.JSONFormat: not valid JSON: {error}") from None
+    return [log] if log is not None else []
+
+
+def _admin_log_settings(options: Bootstrap) -> dict[str, Any]:
+    if logs := _admin_logs(options):
+        return {"access_log": logs}
+    if options.for_others:  # They may look for it; Envoy warns of it.
+        return {"access_log_path": options.admin_log}
+    return {"access_log": [file_log(options.admin_log)]} if options.admin_log != os.devnull else {}
+
+
+def _compose_default(bootstrap: Bootstrap) -> dict[str, Any]:
+    settings = bootstrap.settings
+    clusters = [_agent_cluster(bootstrap), *_parse_objects(settings, "envoy_extra_static_clusters_json")]
+    listeners = _metrics_listeners(bootstrap)
+    merged = bool(bootstrap.metrics_backend and settings.get("envoy_prometheus_bind_addr"))
+    if merged:
+        backend = Address("127.0.0.1", bootstrap.metrics_backend)
+        clusters.append(_cluster("prometheus_backend", backend, "5s", **_http_options(bootstrap, 1)))
+    if len(listeners) > merged:
+        clusters.append(_cluster("self_admin", bootstrap.admin, "5s", **_http_options(bootstrap, 1)))
+    if bootstrap.service_metrics is not None and settings.get("envoy_prometheus_bind_addr"):
+        clusters.append(_cluster("service_metrics", bootstrap.service_metrics, "5s", **_http_options(bootstrap, 1)))
+    listeners += _parse_objects(settings, "envoy_extra_static_listeners_json")
+    sinks = _stats_sinks(settings)
+    # The proxies of a whole host have a way to the collector each, and their common Envoy has none.
+    directory = "" if bootstrap.whole_host else str(settings.get(telemetry_socket.SETTING) or "")
+    if directory:
+        endpoint = {"address": Address(telemetry_socket.socket_path(directory, bootstrap.proxy_id), 0).to_message()}
+        assignment = {"clusterName": _COLLECTOR, "endpoints": [{"lbEndpoints": [{"endpoint": endpoint}]}]}
+        options = {"type": "STATIC", **_http_options(bootstrap, 2)}
+        clusters.append({"name": _COLLECTOR, **options, "loadAssignment": assignment})
+        sinks.append(_collector_sink())
+    resources: dict[str, Any] = {"clusters": clusters}
+    if listeners:
+        resources["listeners"] = listeners
+    metadata = {"namespace": "default", "partition": "default"}
+    if bootstrap.node:
+        metadata["node_name"] = bootstrap.node
+    if bootstrap.whole_host:
+        metadata[WHOLE_HOST] = "true"
+    if (bootstrap.whole_host or bootstrap.holds_keys) and bootstrap.admin != DEFAULT_ADMIN:
+        metadata[ADMIN_ADDRESS] = f"{bootstrap.admin.host}:{bootstrap.admin.port}"
+    document: dict[str, Any] = {
+        "admin": _admin_log_settings(bootstrap) | {"address": bootstrap.admin.to_message()},
+        "node": {"cluster": bootstrap.service, "id": bootstrap.proxy_id, "metadata": metadata},
+        "layered_runtime": {
+            "layers": [{"name": "base", "static_layer": {"re2.max_program_size.error_level": 1048576}}]
+        },
+        "static_resources": resources,
+    }
+    if sinks:
+        document["stats_sinks"] = sinks
+    document["stats_config"] = _parse_object(settings, "envoy_stats_config_json") or {
+        "stats_tags": [*_custom_tags(settings), *_consul_tags(bootstrap)],
+        "use_all_default_tags": True,
+    }
+    if settings.get("envoy_stats_flush_interval"):
+        document["stats_flush_interval"] = str(settings["envoy_stats_flush_interval"])
+    elif directory:
+        document["stats_flush_interval"] = "60s"
+    tracing = _parse_object(settings, "envoy_tracing_json")
+    if tracing:
+        document["tracing"] = tracing
+    document["dynamic_resources"] = _dynamic_resources(bootstrap.token)
+    return document
+
+
+def _dynamic_resources(token: str) -> dict[str, Any]:
+    source = {"ads": {}, "initial_fetch_timeout": "0s", "resource_api_version": "V3"}
+    services = {
+        "initial_metadata": [{"key": "x-consul-token", "value": token}],
+        "envoy_grpc": {"cluster_name": AGENT_CLUSTER},
+    }
+    ads = {"api_type": "DELTA_GRPC", "transport_api_version": "V3", "grpc_services": services}
+    return {"lds_config": source, "cds_config": dict(source), "ads_config": ads}
+
+
+def _cluster(
+    name: str, address: Address, timeout: str, others: tuple[Address, ...] = (), **options: Any
+) -> dict[str, Any]:
+    addresses = (address, *others)
+    endpoint = {"lbEndpoints": [{"endpoint": {"address": item.to_message()}} for item in addresses]}
+    if any(item.is_host_name for item in addresses):
+        options |= {"type": "STRICT_DNS", "dns_lookup_family": "V4_PREFERRED"}
+    return {
+        "name": name,
+        "ignore_health_on_host_removal": False,
+        "connect_timeout": timeout,
+        "type": "STATIC",
+        **options,
+        "loadAssignment": {"clusterName": name, "endpoints": [endpoint]},
+    }
+
+
+def _http_options(bootstrap: Bootstrap, version: int) -> dict[str, Any]:
+    """Return a cluster's HTTP options.
+
+    Documents for other tools have the fields that Consul writes, which are deprecated in Envoy.
+    """
+    options: dict[str, Any] = {"http2_protocol_options" if version == 2 else "http_protocol_options": {}}
+    if bootstrap.for_others:
+        return options
+    name = "extensions.upstreams.http.v3.HttpProtocolOptions"
+    message = {"@type": f"{_TYPE}{name}", "explicit_http_config": options}
+    return {"typed_extension_protocol_options": {f"envoy.{name}": message}}
+
+
+def _agent_cluster(options: Bootstrap) -> dict[str, Any]:
+    if options.agent_ca is None:
+        return _cluster(AGENT_CLUSTER, options.agent, "1s", options.more_agents, **_http_options(options, 2))
+    tls = {
+        "@type": f"{_TYPE}extensions.transport_sockets.tls.v3.UpstreamTlsContext",
+        "common_tls_context": {"validation_context": {"trusted_ca": {"inline_string": options.agent_ca}}},
+    }
+    socket = {"name": "tls", "typed_config": tls}
+    return _cluster(
+        AGENT_CLUSTER, options.agent, "1s", options.more_agents, transport_socket=socket, **_http_options(options, 2)
+    )
+
+
+def _metrics_listeners(options: Bootstrap) -> list[dict[str, Any]]:
+    """Return the listeners for Envoy's metrics and state: each opens one path of its admin interface."""
+    listeners = []
+    for key, name, match, target in (
+        ("envoy_prometheus_bind_addr", "envoy_prometheus_metrics", {"path": options.metrics_path}, "/stats/prometheus"),
+        ("envoy_stats_bind_addr", "envoy_metrics", {"prefix": "/stats"}, "/stats"),
+    ):
+        if options.settings.get(key):
+            address = bind_address(key, str(options.settings[key]))
+            prometheus = key == "envoy_prometheus_bind_addr"
+            cluster = "prometheus_backend" if prometheus and options.metrics_backend else "self_admin"
+            listener = _listener(name, address, match, target, cluster)
+            if prometheus and options.service_metrics is not None:
+                _append_service_metrics(listener, options.service_metrics_path)
+            if prometheus and options.metrics_tls is not None:
+                listener["filter_chains"][0]["transport_socket"] = _metrics_tls(*options.metrics_tls)
+            listeners.append(listener)
+    ready = options.ready
+    if ready is None and options.settings.get("envoy_ready_bind_addr"):
+        ready = bind_address("envoy_ready_bind_addr", str(options.settings["envoy_ready_bind_addr"]))
+    if ready is not None:
+        listeners.append(_listener("envoy_ready", ready, {"path": "/ready"}, "/ready", "self_admin"))
+    return listeners
+
+
+def _listener(name: str, address: Address, match: dict[str, str], target: str, cluster: str) -> dict[str, Any]:
+    routes = [
+        {"match": match, "route": {"cluster": cluster, "prefix_rewrite": target}},
+        {"match": {"prefix": "/"}, "direct_response": {"status": 404}},
+    ]
+    router = {"@type": f"{_TYPE}extensions.filters.http.router.v3.Router"}
+    manager = {
+        "@type": f"{_TYPE}extensions.filters.network.http_connection_manager.v3.HttpConnectionManager",
+        "stat_prefix": name,
+        "codec_type": "HTTP1",
+        "route_config": {
+            "name": "self_admin_route",
+            "virtual_hosts": [{"name": "self_admin", "domains": ["*"], "routes": routes}],
+        },
+        "http_filters": [{"name": "envoy.filters.http.router", "typedConfig": router}],
+    }
+    network = {"name": "envoy.filters.network.http_connection_manager", "typedConfig": manager}
+    return {"name": f"{name}_listener", "address": address.to_message(), "filter_chains": [{"filters": [network]}]}
+
+
+_APPEND_SCRIPT = """
+function envoy_on_response(answer)
+  if answer:headers():get(":status") ~= "200" then return end
+  local body = answer:body()
+  local own = body:getBytes(0, body:length())
+  local question = {[":method"] = "GET", [":path"] = PATH, [":authority"] = "localhost"}
+  local headers, text = answer:httpCall("service_metrics", question, "", 5000)
+  if headers[":status"] ~= "200" or text == nil then return end
+  answer:headers():remove("content-length")
+  answer:body():setBytes(own .. text)
+end
+"""
+MAX_METRICS_BYTES = 64 << 20
+"""Maximum size of a response with metrics; a proxy of many clusters has several megabytes."""
+
+
+def _append_service_metrics(listener: dict[str, Any], path: str) -> None:
+    """Append the service's metrics to the listener's responses: Prometheus scrapes a Pod at one place only."""
+    code = _APPEND_SCRIPT.replace("PATH", json.dumps(path))
+    lua = {
+        "@type": f"{_TYPE}extensions.filters.http.lua.v3.Lua",
+        "default_source_code": {"inline_string": code},
+    }
+    manager = listener["filter_chains"][0]["filters"][0]["typedConfig"]
+    manager["http_filters"].insert(0, {"name": "envoy.filters.http.lua", "typedConfig": lua})
+    listener["per_connection_buffer_limit_bytes"] = MAX_METRICS_BYTES
+
+
+def _metrics_tls(ca_file: str, ca_path: str, certificate: str, key: str) -> dict[str, Any]:
+    trusted = {"filename": ca_file} if ca_file else {"watched_directory": {"path": ca_path}}
+    context = {
+        "tls_certificates": [{"certificate_chain": {"filename": certificate}, "private_key": {"filename": key}}],
+        "validation_context": {"trusted_ca": trusted},
+    }
+    tls = {"@type": f"{_TYPE}extensions.transport_sockets.tls.v3.DownstreamTlsContext", "common_tls_context": context}
+    return {"name": "tls", "typedConfig": tls}
+
+
+def bind_address(key: str, text: str) -> Address:
+    """Parse an `address:port` to listen at. Raises BootstrapError that names the key."""
+    host, _, port = text.rpartition(":")
+    host = host.strip("[]")
+    if not host or not port.isdigit() or not 0 < int(port) < 65536:
+        raise BootstrapError(f"{key}: must be address:port, not {text!r}")
+    return Address(host, int(port))
+
+
+# Metrics
+
+_SINKS = (
+    ("envoy_statsd_url", "envoy.stat_sinks.statsd", "StatsdSink"),
+    ("envoy_dogstatsd_url", "envoy.stat_sinks.dog_statsd", "DogStatsdSink"),
+)
+
+
+def _stats_sinks(settings: Mapping[str, Any]) -> list[dict[str, Any]]:
+    sinks = []
+    for key, name, kind in _SINKS:
+        if settings.get(key):
+            address = _sink_address(key, os.path.expandvars(str(settings[key])))
+            config = {"@type": f"{_TYPE}config.metrics.v3.{kind}", "address": address.to_message()}
+            sinks.append({"name": name, "typedConfig": config})
+    return sinks + _parse_objects(settings, "envoy_extra_stats_sinks_json")
+
+
+_COLLECTOR = "consul_telemetry_collector_loopback"
+
+
+def _collector_sink() -> dict[str, Any]:
+    config = {
+        "@type": f"{_TYPE}config.metrics.v3.MetricsServiceConfig",
+        "transport_api_version": "V3",
+        "grpc_service": {"envoy_grpc": {"cluster_name": _COLLECTOR}},
+        "emit_tags_as_labels": True,
+    }
+    return {"name": "envoy.stat_sinks.metrics_service", "typed_config": config}
+
+
+def _sink_address(key: str, text: str) -> Address:
+    try:
+        parts = urlsplit(text)
+        if parts.scheme == "unix" and "dog" in key and parts.path:
+            return Address(parts.path, 0)
+        if parts.scheme == "udp" and parts.hostname:
+            host = "127.0.0.1" if parts.hostname == "localhost" else parts.hostname
+            return Address(str(ipaddress.ip_address(host)), parts.port or 8125)
+    except ValueError:
+        pass
+    raise BootstrapError(f"{key}: must be udp://ADDRESS:PORT{' or unix://PATH' if 'dog' in key else ''}, not {text!r}")
+
+
+def _custom_tags(settings: Mapping[str, Any]) -> list[dict[str, str]]:
+    tags = []
+    for text in settings.get("envoy_stats_tags") or ():
+        name, equals, value = str(text).partition("=")
+        if equals:
+            tags.append({"tag_name": name, "fixed_value": value})
+    return tags
+
+
+def _consul_tags(options: Bootstrap) -> list[dict[str, str]]:
+    owner = OWNER if options.whole_host else ""
+    tags = consul_tags.cluster_tags if options.for_others and not owner else partial(cluster_tags, owner)
+    legacy_tags = tags() if options.old_tags else {}
+    expressions = {
+        **{f"consul.destination.{name}": regex for name, regex in tags("(?:passthrough~)?").items()},
+        **{f"consul.upstream.{name}": regex for name, regex in upstream_tags(owner).items()},
+        **{f"consul.{name}": regex for name, regex in legacy_tags.items() if name not in ("partition", "peer")},
+    }
+    source = {"service": options.source or options.service, "namespace": "default", "partition": "default"}
+    fixed = {f"consul.source.{name}": value for name, value in (*source.items(), ("datacenter", options.datacenter))}
+    if options.whole_host:
+        del fixed["consul.source.service"]
+        expressions["consul.source.service"] = SOURCE
+    else:
+        fixed = {"local_cluster": options.service, **fixed}
+    regex_tags = [{"regex": regex, "tag_name": name} for name, regex in expressions.items()]
+    return regex_tags + [{"tag_name": name, "fixed_value": value} for name, value in fixed.items()]
+
+
+# JSON in settings
+
+
+def _parse_objects(settings: Mapping[str, Any], key: str) -> list[dict[str, Any]]:
+    """Parse objects separated by commas, without brackets around them."""
+    text = str(settings.get(key) or "")
+    objects = _parse_json(key, f"[{text.strip().rstrip(',')}]")
+    if not isinstance(objects, list) or not all(isinstance(item, dict) for item in objects):
+        raise BootstrapError(f"{key}: must be JSON objects separated by commas")
+    return objects
+
+
+def _parse_object(settings: Mapping[str, Any], key: str) -> dict[str, Any]:
+    text = str(settings.get(key) or "{}")
+    value = _parse_json(key, text)
+    if not isinstance(value, dict):
+        raise BootstrapError(f"{key}: must be a JSON object")
+    return value
+
+
+def _parse_json(key: str, text: str) -> Any:
+    try:
+        return json.loads(text)
+    except (ValueError, RecursionError) as error:
+        raise BootstrapError(f"{key}: not valid JSON: {error}") from None

@@ -1,0 +1,337 @@
+"""Applies the extensions of a proxy to its resources.
+
+The type of an extension's arguments selects a function that changes the finished message of a cluster, a listener or a
+route table. The part from which the message was translated tells whether it is concerned.
+"""
+
+import json
+import logging
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, NamedTuple
+
+from envoy.extensions.filters.http.aws_lambda.v3 import aws_lambda_pb2
+from envoy.extensions.filters.http.header_to_metadata.v3 import header_to_metadata_pb2
+from envoy.extensions.filters.http.lua.v3 import lua_pb2
+from envoy.extensions.filters.http.wasm.v3 import wasm_pb2 as http_wasm_pb2
+from envoy.extensions.filters.network.wasm.v3 import wasm_pb2 as network_wasm_pb2
+from envoy.extensions.transport_sockets.tls.v3 import tls_pb2
+from envoy.extensions.wasm.v3 import wasm_pb2
+from google.protobuf import json_format, wrappers_pb2
+
+from mesh.envoy.clusters import assignment_message
+from mesh.envoy.custom import CustomError
+from mesh.envoy.extensions import ext_authz, otel_access_log, tracing
+from mesh.envoy.extensions.external_services import retry_policy
+from mesh.envoy.extensions.filters import ROUTER, TCP_PROXY, add_http_filter, add_network_filter, position_before
+from mesh.envoy.extensions.overrides import apply_patch
+from mesh.envoy.extensions.own import (
+    add_cors_filter,
+    add_fault,
+    add_mirror,
+    add_rate_limit,
+    add_stickiness,
+    set_cors_policy,
+    set_limits,
+    set_outlier_detection,
+    set_retry_budget,
+    set_slow_start,
+)
+from mesh.envoy.messages import Message, duration, named_config, pack
+from mesh.extensions import own
+from mesh.extensions.access_logging import AccessLogging
+from mesh.extensions.authorization import ExtAuthz
+from mesh.extensions.base import Arguments
+from mesh.extensions.builtin import ASSIGNMENT, Lambda, Lua, PropertyOverride, Wasm, WasmRemote
+from mesh.extensions.rules import KINDS, TRACING, version_matches
+from mesh.snapshot.parts import Cluster, Endpoint, Extension, Listener
+from mesh.snapshot.requests import RouteTable
+from model.go.durations import SECOND
+from model.go.weak_decode import WeakError, decode_ignoring_unknown
+
+log = logging.getLogger("lictor.mesh.envoy")
+
+
+class Assignment(NamedTuple):
+    """The endpoints of a cluster."""
+
+    cluster: Cluster
+
+    @property
+    def name(self) -> str:
+        """The name of the cluster."""
+        return self.cluster.name
+
+
+Part = Assignment | Cluster | Listener | RouteTable
+Effect = Callable[[Message, Part, Any, Extension], None]
+LOCAL_CLUSTER_PREFIX = "local_app"
+
+
+def select_by_version(extensions: Sequence[Extension], envoy_version: str) -> tuple[Extension, ...]:
+    """Return the extensions for a version of Envoy; "" for an unknown one."""
+    return tuple(
+        extension
+        for extension in extensions
+        if not envoy_version or version_matches(extension.envoy_version, envoy_version)
+    )
+
+
+def apply_extensions(message: Message, part: Part, extensions: Sequence[Extension]) -> None:
+    """Apply extensions to the message of a part.
+
+    One that cannot be applied is left out; if it is required, CustomError tells that the part must not be used
+    without.
+    """
+    for extension in extensions:
+        try:
+            arguments = decode_ignoring_unknown(KINDS[extension.name], json.loads(extension.arguments))
+            _EFFECTS[type(arguments)](message, part, arguments, extension)
+        except (WeakError, json_format.ParseError, TypeError, ValueError, AttributeError) as error:
+            reason = f"the extension {extension.name} cannot be applied: {error}"
+            if extension.required:
+                raise CustomError(reason) from None
+            log.warning("%s: %s", part.name, reason)
+
+
+def endpoint_extensions(extensions: Sequence[Extension]) -> tuple[Extension, ...]:
+    """Return the extensions that may change endpoints."""
+    return tuple(extension for extension in extensions if f'"{ASSIGNMENT}"' in extension.arguments)
+
+
+def extension_clusters(extensions: Sequence[Extension]) -> Iterator[Cluster]:
+    """Yield the clusters that extensions need besides those of the proxy."""
+    for extension in extensions:
+        if extension.name == "builtin/ext-authz":
+            arguments = decode_ignoring_unknown(ExtAuthz, json.loads(extension.arguments))
+            if arguments.target.uri:
+                yield ext_authz.authorizer_cluster(arguments)
+        elif extension.name == "builtin/otel-access-logging":
+            logging_arguments = decode_ignoring_unknown(AccessLogging, json.loads(extension.arguments))
+            if logging_arguments.target.uri:
+                yield otel_access_log.collector_cluster(logging_arguments)
+        elif extension.name == TRACING:
+            yield tracing.collector_cluster(decode_ignoring_unknown(own.Tracing, json.loads(extension.arguments)))
+
+
+def _direction(part: Part) -> str:
+    """Return whether a part is for inbound calls, for outbound calls, or neither ("")."""
+    if isinstance(part, Assignment):
+        part = part.cluster
+    if isinstance(part, Listener):
+        return part.direction if part.name.startswith("public_listener") or part.direction == "outbound" else ""
+    if isinstance(part, RouteTable):
+        if part.name.startswith("exposed_path"):
+            return ""
+        return "inbound" if part.name.partition(".")[0] == "public_listener" else "outbound"
+    return "outbound" if part.tls is not None else "inbound" if part.name.startswith(LOCAL_CLUSTER_PREFIX) else ""
+
+
+def _called_service(part: Part) -> str:
+    """Return the called service of an outbound part."""
+    if isinstance(part, Assignment):
+        part = part.cluster
+    if isinstance(part, Listener):
+        return part.upstream
+    return part.name.partition("?")[0] if isinstance(part, RouteTable) else part.service
+
+
+# Lua
+
+_CALLER = r".*URI=spiffe://([^/]+)(?:/ap/([^/]+))?/ns/([^/]+)/dc/([^/]+)/svc/([^/;,]+).*"
+_CALLER_PARTS = ("trust-domain", "partition", "namespace", "datacenter", "service")
+
+
+def _apply_lua(message: Message, part: Part, arguments: Lua, extension: Extension) -> None:
+    if not isinstance(part, Listener) or _direction(part) != arguments.listener:
+        return
+    if arguments.listener == "inbound":  # Scripts read the caller's identity from the metadata `consul`.
+        rules = [
+            {
+                "header": "x-forwarded-client-cert",
+                "on_header_present": {
+                    "metadata_namespace": "consul",
+                    "key": key,
+                    "type": "STRING",
+                    "regex_value_rewrite": {"pattern": {"regex": _CALLER}, "substitution": rf"\{number}"},
+                },
+            }
+            for number, key in enumerate(_CALLER_PARTS, 1)
+        ]
+        config = header_to_metadata_pb2.Config(request_rules=rules)
+        add_http_filter(message, named_config("envoy.filters.http.header_to_metadata", config), position_before(ROUTER))
+    script = lua_pb2.Lua(default_source_code={"inline_string": arguments.script})
+    add_http_filter(message, named_config("envoy.filters.http.lua", script), position_before(ROUTER))
+
+
+# WebAssembly
+
+
+def _apply_wasm(message: Message, part: Part, arguments: Wasm, extension: Extension) -> None:
+    if not isinstance(part, Listener) or _direction(part) != arguments.listener_type:
+        return
+    plugin = _plugin(arguments, extension.cluster)
+    if arguments.protocol == "http":
+        filter_ = named_config("envoy.filters.http.wasm", http_wasm_pb2.Wasm(config=plugin))
+        add_http_filter(message, filter_, position_before(ROUTER))
+    else:
+        filter_ = named_config("envoy.filters.network.wasm", network_wasm_pb2.Wasm(config=plugin))
+        add_network_filter(message, filter_, position_before(TCP_PROXY))
+
+
+def _plugin(arguments: Wasm, cluster: str) -> Message:
+    plugin = arguments.plugin_config
+    vm, environment = plugin.vm_config, plugin.vm_config.environment_variables
+    code: dict[str, Any]
+    if vm.code.local is not None:
+        code = {"local": {"filename": vm.code.local.filename}}
+    else:
+        code = {"remote": _remote_code(vm.code.remote or WasmRemote(), cluster)}
+    message = wasm_pb2.PluginConfig(
+        name=plugin.name,
+        root_id=plugin.root_id,
+        vm_config={
+            "vm_id": vm.vm_id,
+            "runtime": f"envoy.wasm.runtime.{vm.runtime or 'v8'}",
+            "code": code,
+            "environment_variables": {
+                "host_env_keys": environment.host_env_keys or (),
+                "key_values": environment.key_values or {},
+            },
+        },
+    )
+    if vm.configuration:
+        message.vm_config.configuration.CopyFrom(pack(wrappers_pb2.StringValue(value=vm.configuration)))
+    if plugin.configuration:
+        message.configuration.CopyFrom(pack(wrappers_pb2.StringValue(value=plugin.configuration)))
+    for capability in plugin.capability_restriction_configuration.allowed_capabilities or {}:
+        message.capability_restriction_config.allowed_capabilities[capability].SetInParent()
+    return message
+
+
+def _remote_code(remote: WasmRemote, cluster: str) -> dict[str, Any]:
+    if not cluster:
+        raise ValueError(f'"{remote.http_uri.service.name}" is not among the upstreams of the proxy')
+    timeout = duration((remote.http_uri.timeout or SECOND) / SECOND)
+    code: dict[str, Any] = {
+        "http_uri": {"uri": remote.http_uri.uri, "cluster": cluster, "timeout": timeout},
+        "sha256": remote.sha256,
+    }
+    retry = remote.retry_policy
+    if retry.num_retries > 0:
+        code["retry_policy"] = retry_policy(retry)
+    return code
+
+
+# AWS Lambda
+
+
+def _apply_lambda(message: Message, part: Part, arguments: Lambda, extension: Extension) -> None:
+    if _direction(part) != "outbound" or _called_service(part) != extension.upstream:
+        return
+    if isinstance(part, Listener):
+        modes = aws_lambda_pb2.Config.InvocationMode
+        config = aws_lambda_pb2.Config(
+            arn=arguments.arn,
+            payload_passthrough=arguments.payload_passthrough,
+            invocation_mode=modes.ASYNCHRONOUS if arguments.invocation_mode == "asynchronous" else modes.SYNCHRONOUS,
+        )
+        add_http_filter(message, named_config("envoy.filters.http.aws_lambda", config), position_before(ROUTER))
+    elif isinstance(part, Cluster):
+        region = arguments.region or [*arguments.arn.split(":"), "", "", "", ""][3]
+        host = Endpoint(f"lambda.{region}.amazonaws.com", 443)
+        socket = named_config("tls", tls_pb2.UpstreamTlsContext(sni="*.amazonaws.com"))
+        message.ClearField("eds_cluster_config")
+        message.type = message.LOGICAL_DNS
+        message.dns_lookup_family = message.V4_PREFERRED
+        message.load_assignment.CopyFrom(assignment_message(part.name, (host,)))
+        message.transport_socket.CopyFrom(type(message.transport_socket)(**socket))
+        message.metadata.filter_metadata["com.amazonaws.lambda"]["egress_gateway"] = True
+
+
+# Single fields
+
+_RESOURCE_TYPES = {Assignment: ASSIGNMENT, Cluster: "cluster", Listener: "listener", RouteTable: "route"}
+
+
+def _apply_override(message: Message, part: Part, arguments: PropertyOverride, extension: Extension) -> None:
+    for patch in arguments.patches or ():
+        resource_filter = patch.resource_filter
+        if resource_filter.resource_type != _RESOURCE_TYPES[
+            type(part)
+        ] or resource_filter.traffic_direction != _direction(part):
+            continue
+        names = [service.name for service in resource_filter.services or ()]
+        if not names or (_called_service(part) or None) in names:  # A part without a service matches no name.
+            apply_patch(patch, message)
+
+
+def _apply_ext_authz(message: Message, part: Part, arguments: ExtAuthz, extension: Extension) -> None:
+    if isinstance(part, Listener) and _direction(part) == arguments.direction:
+        ext_authz.add_filters(message, arguments, extension.cluster)
+
+
+def _apply_access_logging(message: Message, part: Part, arguments: AccessLogging, extension: Extension) -> None:
+    if isinstance(part, Listener) and _direction(part) == arguments.direction:
+        otel_access_log.add_access_log(message, arguments, extension.cluster)
+
+
+def _apply_tracing(message: Message, part: Part, arguments: own.Tracing, extension: Extension) -> None:
+    if isinstance(part, Listener) and _direction(part):
+        tracing.add_tracing(message, arguments)
+
+
+def _apply_cors(message: Message, part: Part, arguments: own.Cors, extension: Extension) -> None:
+    if isinstance(part, Listener) and _direction(part) == "inbound":
+        add_cors_filter(message)
+    elif isinstance(part, RouteTable) and _direction(part) == "inbound":
+        set_cors_policy(message, arguments)
+
+
+def _effect_on(kind: type[Part], change: Callable[[Message, Any, Extension], None]) -> Effect:
+    """Return an effect on parts of one kind, for calls to a service.
+
+    They are those of its own proxy or, if the extension is about callers, of theirs.
+    """
+
+    def effect(message: Message, part: Part, arguments: Arguments, extension: Extension) -> None:
+        if not isinstance(part, kind) or _direction(part) != ("outbound" if arguments.upstream else "inbound"):
+            return
+        if isinstance(arguments, own.UpstreamArguments) and not _is_of_subset(part, arguments.subset):
+            return
+        if not arguments.upstream or _called_service(part) == extension.upstream:
+            change(message, arguments, extension)
+
+    return effect
+
+
+def _is_of_subset(part: Part, subset: str) -> bool:
+    """Return whether a cluster has the instances of a subset; "" for any."""
+    if not subset:
+        return True
+    return (
+        isinstance(part, Cluster)
+        and part.tls is not None
+        and part.tls.server_name.startswith(f"{subset}.{part.service}.")
+    )
+
+
+_EFFECTS: dict[type[Arguments], Effect] = {
+    Lua: _apply_lua,
+    Wasm: _apply_wasm,
+    Lambda: _apply_lambda,
+    PropertyOverride: _apply_override,
+    ExtAuthz: _apply_ext_authz,
+    AccessLogging: _apply_access_logging,
+    own.Fault: _effect_on(Listener, lambda message, arguments, _: add_fault(message, arguments)),
+    own.RateLimit: _effect_on(Listener, lambda message, arguments, _: add_rate_limit(message, arguments)),
+    own.Sticky: _effect_on(Listener, lambda message, arguments, _: add_stickiness(message, arguments)),
+    own.Mirror: _effect_on(
+        RouteTable, lambda message, arguments, extension: add_mirror(message, arguments, extension.cluster)
+    ),
+    own.RetryBudget: _effect_on(Cluster, lambda message, arguments, _: set_retry_budget(message, arguments)),
+    own.Tracing: _apply_tracing,
+    own.Cors: _apply_cors,
+    own.Limits: _effect_on(Cluster, lambda message, arguments, _: set_limits(message, arguments)),
+    own.Ejection: _effect_on(Cluster, lambda message, arguments, _: set_outlier_detection(message, arguments)),
+    own.SlowStart: _effect_on(Cluster, lambda message, arguments, _: set_slow_start(message, arguments)),
+}

@@ -1,0 +1,58 @@
+"""Services that Envoys call for an extension: an authorization service, a collector, a store of plugins."""
+
+from collections.abc import Iterable
+from typing import Any
+
+from mesh.envoy.messages import Message, duration
+from mesh.extensions.authorization import GrpcService, HeaderPair, Target
+from mesh.extensions.base import RetryPolicy
+from mesh.snapshot.parts import AppProtocol, Cluster, Endpoint
+from model.go.durations import SECOND
+
+
+def local_cluster(name: str, target: Target, protocol: AppProtocol) -> Cluster:
+    """Return the cluster of a service on the proxy's host."""
+    host, _, port = target.uri.rpartition(":")
+    host = "127.0.0.1" if host == "localhost" else host.strip("[]")
+    return Cluster(name, discovery="static", endpoints=(Endpoint(host, int(port)),), protocol=protocol)
+
+
+def choose_cluster(target: Target, cluster: str, local: str) -> str:
+    """Return the cluster of a service: `cluster` in the mesh, `local` for one on the proxy's host.
+
+    Raises ValueError for a service that the proxy cannot call.
+    """
+    if not cluster and not target.uri:
+        raise ValueError(f'"{target.service.name}" is not among the upstreams of the proxy')
+    return cluster or local
+
+
+def grpc_service(service: GrpcService, cluster: str) -> dict[str, Any]:
+    """Translate a service that is called by gRPC."""
+    return {
+        "envoy_grpc": {"cluster_name": cluster, "authority": service.authority},
+        "timeout": call_timeout(service.target or Target()),
+        "initial_metadata": header_values(service.initial_metadata),
+    }
+
+
+def call_timeout(target: Target) -> Message:
+    """Translate the timeout of a call."""
+    return duration((target.timeout or SECOND) / SECOND)
+
+
+def header_values(pairs: Iterable[HeaderPair] | None) -> list[dict[str, str]]:
+    """Translate headers that are sent along."""
+    return [{"key": pair.key, "value": pair.value} for pair in pairs or ()]
+
+
+def retry_policy(policy: RetryPolicy) -> dict[str, Any]:
+    """Translate the retries of such calls."""
+    back_off = policy.retry_back_off
+    return {
+        "num_retries": {"value": policy.num_retries},
+        "retry_back_off": {
+            "base_interval": duration((back_off.base_interval or SECOND) / SECOND),
+            "max_interval": duration((back_off.max_interval or 10 * SECOND) / SECOND),
+        },
+    }

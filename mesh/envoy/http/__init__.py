@@ -1,0 +1,1 @@
+"""Translates what concerns HTTP requests: routes, matchers, headers, normalization and tokens."""

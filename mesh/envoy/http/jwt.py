@@ -1,0 +1,240 @@
+"""JSON Web Tokens: the filter that verifies them, and conditions on their claims.
+
+The filter lets every request pass and stores the claims of verified tokens, which access control then checks. So a
+missing or invalid token matters only where an intention requires one.
+
+It is in every chain with access control, and its configuration is a separate resource. If that were part of the
+listener, the first intention that requires tokens would apply to open connections without the filter, and refuse
+callers with a valid token.
+"""
+
+import base64
+import json
+import re
+from collections.abc import Iterator, Sequence
+from typing import Any
+from urllib.parse import urlsplit
+
+from envoy.extensions.filters.http.jwt_authn.v3 import config_pb2
+from jwt import PyJWK
+from jwt.exceptions import PyJWTError
+
+from mesh.computed_headers import Claim, Pattern, parse_pattern
+from mesh.envoy.messages import ADS, Message, duration, pack
+from mesh.snapshot.parts import ClientTls, Cluster, Endpoint
+from mesh.snapshot.requests import JwtProvider, JwtRequirement
+from model.go.durations import SECOND
+from model.go.weak_decode import decode_ignoring_unknown
+from model.structs.jwt import JSONWebKeySet, JWKSTLSCertTrustedCA, JWTProviderConfigEntry, RemoteJWKS
+
+FILTER = "envoy.filters.http.jwt_authn"
+REQUIREMENT = "tokens"
+"""The name by which routes of gateways have tokens verified; on their other routes tokens stay untouched."""
+_WORDS = {"exact": "{}", "prefix": "{}[^ ]*", "suffix": "[^ ]*{}", "any": "[^ ]+"}
+"""Expressions for a word that matches a pattern, by its kind."""
+
+
+def _decode_entry(provider: JwtProvider) -> JWTProviderConfigEntry | None:
+    return (
+        decode_ignoring_unknown(JWTProviderConfigEntry, json.loads(provider.definition))
+        if provider.definition
+        else None
+    )
+
+
+def jwt_filter() -> dict[str, Any]:
+    """Return the filter of a chain. Until its configuration arrives, it verifies no token."""
+    nothing = pack(config_pb2.JwtAuthentication())
+    source = {"config_source": ADS, "default_config": nothing, "type_urls": [nothing.type_url]}
+    return {"name": FILTER, "config_discovery": source}
+
+
+def jwt_authentication(providers: Sequence[JwtProvider], by_route: bool = False, validates: bool = False) -> Message:
+    """Compose the configuration of the filter: for all requests, or `by_route` for those whose route asks for it.
+
+    If it `validates`, a request with a token that no provider accepts gets 401.
+    """
+    entries = {provider.name: entry for provider in providers if (entry := _decode_entry(provider)) is not None}
+    usable = {name: entry for name, entry in entries.items() if _has_keys(entry)}
+    named: list[dict[str, Any]] = [{"provider_name": name} for name in usable]
+    requirements = [{"requires_any": {"requirements": [item, {"allow_missing_or_failed": {}}]}} for item in named]
+    if validates and named:  # It comes last, as it stops at the first valid token.
+        requirements.append({"requires_any": {"requirements": [*named, {"allow_missing": {}}]}})
+    required = (
+        {"requires_all": {"requirements": requirements}} if len(requirements) > 1 else next(iter(requirements), {})
+    )
+    message = config_pb2.JwtAuthentication(providers={name: _provider_message(entry) for name, entry in usable.items()})
+    if by_route:
+        message.requirement_map[REQUIREMENT].CopyFrom(config_pb2.JwtRequirement(**required))
+    elif required:
+        message.rules.add(match={"prefix": "/"}, requires=required)
+    return message
+
+
+def verifying_route() -> Message:
+    """Return the filter's settings for a route that requires tokens."""
+    return config_pb2.PerRouteConfig(requirement_name=REQUIREMENT)
+
+
+def _has_keys(entry: JWTProviderConfigEntry) -> bool:
+    """Return whether any token can be valid. With invalid inline keys, Envoy would refuse the whole listener."""
+    keys = entry.json_web_key_set.local if entry.json_web_key_set is not None else None
+    if keys is None or keys.filename:
+        return True
+    try:
+        rows = json.loads(base64.b64decode(keys.jwks))["keys"]
+        return any(map(_is_key, rows))
+    except (ValueError, TypeError, KeyError):
+        return False
+
+
+def _is_key(row: Any) -> bool:
+    try:
+        PyJWK(row)
+    except (PyJWTError, ValueError, TypeError, AttributeError, KeyError):
+        return False
+    return True
+
+
+def _payload_key(provider: str) -> str:
+    """Return the metadata key for the claims of a provider's token."""
+    return f"jwt_payload_{provider}"
+
+
+def _provider_message(entry: JWTProviderConfigEntry) -> Message:
+    message = config_pb2.JwtProvider(
+        issuer=entry.issuer,
+        audiences=entry.audiences,
+        payload_in_metadata=_payload_key(entry.name),
+        clock_skew_seconds=entry.clock_skew_seconds,
+    )
+    for location in entry.locations or ():
+        if location.header is not None:
+            message.from_headers.add(name=location.header.name, value_prefix=location.header.value_prefix)
+            message.forward = message.forward or location.header.forward
+        if location.query_param is not None:
+            message.from_params.append(location.query_param.name)
+        if location.cookie is not None:
+            message.from_cookies.append(location.cookie.name)
+    if entry.forwarding is not None:
+        message.forward_payload_header = entry.forwarding.header_name
+        message.pad_forward_payload_header = entry.forwarding.pad_forward_payload_header
+    if entry.cache_config is not None:
+        message.jwt_cache_config.jwt_cache_size = entry.cache_config.size
+    keys = entry.json_web_key_set or JSONWebKeySet()
+    if keys.remote is not None:
+        message.remote_jwks.CopyFrom(_remote_keys(entry.name, keys.remote))
+    elif keys.local is not None and keys.local.filename:
+        message.local_jwks.filename = keys.local.filename
+    elif keys.local is not None:
+        message.local_jwks.inline_string = base64.b64decode(keys.local.jwks).decode("utf-8", "replace")
+    return message
+
+
+def _remote_keys(name: str, keys: RemoteJWKS) -> Message:
+    message = config_pb2.RemoteJwks(
+        http_uri={
+            "uri": keys.uri,
+            "cluster": _cluster_name(name),
+            "timeout": duration((keys.request_timeout_ms or 1000) / 1000),
+        }
+    )
+    if keys.cache_duration:
+        message.cache_duration.CopyFrom(duration(keys.cache_duration / SECOND))
+    # Keys are fetched before the first request; the listener may open before them.
+    message.async_fetch.SetInParent()
+    message.async_fetch.fast_listener = keys.fetch_asynchronously
+    if keys.retry_policy is not None:
+        message.retry_policy.num_retries.value = keys.retry_policy.num_retries
+        backoff = keys.retry_policy.retry_policy_back_off
+        if backoff is not None:
+            base = (backoff.base_interval or SECOND) / SECOND
+            message.retry_policy.retry_back_off.base_interval.CopyFrom(duration(base))
+            if backoff.max_interval:
+                message.retry_policy.retry_back_off.max_interval.CopyFrom(duration(backoff.max_interval / SECOND))
+    return message
+
+
+def _cluster_name(provider: str) -> str:
+    return f"jwks_cluster_{provider}"
+
+
+def key_clusters(providers: Sequence[JwtProvider]) -> Iterator[Cluster]:
+    """Yield the clusters from which proxies fetch keys."""
+    for provider in providers:
+        entry = _decode_entry(provider)
+        keys = entry.json_web_key_set.remote if entry is not None and entry.json_web_key_set is not None else None
+        if keys is None:
+            continue
+        split = urlsplit(keys.uri)
+        secure = split.scheme == "https"
+        host = split.hostname or ""
+        cluster = keys.jwks_cluster
+        certificates = cluster.tls_certificates if cluster is not None else None
+        trusted = certificates.trusted_ca if certificates is not None else None
+        timeout = (cluster.connect_timeout if cluster is not None else 0) / SECOND
+        dns_type = cluster.discovery_type if cluster is not None else ""
+        yield Cluster(
+            _cluster_name(provider.name),
+            discovery="logical-dns" if dns_type == "LOGICAL_DNS" else "strict-dns",
+            endpoints=(Endpoint(host, split.port or (443 if secure else 80)),),
+            tls=_key_server_tls(host, trusted) if secure else None,
+            connect_timeout=timeout or 5.0,
+        )
+
+
+def _key_server_tls(host: str, trusted: JWKSTLSCertTrustedCA | None) -> ClientTls:
+    """Return the TLS settings for the server of the keys; without its own authority, the system's are trusted."""
+    if trusted is None:
+        return ClientTls(host, mesh=False, system_roots=True)
+    return ClientTls(
+        host,
+        mesh=False,
+        ca_file=trusted.filename,
+        ca_text=trusted.inline_string or (trusted.inline_bytes or b"").decode("ascii", "replace"),
+        ca_variable=trusted.environment_variable,
+    )
+
+
+def require_any_token(requirements: Sequence[JwtRequirement]) -> dict[str, Any]:
+    """Return the condition that a request has a valid token of one of the providers, with the required claims."""
+    options = [_require_token(requirement) for requirement in requirements]
+    return options[0] if len(options) == 1 else {"or_rules": {"rules": options}}
+
+
+def _require_token(requirement: JwtRequirement) -> dict[str, Any]:
+    is_present = _match_metadata(requirement.provider, (), {"present_match": True})
+    claims = [_match_claim(requirement.provider, path, value) for path, value in requirement.claims]
+    return {"and_rules": {"rules": [is_present, *claims]}}
+
+
+def _match_claim(provider: str, path: Sequence[str], value: str) -> dict[str, Any]:
+    """Match a claim that is the string, or a list that contains it."""
+    text = {"string_match": {"exact": value}}
+    forms = (text, {"list_match": {"one_of": text}})
+    return {"or_rules": {"rules": [_match_metadata(provider, path, form) for form in forms]}}  # `or_match` needs 1.29.
+
+
+def match_claim_patterns(claim: Claim) -> dict[str, Any]:
+    """Return the condition that a valid token has a claim that matches one of some patterns."""
+    forms: list[dict[str, Any]] = []
+    for pattern in map(parse_pattern, claim.values):
+        text = {"string_match": _match_string(pattern)}
+        forms.append({"list_match": {"one_of": text}})
+        if not claim.split:
+            forms.append(text)
+        elif pattern != ("exact", "") and " " not in pattern.text:
+            word = _WORDS[pattern.kind].format(re.escape(pattern.text))
+            forms.append({"string_match": {"safe_regex": {"regex": f"(?s)(?:.* )?{word}(?: .*)?"}}})
+    return {"or_rules": {"rules": [_match_metadata(claim.provider, claim.path, form) for form in forms]}}
+
+
+def _match_string(pattern: Pattern) -> dict[str, Any]:
+    if pattern.kind == "any":
+        return {"safe_regex": {"regex": "(?s).+"}}
+    return {pattern.kind: pattern.text}
+
+
+def _match_metadata(provider: str, path: Sequence[str], value: dict[str, Any]) -> dict[str, Any]:
+    keys = [{"key": key} for key in (_payload_key(provider), *path)]
+    return {"sourced_metadata": {"metadata_matcher": {"filter": FILTER, "path": keys, "value": value}}}

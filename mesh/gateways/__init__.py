@@ -1,0 +1,1 @@
+"""Binds gateways to routes, hosts and services. Pure."""

@@ -1,0 +1,229 @@
+"""Binds routes and certificates to the listeners of API gateways, and reports the result in their status. Pure."""
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any, NamedTuple
+
+import msgspec
+
+from mesh.chains import L7_PROTOCOLS, UDP, Lookup, protocol_of
+from mesh.entries.api_gateways import (
+    BOUND,
+    CERTIFICATE,
+    GATEWAY,
+    HTTP_ROUTE,
+    TCP_ROUTE,
+    has_local_responses,
+    hosts_of,
+    target_ports,
+)
+from mesh.gateways.hosts import ANY, common_hosts
+from mesh.gateways.tokens import providers_of
+from model.go.time import GoTime
+from model.structs.api_gateway import (
+    APIGatewayConfigEntry,
+    APIGatewayListener,
+    APIGatewayPolicy,
+    BoundAPIGatewayConfigEntry,
+    BoundAPIGatewayListener,
+    Condition,
+    HTTPRouteConfigEntry,
+    HTTPRouteRule,
+    ResourceReference,
+    Route,
+    Status,
+    TCPRouteConfigEntry,
+)
+
+BOUND_KINDS = (GATEWAY, BOUND, HTTP_ROUTE, TCP_ROUTE)
+"""The kinds of entries of which `bind` needs all; others it looks up."""
+NO_REFERENCE = ResourceReference()
+BoundRoutes = dict[tuple[str, str], dict[ResourceReference, None]]
+"""The routes, each once and in their order, of every gateway's listeners. There may be thousands."""
+
+
+class Changes(NamedTuple):
+    """Entries that have to be written, and the names of bound gateways that have to go."""
+
+    written: list[Any]
+    removed: list[str]
+
+
+def bind(entries: Iterable[Any], lookup: Lookup, now: GoTime) -> Changes:
+    """Return the changes that bring bindings and statuses in line with the entries."""
+    rows = list(entries)
+    gateways = {row.name: row for row in rows if isinstance(row, APIGatewayConfigEntry)}
+    bound = {row.name: row for row in rows if isinstance(row, BoundAPIGatewayConfigEntry)}
+    routes = sorted(
+        (row for row in rows if isinstance(row, HTTPRouteConfigEntry | TCPRouteConfigEntry)),
+        key=lambda route: (route.kind, route.name),
+    )
+    written: list[Any] = []
+    bound_routes: BoundRoutes = {}
+    for route in routes:
+        conditions = [_accepted_condition(route, lookup)]
+        for parent in route.parents or ():
+            conditions += _bind_route(route, parent, gateways, bound_routes, conditions[0].status == "True")
+        if isinstance(route, HTTPRouteConfigEntry) and (text := _missing_providers(route.rules or (), lookup)):
+            # It stays bound and refuses its requests: else they would match a route that needs no token.
+            conditions.append(_condition("ResolvedRefs", False, "JWTProvidersNotFound", text))
+        written += _update_status(route, conditions, now)
+    for gateway in gateways.values():
+        written += _update_status(gateway, list(_gateway_conditions(gateway, bound_routes, lookup)), now)
+        new = _compose_bound_gateway(gateway, bound_routes, routes, lookup)
+        old = bound.get(gateway.name)
+        if old is None or msgspec.structs.replace(old, create_index=0, modify_index=0) != new:
+            written.append(new)
+    return Changes(written, [name for name in bound if name not in gateways])
+
+
+def _update_status(entry: Any, conditions: list[Condition], now: GoTime) -> Iterator[Any]:
+    """Yield the entry with its new status if that has changed; conditions that stay keep their times.
+
+    They are sorted as Consul's, for clients that read them by their position.
+    """
+    before = {_condition_key(condition): condition for condition in entry.status.conditions or ()}
+    conditions = sorted(
+        conditions, key=lambda condition: (condition.type, condition.resource.name, condition.resource.section_name)
+    )
+    if before.keys() == {_condition_key(condition) for condition in conditions}:
+        return
+    merged = [
+        before.get(_condition_key(condition)) or msgspec.structs.replace(condition, last_transition_time=now)
+        for condition in conditions
+    ]
+    yield msgspec.structs.replace(entry, status=Status(conditions=merged))
+
+
+def _condition_key(condition: Condition) -> tuple[object, ...]:
+    return condition.type, condition.status, condition.reason, condition.message, condition.resource
+
+
+def _condition(kind: str, holds: bool, reason: str, message: str, about: ResourceReference = NO_REFERENCE) -> Condition:
+    return Condition(kind, "True" if holds else "False", reason, message, about)
+
+
+def _missing_providers(sources: Iterable[APIGatewayPolicy | HTTPRouteRule | None], lookup: Lookup) -> str:
+    """Return a message that names the required providers which do not exist, or ""."""
+    names = {provider.name for source in sources for provider in providers_of(source)}
+    missing = sorted(name for name in names if lookup("jwt-provider", name) is None)
+    return f"JWT providers not found: {', '.join(missing)}" if missing else ""
+
+
+def _accepted_condition(route: Route, lookup: Lookup) -> Condition:
+    """Return the condition whether a route leads to a service that supports its protocol."""
+    services = list(target_ports(route))
+    if not services and not has_local_responses(route):
+        return _condition(
+            "Accepted", False, "NoUpstreamServicesTargeted", "route must target at least one upstream service"
+        )
+    wants_http = isinstance(route, HTTPRouteConfigEntry)
+    is_udp = isinstance(route, TCPRouteConfigEntry) and route.protocol == UDP
+    if not is_udp and any((protocol_of(lookup, name, port) in L7_PROTOCOLS) != wants_http for name, port in services):
+        text = "route protocol does not match targeted service protocol"
+        return _condition("Accepted", False, "InvalidDiscoveryChain", text)
+    return _condition("Accepted", True, "Accepted", "route is valid")
+
+
+def _bind_route(
+    route: Route,
+    parent: ResourceReference,
+    gateways: dict[str, APIGatewayConfigEntry],
+    bound_routes: BoundRoutes,
+    accepted: bool,
+) -> Iterator[Condition]:
+    gateway = gateways.get(parent.name)
+    if gateway is None:
+        yield _condition("Bound", False, "GatewayNotFound", "gateway was not found", parent)
+        return
+    failed = f"failed to bind route {route.name} to gateway {parent.name}"
+    listeners = [item for item in gateway.listeners or () if parent.section_name in ("", item.name)]
+    protocol = "http" if isinstance(route, HTTPRouteConfigEntry) else route.protocol or "tcp"
+    protocols = {"http": tuple(L7_PROTOCOLS), "tcp": ("tcp", "tls")}.get(protocol, (protocol,))
+    compatible = [item for item in listeners if item.protocol in protocols]
+    if not listeners:
+        text = f"{failed} with listener '{parent.section_name}'"
+        yield _condition("Bound", False, "FailedToBind", text, parent)
+        return
+    if not compatible:
+        text = f"{failed}: listener {listeners[0].name} is not a {protocol} listener"
+        yield _condition("Bound", False, "FailedToBind", text, parent)
+        return
+    if not accepted:
+        text = f"failed to bind route to gateway {parent.name}: route has not been accepted"
+        yield _condition("Bound", False, "FailedToBind", text, parent)
+        return
+    matching = [item for item in compatible if _shares_host(item, route)]
+    if not matching:
+        text = f"listener {compatible[-1].name} is does not have any hostnames that match the route"  # Consul's words
+        yield _condition(
+            "Bound", False, "FailedToBind", f"failed to bind route to gateway {parent.name}: {text}", parent
+        )
+        return
+    for listener in matching:
+        bound_routes.setdefault((gateway.name, listener.name), {})[ResourceReference(route.kind, route.name)] = None
+    yield _condition("Bound", True, "Bound", "successfully bound route", parent)
+
+
+def _shares_host(listener: APIGatewayListener, route: Route) -> bool:
+    """Return whether a listener accepts requests for any host of a route."""
+    hosts = hosts_of(route) if isinstance(route, HTTPRouteConfigEntry) else ()
+    return bool(common_hosts(listener.hostname or ANY, hosts))
+
+
+def _missing_certificates(listener: APIGatewayListener, lookup: Lookup) -> list[ResourceReference]:
+    return [
+        certificate
+        for certificate in listener.tls.certificates or ()
+        if lookup(certificate.kind or CERTIFICATE, certificate.name) is None
+    ]
+
+
+def _gateway_conditions(
+    gateway: APIGatewayConfigEntry, bound_routes: BoundRoutes, lookup: Lookup
+) -> Iterator[Condition]:
+    valid = True
+    for listener in gateway.listeners or ():
+        reference = ResourceReference(GATEWAY, gateway.name, listener.name)
+        missing = _missing_certificates(listener, lookup)
+        for one in missing:
+            valid = False
+            text = f'certificate "{one.name}" not found'
+            yield _condition("ResolvedRefs", False, "InvalidCertificateRef", text, reference)
+        if text := _missing_providers((listener.default, listener.override), lookup):
+            yield _condition("ResolvedRefs", False, "InvalidJWTProviderRef", text, reference)
+        elif not missing:
+            yield _condition("ResolvedRefs", True, "ResolvedRefs", "resolved refs", reference)
+        routes = bound_routes.get((gateway.name, listener.name), {})
+        if listener.protocol == "tcp" and len(routes) > 1:
+            text = "TCP-based listeners currently only support binding a single route"
+            yield _condition("Conflicted", True, "RouteConflict", text, reference)
+        else:
+            yield _condition("Conflicted", False, "NoConflict", "listener has no route conflicts", reference)
+    if (own := gateway.client_certificate) is not None and lookup(own.kind, own.name) is None:
+        valid = False
+        yield _condition("ResolvedRefs", False, "InvalidClientCertificateRef", f'certificate "{own.name}" not found')
+    if valid:
+        yield _condition("Accepted", True, "Accepted", "gateway is valid")
+    else:
+        yield _condition("Accepted", False, "InvalidCertificates", "gateway references invalid certificates")
+
+
+def _compose_bound_gateway(
+    gateway: APIGatewayConfigEntry,
+    bound_routes: BoundRoutes,
+    routes: Sequence[Route],
+    lookup: Lookup,
+) -> BoundAPIGatewayConfigEntry:
+    listeners: list[BoundAPIGatewayListener] = []
+    services: dict[str, dict[ResourceReference, None]] = {}
+    by_reference = {(route.kind, route.name): route for route in routes}
+    for listener in gateway.listeners or ():
+        references = list(bound_routes.get((gateway.name, listener.name), ()))
+        missing = _missing_certificates(listener, lookup)
+        certificates = [certificate for certificate in listener.tls.certificates or () if certificate not in missing]
+        listeners.append(BoundAPIGatewayListener(listener.name, references or None, certificates or None))
+        for reference in references:
+            for service, _ in target_ports(by_reference[reference.kind, reference.name]):
+                services.setdefault(service, {})[reference] = None
+    references_by_service = {service: list(route_references) for service, route_references in sorted(services.items())}
+    return BoundAPIGatewayConfigEntry(BOUND, gateway.name, listeners or None, references_by_service)

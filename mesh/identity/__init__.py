@@ -1,0 +1,1 @@
+"""Identities in the mesh and among agents: SPIFFE IDs and certificates."""

@@ -1,0 +1,92 @@
+"""The names that a certificate may carry beside its identity, whatever its request asks for.
+
+The mesh's authority signs for agents and services; servers trust it for that, and browsers trust it for the HTTPS
+port of client agents. So a certificate never carries a name that claims more than its owner's identity: not a
+server's, not another node's. Services are known by their identity alone and get no other name, but for ingress
+and API gateways: callers from outside of the mesh know them by the hosts of their configuration entry. Servers get the
+one name that peers use.
+"""
+
+import ipaddress
+import re
+from collections.abc import Callable, Iterable
+
+from cryptography import x509
+
+from mesh.identity.spiffe import AgentIdentity, Identity, ServerIdentity, ServiceIdentity, peering_server_name
+
+Address = ipaddress.IPv4Address | ipaddress.IPv6Address
+_LABEL = r"[a-z0-9_](?:[a-z0-9_-]{0,61}[a-z0-9_])?"
+_HOST_NAME = re.compile(rf"(?:\*\.)?{_LABEL}(?:\.{_LABEL})*")
+MAX_NAME = 253
+TRUST_DOMAINS = "consul"
+"""The top-level domain of every trust domain, whatever the agents' DNS domain is."""
+
+
+def requested_names(request: x509.CertificateSigningRequest) -> tuple[list[str], list[Address]]:
+    """Return the DNS names and the IP addresses in a request."""
+    try:
+        names = request.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    except (x509.ExtensionNotFound, ValueError):
+        return [], []
+    addresses = [address for address in names.get_values_for_type(x509.IPAddress) if isinstance(address, Address)]
+    return names.get_values_for_type(x509.DNSName), addresses
+
+
+def _in_cluster(name: str, domain: str) -> bool:
+    """Return whether a DNS name is one of the cluster's own."""
+    return any(name == suffix or name.endswith(f".{suffix}") for suffix in (domain, TRUST_DOMAINS))
+
+
+def _is_agent_name(identity: AgentIdentity, name: str, domain: str) -> bool:
+    """Return whether a client agent may have a name: `localhost`, its node, or an outside name (`dns_san`)."""
+    node = identity.node.lower()
+    if "." not in name:
+        return name in ("localhost", node)
+    if _in_cluster(name, domain):
+        own_names = (f"{node}.node.{domain}", f"{node}.node.{identity.datacenter.lower()}.{domain}")
+        return "." not in node and name in own_names
+    return not name.rpartition(".")[2].isdigit()  # Some clients read "10.0.0.1" as an address.
+
+
+def _is_gateway_name(datacenter: str, name: str, domain: str, hosts: Iterable[str]) -> bool:
+    """Return whether a gateway may have a name: the DNS wildcard of its services, or one of its hosts."""
+    for kind in ("ingress", "api-gateway"):
+        if name in (f"*.{kind}.{domain}", f"*.{kind}.{datacenter.lower()}.{domain}"):
+            return True
+    return not _in_cluster(name, domain) and name in {host.lower() for host in hosts}
+
+
+def allowed_names(
+    identity: Identity,
+    dns_names: Iterable[str],
+    addresses: Iterable[Address],
+    domain: str,
+    is_anothers: Callable[[str], bool] = lambda address: False,
+    hosts: Iterable[str] | None = None,
+) -> list[x509.GeneralName]:
+    """Return the requested names that a certificate's owner may have; `domain` is that of the agents' DNS.
+
+    `is_anothers` returns whether an IP address belongs to another node. `hosts` are those of a service that is an
+    ingress or API gateway, None for any other.
+    """
+    domain = domain.strip(".").lower()
+    allowed_list: list[x509.GeneralName] = []
+    for name in dict.fromkeys(name.lower().removesuffix(".") for name in dns_names):
+        if len(name) > MAX_NAME or not _HOST_NAME.fullmatch(name):
+            continue
+        if isinstance(identity, AgentIdentity):
+            allowed = "*" not in name and _is_agent_name(identity, name, domain)
+        elif isinstance(identity, ServiceIdentity):
+            allowed = hosts is not None and _is_gateway_name(identity.datacenter, name, domain, hosts)
+        else:
+            allowed = isinstance(identity, ServerIdentity) and name == peering_server_name(
+                identity.datacenter.lower(), identity.trust_domain.lower()
+            )
+        if allowed:
+            allowed_list.append(x509.DNSName(name))
+    if isinstance(identity, AgentIdentity):
+        for address in dict.fromkeys(addresses):
+            if str(address) in ("127.0.0.1", "::1") or not (address.is_unspecified or is_anothers(str(address))):
+                allowed_list.append(x509.IPAddress(address))
+    return allowed_list

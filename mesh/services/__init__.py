@@ -1,0 +1,1 @@
+"""Registered services as the mesh sees them: validation, ports, localities and central defaults. Pure."""

@@ -1,0 +1,237 @@
+"""Central defaults of a proxy: proxy-defaults and service-defaults, merged into its registration. Pure.
+
+What a registration sets itself wins over its service's defaults, and those win over the defaults of all proxies.
+"""
+
+from collections.abc import Sequence
+from typing import Any
+
+import msgspec
+
+from mesh.chains import Lookup, find_protocol_source
+from mesh.proxy_code import is_marked, mark_service
+from model.go.json import to_json
+from model.structs.catalog import (
+    AccessLogsConfig,
+    ConnectProxyConfig,
+    ExposeConfig,
+    MeshGatewayConfig,
+    NodeService,
+    ServiceID,
+    Upstream,
+)
+from model.structs.config_entries import ProxyConfigEntry, ServiceConfigEntry, UpstreamConfig
+from model.structs.config_rpc import OpaqueUpstreamConfig, ServiceConfigResponse
+
+MESH_GATEWAY = "mesh_gateway"
+ENVOY_EXTENSIONS = "envoy_extensions"
+"""The setting of an upstream that has the extensions of the called service's defaults."""
+PORT_PROTOCOLS = "port_protocols"
+"""The setting of a proxy that has the protocols of its service's named ports."""
+UPSTREAM_ROUTERS = "upstream_routers"
+"""The setting of a proxy that has the `Routers` of its service's defaults."""
+_PEER_SEPARATOR = "?peer="
+"""Separates a service and its peer in the keys of settings. No service's name has it."""
+TRANSPARENT = "transparent"
+DEFAULT = "default"
+"""The only namespace, and the only partition."""
+ALL_UPSTREAMS = "*"
+"""The upstream that stands for all that a transparent proxy calls and does not list."""
+PROXY_KINDS = frozenset(("connect-proxy", "ingress-gateway", "mesh-gateway", "terminating-gateway", "api-gateway"))
+"""The kinds of services that take up central defaults."""
+
+
+def _settings_key(upstream: Upstream) -> str:
+    """Return the name by which the settings for an upstream are requested."""
+    peer = upstream.destination_peer
+    return f"{upstream.destination_name}{_PEER_SEPARATOR}{peer}" if peer else upstream.destination_name
+
+
+def resolve_defaults(lookup: Lookup, service: str, upstreams: Sequence[str], mode: str = "") -> ServiceConfigResponse:
+    """Return the central defaults for the proxies of a service and for each of their upstreams.
+
+    A transparent proxy (`mode` is that of its registration) calls services that it does not list: it gets all
+    upstreams that have settings, and under the name "*" the settings for the others.
+    """
+    common = lookup("proxy-defaults", "global")
+    common = common if isinstance(common, ProxyConfigEntry) else ProxyConfigEntry()
+    service_defaults = lookup("service-defaults", service)
+    service_defaults = service_defaults if isinstance(service_defaults, ServiceConfigEntry) else ServiceConfigEntry()
+    gateway = service_defaults.mesh_gateway if service_defaults.mesh_gateway.mode else common.mesh_gateway
+    names = [*upstreams]
+    if (mode or service_defaults.mode or common.mode) == TRANSPARENT and service_defaults.upstream_config is not None:
+        names += [override.name for override in service_defaults.upstream_config.overrides or () if not override.peer]
+    configs = {name: _upstream_defaults(lookup, common, service_defaults, name) for name in dict.fromkeys(names)}
+    if (mode or service_defaults.mode or common.mode) == TRANSPARENT:
+        general = service_defaults.upstream_config.defaults if service_defaults.upstream_config is not None else None
+        configs[ALL_UPSTREAMS] = {
+            **({MESH_GATEWAY: {"Mode": gateway.mode}} if gateway.mode else {}),
+            **(_upstream_settings(general) if general is not None else {}),
+        }
+    return ServiceConfigResponse(
+        access_logs=common.access_logs,
+        proxy_config={**(common.config or {}), **_proxy_settings(service_defaults)} or None,
+        mesh_gateway=gateway,
+        expose=service_defaults.expose if service_defaults.expose != ExposeConfig() else common.expose,
+        mode=service_defaults.mode or common.mode,
+        mutual_tls_mode=service_defaults.mutual_tls_mode or common.mutual_tls_mode,
+        envoy_extensions=[*(common.envoy_extensions or ()), *(service_defaults.envoy_extensions or ())] or None,
+        transparent_proxy=msgspec.structs.replace(
+            common.transparent_proxy,
+            outbound_listener_port=service_defaults.transparent_proxy.outbound_listener_port
+            or common.transparent_proxy.outbound_listener_port,
+            dialed_directly=service_defaults.transparent_proxy.dialed_directly
+            or common.transparent_proxy.dialed_directly,
+        ),
+        destination=service_defaults.destination or ServiceConfigResponse().destination,
+        meta=service_defaults.meta,
+        upstream_id_configs=[
+            OpaqueUpstreamConfig(upstream=ServiceID(id=name), config=config)
+            for name, config in configs.items()
+            if config
+        ]
+        or None,
+    )
+
+
+def _proxy_settings(entry: ServiceConfigEntry) -> dict[str, Any]:
+    """Return the service's defaults as settings of its proxies."""
+    settings = {
+        "protocol": entry.protocol,
+        PORT_PROTOCOLS: {port.name: port.protocol for port in entry.ports or ()},
+        UPSTREAM_ROUTERS: entry.upstream_config and entry.upstream_config.routers,
+        "max_inbound_connections": entry.max_inbound_connections,
+        "max_request_headers_kb": entry.max_request_headers_kb,
+        "local_connect_timeout_ms": entry.local_connect_timeout_ms,
+        "local_request_timeout_ms": entry.local_request_timeout_ms,
+        "balance_inbound_connections": entry.balance_inbound_connections,
+    }
+    return {key: value for key, value in settings.items() if value}
+
+
+def _upstream_defaults(
+    lookup: Lookup, common: ProxyConfigEntry, service_defaults: ServiceConfigEntry, name: str
+) -> dict[str, Any]:
+    """Return the settings for calls to `name`.
+
+    Those are its protocol, the caller's defaults for all upstreams, and those for this one. The protocol of a peer's
+    service comes from the peer.
+    """
+    settings_found: dict[str, Any] = {}
+    name, _, peer = name.partition(_PEER_SEPARATOR)
+    protocol = (common.config or {}).get("protocol") if not peer else ""
+    target = lookup("service-defaults", name) if not peer else None
+    protocol_entry = lookup("service-defaults", find_protocol_source(lookup, name)) if not peer else None
+    if isinstance(protocol_entry, ServiceConfigEntry) and protocol_entry.protocol:
+        protocol = protocol_entry.protocol
+    if protocol:
+        settings_found["protocol"] = protocol
+    if isinstance(target, ServiceConfigEntry) and target.envoy_extensions:
+        settings_found[ENVOY_EXTENSIONS] = [to_json(item) for item in target.envoy_extensions]
+    settings = service_defaults.upstream_config
+    if settings is not None:
+        overrides = [item for item in settings.overrides or () if (item.name, item.peer) == (name, peer)]
+        for item in (settings.defaults, *overrides):
+            if item is not None:
+                settings_found.update(_upstream_settings(item))
+    return settings_found
+
+
+def _upstream_settings(config: UpstreamConfig) -> dict[str, Any]:
+    settings = {
+        "envoy_listener_json": config.envoy_listener_json,
+        "envoy_cluster_json": config.envoy_cluster_json,
+        "protocol": config.protocol,
+        "connect_timeout_ms": config.connect_timeout_ms,
+        "limits": to_json(config.limits) if config.limits is not None else None,
+        "passive_health_check": to_json(config.passive_health_check) if config.passive_health_check else None,
+        "balance_outbound_connections": config.balance_outbound_connections,
+        MESH_GATEWAY: {"Mode": config.mesh_gateway.mode} if config.mesh_gateway.mode else None,
+    }
+    return {key: value for key, value in settings.items() if value}
+
+
+def upstreams_of(service: NodeService) -> list[str]:
+    """Return the services whose central settings a proxy needs."""
+    return [
+        _settings_key(upstream)
+        for upstream in service.proxy.upstreams or ()
+        if upstream.destination_type in ("", "service")
+    ]
+
+
+def defaults_name(service: NodeService) -> str:
+    """Return the service whose defaults a proxy or gateway takes up."""
+    return service.proxy.destination_service_name if service.kind == "connect-proxy" else service.service
+
+
+def with_defaults(service: NodeService, defaults: ServiceConfigResponse) -> NodeService:
+    """Return a registration with the central defaults for the settings that it does not have itself."""
+    proxy = service.proxy
+    configs = {item.upstream.id: item.config or {} for item in defaults.upstream_id_configs or ()}
+    common = defaults.mesh_gateway.mode
+    upstreams = [
+        _apply_upstream_defaults(item, configs.get(_settings_key(item), {}), proxy, common)
+        for item in proxy.upstreams or ()
+    ]
+    # Consul's agents do this for gateways, too, which may have no upstreams: their registrations are refused then.
+    if (proxy.mode or defaults.mode) == TRANSPARENT and service.kind == "connect-proxy":
+        listed = {_settings_key(item) for item in upstreams}
+        upstreams += [
+            _create_central_upstream(name, config, proxy, common)
+            for name, config in configs.items()
+            if name not in listed
+        ]
+    transparent = msgspec.structs.replace(
+        proxy.transparent_proxy,
+        outbound_listener_port=proxy.transparent_proxy.outbound_listener_port
+        or defaults.transparent_proxy.outbound_listener_port,
+        dialed_directly=proxy.transparent_proxy.dialed_directly or defaults.transparent_proxy.dialed_directly,
+    )
+    merged: ConnectProxyConfig = msgspec.structs.replace(
+        proxy,
+        access_logs=proxy.access_logs if proxy.access_logs != AccessLogsConfig() else defaults.access_logs,
+        config={**(defaults.proxy_config or {}), **(proxy.config or {})} or None,
+        mesh_gateway=proxy.mesh_gateway if proxy.mesh_gateway.mode else defaults.mesh_gateway,
+        expose=proxy.expose if proxy.expose != ExposeConfig() else defaults.expose,
+        mode=proxy.mode or defaults.mode,
+        mutual_tls_mode=proxy.mutual_tls_mode or defaults.mutual_tls_mode,
+        envoy_extensions=[*(defaults.envoy_extensions or ()), *(proxy.envoy_extensions or ())] or None,
+        transparent_proxy=transparent,
+        upstreams=upstreams or proxy.upstreams,
+    )
+    service = msgspec.structs.replace(service, proxy=merged)
+    return mark_service(service) if is_marked(defaults.meta) else service
+
+
+def _create_central_upstream(name: str, config: dict[str, Any], proxy: ConnectProxyConfig, common: str) -> Upstream:
+    """Create an upstream that no registration lists; it shows all its settings, those for gateways, too."""
+    upstream = Upstream(
+        destination_name=name, destination_namespace=DEFAULT, destination_partition=DEFAULT, centrally_configured=True
+    )
+    upstream = _apply_upstream_defaults(upstream, config, proxy, common)
+    if MESH_GATEWAY in config:
+        config = {**config, MESH_GATEWAY: {"Mode": upstream.mesh_gateway.mode}}
+    return msgspec.structs.replace(upstream, config=config or None)
+
+
+def _apply_upstream_defaults(
+    upstream: Upstream, defaults: dict[str, Any], proxy: ConnectProxyConfig, common: str
+) -> Upstream:
+    """Return an upstream with the central settings applied.
+
+    Its own gateway mode wins over its proxy's, that over the central one for the upstream, and that over the
+    central one for the proxy (`common`).
+    """
+    if upstream.destination_type not in ("", "service"):
+        return upstream
+    settings = {key: value for key, value in defaults.items() if key != MESH_GATEWAY}
+    if upstream.destination_port:
+        settings.pop("protocol", None)  # That of the default port; the chain knows what this one speaks.
+    central = (defaults.get(MESH_GATEWAY) or {}).get("Mode", "")
+    mode = upstream.mesh_gateway.mode or proxy.mesh_gateway.mode or central or common
+    return msgspec.structs.replace(
+        upstream,
+        config={**settings, **(upstream.config or {})} or None,
+        mesh_gateway=MeshGatewayConfig(mode=mode),
+    )

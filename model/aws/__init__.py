@@ -1,0 +1,1 @@
+"""AWS regions and request signatures, for logins, auto-join and buckets."""

@@ -1,0 +1,1 @@
+"""Encodes structs as msgpack (`wire`) and as Protocol Buffers."""

@@ -1,0 +1,1 @@
+"""What earlier releases, and Consul, can store and read."""

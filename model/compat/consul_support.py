@@ -1,0 +1,185 @@
+"""What Consul 1.16 supports of lictor's state: the kinds that it can restore, and the settings that it ignores.
+
+Consul stops for good at a kind of record or entry that it does not know, and skips unknown fields without a word.
+Kinds and values are listed as Consul has them, so that a new one counts as unsupported. A new field of a stored struct
+needs a line in `UNSUPPORTED_FIELDS`; a test fails without it.
+
+Sources: recorded snapshots, and Consul's `api` module at the version of 1.16.
+"""
+
+import functools
+import typing
+from collections.abc import Iterator
+from typing import Any, NamedTuple
+
+import msgspec
+
+from model.codec.wire import Field, Wire, fields_of
+from model.structs import acl, api_gateway, catalog, config_entries, intentions, jwt, kv, operator, routing
+
+RECORD_TYPES = frozenset(
+    (0, 2, 3, 4, 5, 6, 7, 9, 11, 12, 13, 14, 15, 16, 17, 19, 22, 23, 25, 27, 29, 30, 31, 32, 33, 35, 38, 40)
+)
+"""The types of records that Consul restores."""
+ENTRY_KINDS = frozenset(
+    (
+        *("api-gateway", "bound-api-gateway", "exported-services", "http-route", "ingress-gateway"),
+        *("inline-certificate", "jwt-provider", "mesh", "proxy-defaults", "service-defaults", "service-intentions"),
+        *("service-resolver", "service-router", "service-splitter", "tcp-route", "terminating-gateway"),
+    )
+)
+"""The kinds of configuration entries that Consul restores."""
+
+RESTRICTION, FEATURE = True, False
+"""Whether Consul may allow something without the setting that lictor refuses: by authentication, encryption, or the
+conditions under which a request reaches a service."""
+
+UNSUPPORTED_FIELDS: dict[type[Wire], dict[str, bool]] = {
+    acl.ACLBindingRule: {"bind_vars": FEATURE},
+    acl.ACLRole: {"templated_policies": FEATURE},
+    acl.ACLToken: {"templated_policies": FEATURE},
+    api_gateway.APIGatewayConfigEntry: {"tls": RESTRICTION, "defaults": FEATURE, "client_certificate": FEATURE},
+    api_gateway.APIGatewayListener: {
+        "default": RESTRICTION,
+        "override": RESTRICTION,
+        "max_request_headers_kb": FEATURE,
+    },
+    api_gateway.APIGatewayTLSConfiguration: {"client_validation": RESTRICTION},
+    api_gateway.HTTPFilters: {
+        **dict.fromkeys(("jwt", "direct_response", "redirect", "cors"), RESTRICTION),
+        **dict.fromkeys(("fault", "mirrors", "retry_filter", "session_persistence", "timeout_filter"), FEATURE),
+    },
+    api_gateway.HTTPHeaderMatch: {"invert": RESTRICTION},
+    api_gateway.HTTPRouteConfigEntry: {"ordered": RESTRICTION, "subdomains": RESTRICTION},
+    api_gateway.HTTPRouteRule: {"response_filters": FEATURE},
+    api_gateway.HTTPService: {
+        **dict.fromkeys(("refuse", "tls"), RESTRICTION),
+        **dict.fromkeys(("limits", "outside", "port", "response_filters"), FEATURE),
+    },
+    api_gateway.TCPRouteConfigEntry: {"server_names": RESTRICTION, "protocol": FEATURE},
+    api_gateway.TCPService: {"refuse": RESTRICTION, **dict.fromkeys(("limits", "outside", "port", "weight"), FEATURE)},
+    api_gateway.URLRewrite: {"host": FEATURE, "whole": FEATURE},
+    catalog.ConnectProxyConfig: {"local_service_ports": FEATURE},
+    catalog.HealthCheckDefinition: {"session_name": FEATURE},
+    catalog.NodeService: {"ports": FEATURE},
+    catalog.PeeringServiceMeta: {"callers": FEATURE, "decisions": FEATURE, "ports": FEATURE},
+    catalog.ServiceDefinition: {"ports": FEATURE},
+    catalog.Upstream: {"destination_port": FEATURE},
+    config_entries.IngressService: {"port": FEATURE},
+    config_entries.LinkedService: {"disable_auto_host_rewrite": FEATURE},
+    config_entries.MeshConfigEntry: {"validate_clusters": FEATURE},
+    config_entries.MeshDirectionalTLSConfig: {"ecdh_curves": RESTRICTION},
+    config_entries.MeshHTTPConfig: {"incoming": RESTRICTION},
+    config_entries.PassiveHealthCheck: dict.fromkeys(
+        ("consecutive_5xx", "consecutive_gateway_failure", "enforcing_consecutive_gateway_failure"), FEATURE
+    ),
+    config_entries.ServiceConfigEntry: {"max_request_headers_kb": FEATURE, "ports": FEATURE},
+    config_entries.UpstreamConfiguration: {"routers": FEATURE},
+    intentions.IntentionHTTPHeaderPermission: {"contains": RESTRICTION, "ignore_case": RESTRICTION},
+    jwt.RemoteJWKS: {"use_sni": FEATURE},
+    kv.DirEntry: {"expiration_time": FEATURE},
+    routing.ServiceResolverSubset: {"connect_timeout": FEATURE, "load_balancer": FEATURE},
+    routing.ServiceRouteDestination: {
+        **dict.fromkeys(("direct_response", "redirect"), RESTRICTION),
+        **dict.fromkeys(("fault", "host_rewrite", "mirrors", "path_rewrite", "per_try_timeout"), FEATURE),
+        **dict.fromkeys(("port", "retry_backoff", "session_persistence"), FEATURE),
+    },
+    routing.ServiceRouteHTTPMatch: {"case_insensitive": FEATURE},
+    routing.ServiceRouteMatch: {"dialed_port": FEATURE, "port": FEATURE},
+    routing.ServiceSplit: {"port": FEATURE},
+}
+"""By struct and attribute, the fields that Consul drops, and whether they restrict."""
+
+_SUPPORTED_VALUES: dict[tuple[type[Wire], str], tuple[str, ...]] = {
+    (acl.ACLAuthMethod, "type"): ("aws-iam", "jwt", "kubernetes"),
+    (acl.ACLBindingRule, "bind_type"): ("node", "role", "service"),
+    (api_gateway.APIGatewayListener, "protocol"): ("http", "tcp"),
+    (catalog.EnvoyExtension, "name"): tuple(
+        f"builtin/{name}" for name in ("aws/lambda", "ext-authz", "lua", "property-override", "wasm")
+    ),
+    # These need Consul Enterprise.
+    (operator.AutopilotConfig, "redundancy_zone_tag"): (),
+    (operator.AutopilotConfig, "upgrade_version_tag"): (),
+    (routing.PrioritizeByLocality, "mode"): ("none",),
+    (routing.ServiceResolverFailoverPolicy, "mode"): ("sequential",),
+}
+"""Fields that Consul keeps, but acts on only if they are empty or have one of these values."""
+_RESTRICTING_VALUES = frozenset(("lictor/cors", "lictor/jwt", "lictor/plain-callers", "lictor/rate-limit"))
+
+
+class UnsupportedSetting(NamedTuple):
+    """A setting that has no effect in Consul, by its path such as `Listeners[0].Default`.
+
+    `value` is set if Consul keeps the field, and only does not support that value.
+    """
+
+    path: str
+    is_restriction: bool
+    value: str = ""
+
+
+def find_unsupported(row: Wire) -> list[UnsupportedSetting]:
+    """Return the settings of a row or a request that have no effect in Consul."""
+    return list(_find_in(row, ""))
+
+
+def find_dropped(row: Wire) -> list[str]:
+    """Return the paths of the fields that Consul drops from a row."""
+    return [setting.path for setting in _find_in(row, "") if not setting.value]
+
+
+def _find_in(value: Any, path: str) -> Iterator[UnsupportedSetting]:
+    if isinstance(value, list):
+        for number, item in enumerate(value):
+            yield from _find_in(item, f"{path}[{number}]")
+    elif isinstance(value, dict):
+        for key, item in value.items():
+            yield from _find_in(item, f"{path}[{key}]")
+    elif isinstance(value, Wire):
+        cls = type(value)
+        for field in _fields_to_visit(cls):
+            item = getattr(value, field.attribute)
+            if not _is_set(field, item):
+                continue
+            inner = f"{path}.{field.name}" if path else field.name
+            if (is_restriction := UNSUPPORTED_FIELDS.get(cls, {}).get(field.attribute)) is not None:
+                yield UnsupportedSetting(inner, is_restriction)
+            elif (supported := _SUPPORTED_VALUES.get((cls, field.attribute))) is None:
+                yield from _find_in(item, inner)
+            elif item not in supported:
+                yield UnsupportedSetting(inner, item in _RESTRICTING_VALUES, item)
+
+
+def _is_set(field: Field, value: Any) -> bool:
+    return bool(value) or (value == 0 and field.optional)
+
+
+def without_dropped(value: Any) -> Any:
+    """Return a row as Consul keeps it."""
+    if isinstance(value, list):
+        return [without_dropped(item) for item in value]
+    if isinstance(value, dict):
+        return {key: without_dropped(item) for key, item in value.items()}
+    if not isinstance(value, Wire):
+        return value
+    cls = type(value)
+    dropped, empty = UNSUPPORTED_FIELDS.get(cls, {}), cls()
+    names = [field.attribute for field in _fields_to_visit(cls)]
+    changes = {name: without_dropped(getattr(empty if name in dropped else value, name)) for name in names}
+    return msgspec.structs.replace(value, **changes)
+
+
+@functools.cache
+def _fields_to_visit(cls: type[Wire]) -> tuple[Field, ...]:
+    """Return the fields that are unsupported, may have an unsupported value, or hold further structs."""
+    return tuple(
+        field
+        for field in fields_of(cls)
+        if field.attribute in UNSUPPORTED_FIELDS.get(cls, {})
+        or (cls, field.attribute) in _SUPPORTED_VALUES
+        or _holds_structs(field.kind)
+    )
+
+
+def _holds_structs(kind: Any) -> bool:
+    return (isinstance(kind, type) and issubclass(kind, Wire)) or any(map(_holds_structs, typing.get_args(kind)))

@@ -1,0 +1,451 @@
+"""Tables of immutable rows with indexes, a journal that can undo a command, and watches on the topics of reads.
+
+State changes only inside a command. Each table writes its changes to the one `Journal`, so a command that fails
+half-way leaves nothing behind. A read gets a `Watch` and adds the topics that it depends on; when a command that
+touched one of them is finished, the watch fires. Other changes do not wake it.
+"""
+
+import asyncio
+from collections.abc import Callable, Container, Hashable, Iterable, Iterator
+from typing import Any, Generic, TypeVar
+from weakref import WeakValueDictionary
+
+from model.budget import charge
+from model.store.sorted_keys import Key, SortedKeys
+
+Row = TypeVar("Row")
+Topic = tuple[str, ...]
+"""A kind and a name: `("kv", key)`, `("service", name)`. The kind "kv/" means every key that begins with the name."""
+
+
+_EVERYTHING: Topic = ("*",)
+KEY_PREFIX = "kv*"
+"""The kind of a topic that stands for many keys with a prefix."""
+
+
+def _overlaps_prefix(topic: Topic, prefix: str) -> bool:
+    """Return whether a key, or all keys below a prefix ("kv/"), may be among those that begin with `prefix`."""
+    return topic[1].startswith(prefix) or (topic[0] == "kv/" and prefix.startswith(topic[1]))
+
+
+class Watch:
+    """Collects the topics that a read depends on, then fires once when one of them changes."""
+
+    __slots__ = ("_future", "_registry", "topics")
+
+    def __init__(self) -> None:
+        self.topics: set[Topic] = set()
+        self._future: asyncio.Future[None] | None = None
+        self._registry: WatchRegistry | None = None
+
+    def track(self, *topics: Topic) -> None:
+        """Add topics that the read depends on."""
+        self.topics.update(topics)
+
+    def fire(self) -> None:
+        """Wake the waiting read."""
+        if self._future is not None and not self._future.done():
+            self._future.set_result(None)
+
+    async def wait(self, watches: "WatchRegistry", seconds: float) -> bool:
+        """Wait for a change; returns False when `seconds` went by without one.
+
+        Must be called in the same turn of the event loop as the read.
+        """
+        self._future = asyncio.get_running_loop().create_future()
+        watches.add(self)
+        watches.waiting_reads += 1
+        try:
+            async with asyncio.timeout(seconds):
+                await self._future
+        except TimeoutError:
+            return False
+        finally:
+            watches.waiting_reads -= 1
+            watches.discard(self)
+            self._future = None
+        return True
+
+
+class WatchRegistry:
+    """All waiting watches by their topics."""
+
+    def __init__(self) -> None:
+        self.records: list[set[Topic]] = []
+        """Sets that collect the changed topics."""
+        self._by_topic: dict[Topic, dict[Watch, None]] = {}
+        """Watches in the order in which they came."""
+        self._prefixes = 0
+        self.waiting_reads = 0
+        """Number of waiting blocking reads."""
+
+    def add(self, watch: Watch) -> None:
+        """Register a watch."""
+        for topic in watch.topics:
+            self._by_topic.setdefault(topic, {})[watch] = None
+            self._prefixes += topic[0] == "kv/"
+
+    def discard(self, watch: Watch) -> None:
+        """Unregister a watch."""
+        for topic in watch.topics:
+            watches = self._by_topic.get(topic)
+            if watches is not None and watch in watches:
+                del watches[watch]
+                self._prefixes -= topic[0] == "kv/"
+                if not watches:
+                    del self._by_topic[topic]
+
+    def fire(self, topics: Iterable[Topic]) -> None:
+        """Wake all watches of these topics."""
+        for record in self.records:
+            record.update(topics)
+        if not self._by_topic:
+            return
+        for topic in topics:
+            for watch in self._by_topic.get(topic, ()):
+                watch.fire()
+            if topic[0] == KEY_PREFIX:
+                for waiting_topic in list(self._by_topic):
+                    if waiting_topic[0] in ("kv", "kv/") and _overlaps_prefix(waiting_topic, topic[1]):
+                        for watch in self._by_topic.get(waiting_topic, ()):
+                            watch.fire()
+            elif topic[0] == "kv" and self._prefixes:
+                key = topic[1]
+                for end in range(len(key) + 1):
+                    for watch in self._by_topic.get(("kv/", key[:end]), ()):
+                        watch.fire()
+
+    def fire_all(self) -> None:
+        """Wake all watches: the whole state was replaced."""
+        for record in self.records:
+            record.add(_EVERYTHING)
+        for watches in list(self._by_topic.values()):
+            for watch in watches:
+                watch.fire()
+
+
+class ChangesDuringRead:
+    """Records the changes between the state that a read saw and the moment in which its watch begins to wait."""
+
+    def __init__(self, watches: WatchRegistry) -> None:
+        self._watches = watches
+        self._topics: set[Topic] | None = None
+
+    def begin(self) -> None:
+        """Start recording: the read sees the state of this turn of the event loop."""
+        self._topics = set()
+        self._watches.records.append(self._topics)
+
+    def end(self) -> None:
+        """Stop recording: the watch begins to wait in this turn."""
+        if self._topics is not None:
+            self._watches.records = [record for record in self._watches.records if record is not self._topics]
+
+    def affects(self, watch: Watch) -> bool:
+        """Return whether a recorded change affects `watch`."""
+        if not self._topics:
+            return False
+        if any(topic[0] in (_EVERYTHING[0], KEY_PREFIX) for topic in self._topics):
+            return True
+        if not watch.topics.isdisjoint(self._topics):
+            return True
+        prefixes = tuple(topic[1] for topic in watch.topics if topic[0] == "kv/")
+        return bool(prefixes) and any(topic[0] == "kv" and topic[1].startswith(prefixes) for topic in self._topics)
+
+
+class Journal:
+    """The changes of the current command: how to undo them, and which topics they touch."""
+
+    def __init__(self) -> None:
+        self.undo: list[tuple[Any, ...]] = []
+        """For each change, the function that undoes it, and its arguments."""
+        self.touched: set[Topic] = set()
+        self.discarded: list[list[Any]] = []
+        """Rows that were deleted in bulk: to be freed gradually once the command is finished."""
+        self.index_changes = 0
+        """Number of changes of `Indexes`."""
+        self.index_reads: list[IndexRead] | None = None
+        """The index values that a cacheable read has looked up, while one runs."""
+        self.indexes: WeakValueDictionary[int, Indexes] = WeakValueDictionary()
+        """All indexes by number, by which a forked process can refer to them."""
+        self._last_number = 0
+
+    def add_indexes(self, indexes: "Indexes") -> int:
+        """Return the number of new indexes."""
+        self._last_number += 1
+        self.indexes[self._last_number] = indexes
+        return self._last_number
+
+    def touch(self, *topics: Topic) -> None:
+        """Mark topics as changed."""
+        self.touched.update(topics)
+
+    def rollback(self) -> None:
+        """Undo all changes of the command."""
+        while self.undo:
+            function, *arguments = self.undo.pop()
+            function(*arguments)
+        self.touched.clear()
+        self.discarded.clear()
+
+    def commit(self) -> set[Topic]:
+        """Finish the command; returns the topics that it touched."""
+        self.undo.clear()
+        touched, self.touched = self.touched, set()
+        return touched
+
+
+def _common_length(first: str, second: str) -> int:
+    """Return the length of the common prefix of two strings."""
+    pairs = enumerate(zip(first, second, strict=False))
+    return next(
+        (position for position, (first_character, second_character) in pairs if first_character != second_character),
+        min(len(first), len(second)),
+    )
+
+
+class TableSnapshot(Generic[Row]):
+    """The rows of a table at one moment; `keys` are sorted, `rows` need not be."""
+
+    def __init__(self, key_of: Callable[[Row], Key], keys: list[Key], rows: list[Row]) -> None:
+        self._key_of = key_of
+        self._keys = keys
+        self._rows = rows
+
+    def __iter__(self) -> Iterator[Row]:
+        key_of = self._key_of
+        by_key = {key_of(row): row for row in self._rows}
+        for key in self._keys:
+            yield by_key[key]
+
+
+_BULK_THRESHOLD = 200
+"""Rows from which on they are deleted in bulk."""
+_CHARGE_THRESHOLD = 8
+"""Rows up to which a look into an index costs nothing to speak of."""
+
+
+class Table(Generic[Row]):
+    """Rows by key, sorted by their keys.
+
+    `key_of` returns a row's key; `indexes` are functions from a row to its keys in the index of that name.
+    """
+
+    def __init__(
+        self,
+        journal: Journal,
+        key_of: Callable[[Row], Key],
+        **indexes: Callable[[Row], Iterable[Hashable]],
+    ) -> None:
+        self._journal = journal
+        self._key_of = key_of
+        self._rows: dict[Key, Row] = {}
+        self._keys = SortedKeys()
+        self._index_of = indexes
+        self._indexes: dict[str, dict[Hashable, dict[Key, None]]] = {name: {} for name in indexes}
+
+    def __len__(self) -> int:
+        return len(self._rows)
+
+    def __iter__(self) -> Iterator[Row]:
+        charge(len(self._rows))
+        return map(self._rows.__getitem__, self._keys)
+
+    def __contains__(self, key: Key) -> bool:
+        return key in self._rows
+
+    def get(self, key: Key) -> Row | None:
+        """Return the row with a key."""
+        row: Row | None = self._rows.get(key)
+        return row
+
+    def rows(self) -> list[Row]:
+        """Return all rows sorted by their keys; a copy that later changes do not affect."""
+        charge(len(self._rows))
+        return list(map(self._rows.__getitem__, self._keys))
+
+    def snapshot(self) -> "TableSnapshot[Row]":
+        """Return all present rows sorted by their keys, to be iterated over later and in a thread.
+
+        Costs the caller two plain copies, 25 ms for a million rows; `rows` takes thirty times as long.
+        """
+        return TableSnapshot(self._key_of, list(self._keys), list(self._rows.values()))
+
+    def by_key(self) -> dict[Key, Row]:
+        """Return a copy for lookups in a thread, in no order; costs the caller 10 ms for a million rows."""
+        return self._rows.copy()
+
+    def iter_range(self, start: Key, inclusive_end: Key | None = None) -> Iterator[Row]:
+        """Yield the rows whose keys are at or after `start` (and at or before `inclusive_end`), in order."""
+        return map(self._rows.__getitem__, self._keys.between(start, inclusive_end, with_end=True))
+
+    def with_prefix(self, prefix: str) -> Iterator[Row]:
+        """Yield the rows whose string keys begin with `prefix`, in order."""
+        start, end = prefix or None, _prefix_end(prefix)
+        charge(self._keys.count_between(start, end))
+        return map(self._rows.__getitem__, self._keys.between(start, end))
+
+    def longest_common_prefix(self, text: str) -> str:
+        """Return the longest prefix that a string has in common with any string key."""
+        return text[: max((_common_length(text, key) for key in self._keys.neighbours(text)), default=0)]
+
+    def find_by(self, index: str, value: Hashable) -> list[Row]:
+        """Return the rows with a value in an index, sorted by their keys."""
+        keys = self._indexes[index].get(value)
+        if keys is not None and len(keys) > _CHARGE_THRESHOLD:
+            charge(len(keys))
+        return [self._rows[key] for key in sorted(keys)] if keys else []
+
+    def first_by(self, index: str, value: Hashable) -> Row | None:
+        """Return one row with a value in an index, in constant time; not the same one on every server."""
+        keys = self._indexes[index].get(value)
+        return self._rows[next(iter(keys))] if keys else None
+
+    def exists_by(self, index: str, value: Hashable) -> bool:
+        """Return whether an index has rows with a value."""
+        return value in self._indexes[index]
+
+    def index(self, index: str) -> Container[Hashable]:
+        """Return the values of an index, to ask whether one is among them."""
+        return self._indexes[index]
+
+    def index_values(self, index: str) -> list[Any]:
+        """Return all values of an index."""
+        charge(len(self._indexes[index]))
+        return list(self._indexes[index])
+
+    def put(self, row: Row) -> None:
+        """Insert a row, or replace the one under its key."""
+        key = self._key_of(row)
+        self._journal.undo.append((self._set, key, self._rows.get(key)))
+        self._set(key, row)
+
+    def delete(self, key: Key) -> Row | None:
+        """Delete the row with a key and return it."""
+        old: Row | None = self._rows.get(key)
+        if old is not None:
+            self._journal.undo.append((self._set, key, old))
+            self._set(key, None)
+        return old
+
+    def delete_prefix(self, prefix: str) -> list[Row]:
+        """Delete the rows whose string keys begin with `prefix`, and return them.
+
+        A hundred thousand take some 30 ms: all work that can be done in bulk is.
+        """
+        start, end = prefix or None, _prefix_end(prefix)
+        if self._keys.count_between(start, end) < _BULK_THRESHOLD:
+            return [row for key in list(self._keys.between(start, end)) if (row := self.delete(key)) is not None]
+        keys = list(self._keys.between(start, end))
+        deleted = list(map(self._rows.pop, keys))
+        self._keys.remove_between(start, end)
+        for name, index_of in self._index_of.items():
+            index = self._indexes[name]
+            for key, row in zip(keys, deleted, strict=True) if index else ():
+                for value in index_of(row):
+                    self._remove_from_index(index, value, key)
+        self._journal.undo.append((self._restore, keys, deleted))
+        self._journal.discarded.append(deleted)
+        return deleted
+
+    def _restore(self, keys: list[Key], rows: list[Row]) -> None:
+        for key, row in zip(keys, rows, strict=True):
+            self._set(key, row)
+
+    @staticmethod
+    def _remove_from_index(index: dict[Hashable, dict[Key, None]], value: Hashable, key: Key) -> None:
+        keys = index[value]
+        keys.pop(key, None)
+        if not keys:
+            del index[value]
+
+    def _set(self, key: Key, row: Row | None) -> None:
+        old = self._rows.get(key)
+        for name, index_of in self._index_of.items():
+            index = self._indexes[name]
+            if old is not None:
+                for value in index_of(old):
+                    self._remove_from_index(index, value, key)
+            if row is not None:
+                for value in index_of(row):
+                    index.setdefault(value, {})[key] = None
+        if row is not None:
+            self._rows[key] = row
+            if old is None:
+                self._keys.add(key)
+        elif old is not None:
+            del self._rows[key]
+            self._keys.remove(key)
+
+
+def _prefix_end(prefix: str) -> str | None:
+    """Return the first string after all that begin with a prefix; None when there is none."""
+    stripped = prefix.rstrip(_LAST_CHARACTER)
+    return stripped[:-1] + chr(ord(stripped[-1]) + 1) if stripped else None
+
+
+_LAST_CHARACTER = chr(0x10FFFF)
+
+
+IndexRead = tuple["Indexes", tuple[str, ...], int]
+"""The names whose highest index was read, and its value."""
+
+
+class Indexes:
+    """The Raft index of the last change of each named part of the state."""
+
+    def __init__(self, journal: Journal) -> None:
+        self._journal = journal
+        self._values: dict[str, int] = {}
+        self.number = journal.add_indexes(self)
+
+    @property
+    def changes(self) -> int:
+        """A counter of all changes of the state's indexes: while it is the same, all of them are."""
+        return self._journal.index_changes
+
+    def get(self, *names: str) -> int:
+        """Return the highest index of these parts; 0 when none of them ever changed."""
+        highest = max([self._values.get(name, 0) for name in names], default=0)
+        if self._journal.index_reads is not None:
+            self._journal.index_reads.append((self, names, highest))
+        return highest
+
+    def has(self, name: str) -> bool:
+        """Return whether the part has an index."""
+        return name in self._values
+
+    def set(self, index: int, *names: str) -> None:
+        """Set the index of these parts."""
+        for name in names:
+            self._journal.undo.append((self._restore, name, self._values.get(name)))
+            self._values[name] = index
+        self._journal.index_changes += 1
+
+    def raise_to(self, index: int, *names: str) -> None:
+        """Set the index of these parts, unless they have a higher one."""
+        for name in names:
+            if index > self._values.get(name, 0):
+                self.set(index, name)
+
+    def drop(self, name: str) -> None:
+        """Remove the index of a part."""
+        old = self._values.pop(name, None)
+        self._journal.index_changes += 1
+        if old is not None:
+            self._journal.undo.append((self._restore, name, old))
+
+    def snapshot(self) -> dict[str, int]:
+        """Return all parts and their present indexes."""
+        return self._values.copy()
+
+    def highest(self) -> int:
+        """Return the highest index of all parts."""
+        return max(self._values.values(), default=0)
+
+    def _restore(self, name: str, value: int | None) -> None:
+        self._journal.index_changes += 1
+        if value is None:
+            self._values.pop(name, None)
+        else:
+            self._values[name] = value

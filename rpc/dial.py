@@ -1,0 +1,143 @@
+"""Connections to servers' ports: plain, with TLS after its protocol byte, or through mesh gateways."""
+
+import asyncio
+import ssl
+from collections.abc import Awaitable, Callable
+
+from eventloop.resolver import connection_target
+from model.go.errors import dial_text, tls_text
+from rpc.security import RPC_PROTOCOL, SNAPSHOT_PROTOCOL, Security
+from rpc.tls import TlsProtocol
+
+TLS_FOLLOWS = b"\x03"
+INSECURE_TLS = b"\x07"
+RAFT_TLS_FOLLOWS = b"\x83"
+RAFT, MULTIPLEXED, SNAPSHOT = b"\x01", b"\x04", b"\x05"
+ALPN_PROTOCOLS = {MULTIPLEXED: RPC_PROTOCOL, SNAPSHOT: SNAPSHOT_PROTOCOL}
+"""The names in ALPN of what a first byte selects elsewhere."""
+
+StreamPair = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+
+
+class ClosedByServer(ConnectionRefusedError):
+    """The server accepted the connection, and closed it before it sent anything."""
+
+
+def _no_datacenter(address: str) -> str:
+    return ""
+
+
+class Dialer:
+    """Connects to servers according to an agent's rules.
+
+    Args:
+    source: the local address to dial from, if one is needed.
+    security: the rules.
+    datacenter_of: returns the other datacenter of the server at an address; "" for this agent's own.
+    through_gateways: connects to a server by `node.datacenter`, protocol and seconds, if mesh gateways lead to any.
+    """
+
+    def __init__(
+        self,
+        source: str = "",
+        security: Security | None = None,
+        datacenter_of: Callable[[str], str] = _no_datacenter,
+        through_gateways: Callable[[str, str, float], Awaitable[StreamPair]] | None = None,
+    ) -> None:
+        self.source = (source, 0) if source else None
+        self.security = security or Security()
+        self._datacenter_of = datacenter_of
+        self._through_gateways = through_gateways
+
+    async def dial(self, address: str, first: bytes, seconds: float) -> StreamPair:
+        """Connect to the server at `ip:port`, or through gateways to that at `node.datacenter/ip:port`.
+
+        `first` selects the protocol: RAFT, MULTIPLEXED or SNAPSHOT. Raises ConnectionRefusedError when the server does
+        not respond in time, or has another identity.
+        """
+        server = address.rpartition("/")[0]
+        if server and self._through_gateways is not None:
+            return await self._through_gateways(server, ALPN_PROTOCOLS[first], seconds)
+        reader, writer = await self._dial(address, self.security.rules.dial, TLS_FOLLOWS, seconds)
+        writer.write(first)
+        return reader, writer
+
+    async def dial_raft(self, address: str, seconds: float) -> StreamPair:
+        """Connect for Raft, with a byte by which the server's port recognizes that before it decrypts; as `dial`.
+
+        The first releases take that byte for plain text and close. They expect TLS announced as for all else, which
+        every release serves. That is not cached: a connection lasts as long as its server runs, and the one that
+        follows may be a later release.
+        """
+        try:
+            return await self._dial(address, self.security.rules.dial, RAFT_TLS_FOLLOWS, seconds)
+        except ClosedByServer:
+            return await self._dial(address, self.security.rules.dial, TLS_FOLLOWS, seconds)
+
+    async def dial_insecure(self, address: str, context: ssl.SSLContext, seconds: float) -> StreamPair:
+        """Connect without a client certificate, for very few methods. Raises as `dial`."""
+        return await self._dial(address, context, INSECURE_TLS, seconds)
+
+    async def _dial(self, address: str, context: ssl.SSLContext | None, first: bytes, seconds: float) -> StreamPair:
+        if context is not None:
+            name = self.security.rules.server_name_in(self._datacenter_of(address))
+            return await dial_tls(
+                address, context, name, seconds, self.security.handshake_timeout, first=first, source=self.source
+            )
+        host, port = _split_address(address)
+        try:
+            async with asyncio.timeout(seconds):
+                return await asyncio.open_connection(**await connection_target(host, port, self.source))
+        except TimeoutError:
+            raise ConnectionRefusedError(f"dial tcp {address}: i/o timeout") from None
+        except OSError as error:
+            raise ConnectionRefusedError(dial_text("tcp", address, error)) from None
+
+
+def _split_address(address: str) -> tuple[str, int]:
+    host, _, port = address.rpartition(":")
+    if not port.isdigit():
+        raise ConnectionRefusedError(f"{address!r} is not an address of a server")
+    return host.strip("[]"), int(port)
+
+
+async def dial_tls(
+    address: str,
+    context: ssl.SSLContext,
+    name: str,
+    seconds: float,
+    handshake_timeout: float,
+    first: bytes = b"",
+    source: tuple[str, int] | None = None,
+) -> StreamPair:
+    """Connect with TLS to the server named `name` at `host:port`; `first` is sent before it in clear.
+
+    Raises ConnectionRefusedError when there is no response in time, or another identity; ClosedByServer is one, too.
+    """
+    host, port = _split_address(address)
+    loop = asyncio.get_running_loop()
+    reader = asyncio.StreamReader(loop=loop)
+    stream_protocol = asyncio.StreamReaderProtocol(reader, loop=loop)
+    try:
+        async with asyncio.timeout(seconds):
+            _, protocol = await loop.create_connection(
+                lambda: TlsProtocol(context, stream_protocol, False, name, handshake_timeout, preamble=first),
+                **await connection_target(host, port, source),
+            )
+            try:
+                await protocol.ready
+            except ConnectionError as error:
+                raise ClosedByServer(dial_text("tcp", address, error)) from None
+            except BaseException:
+                protocol.raw_transport.abort()
+                raise
+    except TimeoutError:
+        raise ConnectionRefusedError(f"dial tcp {address}: i/o timeout") from None
+    except ssl.SSLError as error:
+        raise ConnectionRefusedError(f"{address}: TLS failed: {tls_text(error)}") from None
+    except ClosedByServer:
+        raise
+    except OSError as error:
+        raise ConnectionRefusedError(dial_text("tcp", address, error)) from None
+    assert protocol.transport is not None
+    return reader, asyncio.StreamWriter(protocol.transport, stream_protocol, reader, loop)

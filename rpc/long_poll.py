@@ -1,0 +1,251 @@
+"""Keep a reply of the cluster fresh: query, wait for a change, query again.
+
+All code that depends on the cluster's state for longer than one query uses this, so what every such loop must get right
+is right once: an index that falls back, a server that does not block, and failures, which are reported once and retried
+with growing, randomized pauses.
+"""
+
+import asyncio
+import contextlib
+import inspect
+import logging
+import random
+from collections.abc import Awaitable, Callable
+from typing import Any, Generic, NamedTuple, NoReturn, TypeVar
+
+import msgspec
+
+from eventloop.fairness import checkpoint
+from model.errors import NO_SERVERS, RpcError
+from model.go.durations import SECOND
+from model.load import USAGE
+from model.structs.base import Query, index_of
+from rpc.caller import Caller
+
+log = logging.getLogger("lictor.rpc")
+
+T = TypeVar("T")
+R = TypeVar("R")
+
+
+class Pace(NamedTuple):
+    """When a follower queries; all times in seconds.
+
+    The servers hold a query for `wait` until there is another reply; those that cannot be held are sent every `poll`.
+    `least` is between two queries, however fast the replies change. After failures there are pauses, each twice as long
+    as the one before, from `first_pause` to `longest_pause`.
+    """
+
+    wait: float = 300.0
+    poll: float = 0.0
+    least: float = 0.05
+    first_pause: float = 0.25
+    longest_pause: float = 15.0
+
+
+class Done(Exception):
+    """Raised by the callbacks for replies and failures to stop following."""
+
+
+def _stop(*args: object) -> NoReturn:
+    raise Done
+
+
+class Follower(Generic[T]):
+    """One reply, kept fresh for all its readers.
+
+    `request()` returns the arguments of each query, so a token in them may change. `take(reply)` converts a reply to
+    what is kept; when it fails the reply counts as not received. `failed(error)` is called on every failure. Both may
+    be coroutines. `what` names the reply in the log.
+    """
+
+    def __init__(
+        self,
+        caller: Caller,
+        method: str,
+        request: Callable[[], Query],
+        take: Callable[[Any], T | Awaitable[T]],
+        what: str,
+        failed: Callable[[Exception], Awaitable[None] | None] = lambda error: None,
+        pace: Pace = Pace(),
+    ) -> None:
+        self._caller = caller
+        self._method = method
+        self._request = request
+        self._take = take
+        self.what = what
+        self._failed = failed
+        self.pace = pace
+        self.answer: T | None = None
+        """What was taken last."""
+        self.version = 0
+        """Counts the answers that were unlike the one before; 0: there was none yet."""
+        self.error: Exception | None = None
+        """Why there is no fresh answer at the moment."""
+        self._index = 0
+        """That of the answer that was taken last."""
+        self._needs_leader = False
+        """Whether the last reply was older than that answer, so that only the leader can say what is true."""
+        self._failing_since: float | None = None
+        self.on_change: list[Callable[[], None]] = []
+        """Called after another answer, and when the first question fails."""
+        self._changed = asyncio.Event()
+        self._scope: asyncio.Timeout | None = None
+        self._is_outdated = False
+        """Whether `ask_again` was called while no question was under way."""
+        self._task: asyncio.Task[None] | None = None
+
+    def start(self, index: int = 0) -> None:
+        """Follow in a background task until `close`; a second start has no effect.
+
+        `index` is that of a reply which the caller has already.
+        """
+        if not self.running:
+            self._task = asyncio.get_running_loop().create_task(self.run(index))
+
+    @property
+    def seconds_without(self) -> float:
+        """The time for which queries have failed to get a fresh reply."""
+        return 0.0 if self._failing_since is None else asyncio.get_running_loop().time() - self._failing_since
+
+    @property
+    def running(self) -> bool:
+        """Whether the reply is kept fresh."""
+        return self._task is not None and not self._task.done()
+
+    def close(self) -> None:
+        """Stop following for good; the last reply stays."""
+        if self._task is not None:
+            self._task.cancel()
+            self._task = None
+        # Callbacks usually refer to the owner of this follower, and tracebacks to the follower. Such cycles would keep
+        # both until a full collection.
+        self._request = self._take = self._failed = _stop
+        self.on_change = []
+        if self.error is not None:
+            self.error.__traceback__ = None
+
+    def ask_again(self) -> None:
+        """Query at once, as after a change of the token. A query under way is cancelled."""
+        if self._scope is not None:
+            self._scope.reschedule(asyncio.get_running_loop().time())
+        else:
+            self._is_outdated = True
+
+    async def wait(self, version: int, seconds: float | None = None) -> bool:
+        """Wait for a later version, or the first failure; return whether there is a later version."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                while self.version == version and not (version == 0 and self.error is not None):
+                    await self._changed.wait()
+        return self.version != version
+
+    async def run(self, index: int = 0) -> None:
+        """Follow until cancelled, or until a callback raises Done."""
+        USAGE.set(None)  # A request may have started this task, but its queries are the agent's own, and not limited.
+        failures, self._index = 0, max(self._index, index)
+        while True:
+            try:
+                index, pause = await self._poll_once(index)
+                if failures:
+                    log.info("%s can be followed again", self.what)
+                failures = 0
+            except Done:
+                return
+            except _Interrupted:
+                index = 0
+                continue
+            except Exception as error:
+                try:
+                    await self._handle_failure(error, failures)
+                except Done:
+                    return
+                max_pause = min(self.pace.longest_pause, self.pace.first_pause * 2 ** min(failures, 16))
+                if isinstance(error, RpcError) and error.contains(NO_SERVERS):
+                    max_pause = self.pace.first_pause  # Retrying costs no server anything, and a new one may appear.
+                index, failures, pause = 0, failures + 1, max_pause * random.uniform(0.5, 1.0)
+            if pause > 0:
+                try:
+                    await self._interruptible(asyncio.sleep(pause))
+                except _Interrupted:
+                    index = 0  # Otherwise the query would wait for the next change.
+
+    async def _poll_once(self, index: int) -> tuple[int, float]:
+        """Query once and handle the reply; return the index to wait from, and how long to pause."""
+        await checkpoint()  # A proxy with many upstreams has hundreds of queries at once.
+        if self._is_outdated:
+            self._is_outdated, index = False, 0
+        loop, pace = asyncio.get_running_loop(), self.pace
+        started = loop.time()
+        args = self._request()
+        if not pace.poll:
+            args = msgspec.structs.replace(
+                args, min_query_index=index, max_query_time=args.max_query_time or round(pace.wait * SECOND)
+            )
+        if self._needs_leader:
+            args = msgspec.structs.replace(args, allow_stale=False, require_consistent=True)
+        reply = await self._interruptible(self._caller.call(self._method, args))
+        reply_index = index_of(reply)
+        if args.allow_stale and reply_index < self._index:
+            # A server that has just started knows less than the one that was asked before. If the state has really gone
+            # back, because a snapshot was restored, the leader says the same.
+            self._needs_leader = True
+            return 0, pace.least
+        self._needs_leader = False
+        result = self._take(reply)
+        self._accept(await result if inspect.isawaitable(result) else result)
+        self._index = reply_index
+        if pace.poll:
+            return 0, pace.poll * random.uniform(0.9, 1.1)
+        # An unchanged reply is from a server that does not hold queries, unless it took its time.
+        min_interval = 1.0 if reply_index == index else pace.least
+        return reply_index if reply_index >= index else 0, min_interval - (loop.time() - started)
+
+    async def _interruptible(self, awaitable: Awaitable[R]) -> R:
+        """Await something unless `ask_again` is called. Raises _Interrupted."""
+        scope = self._scope = asyncio.timeout(None)
+        try:
+            async with scope:
+                return await awaitable
+        except TimeoutError:
+            if scope.expired():
+                raise _Interrupted from None
+            raise
+        finally:
+            self._scope = None
+            del scope  # Break the reference cycle of scope, task, exception and frame.
+
+    def _accept(self, answer: T) -> None:
+        self.error = self._failing_since = None
+        if self.version and answer == self.answer:
+            return
+        self.answer = answer
+        self.version += 1
+        self._notify()
+
+    async def _handle_failure(self, error: Exception, failures: int) -> None:
+        """Log and report a failure. Raises Done."""
+        if not isinstance(error, RpcError | OSError):
+            log.error("following %s failed", self.what, exc_info=error)
+        elif failures == 0:
+            log.warning("cannot follow %s: %s", self.what, error)
+        else:
+            log.debug("still cannot follow %s: %s", self.what, error)
+        self.error = error
+        if self._failing_since is None:
+            self._failing_since = asyncio.get_running_loop().time()
+        result = self._failed(error)
+        if result is not None:
+            await result
+        if not self.version:
+            self._notify()
+
+    def _notify(self) -> None:
+        self._changed.set()
+        self._changed = asyncio.Event()
+        for callback in self.on_change:
+            callback()
+
+
+class _Interrupted(Exception):
+    """`ask_again` was called: query at once."""

@@ -1,0 +1,16 @@
+"""The leader's check for fields that the servers of earlier releases drop from the log.
+
+While there is such a server, a row must not have them: it would be another row there, and also here after that
+server has led or sent its snapshot. `model.compat.log_formats` lists the fields.
+"""
+
+from typing import Any
+
+from model.compat.log_formats import find_requirement
+from server.query.context import Context, require_current_servers
+
+
+def require_known_fields(context: Context, value: Any) -> None:
+    """Raise RpcError if a server here would drop a row, a field of it, or a field of a part of an entry."""
+    if (requirement := find_requirement(value)) is not None:
+        require_current_servers(context, *requirement)

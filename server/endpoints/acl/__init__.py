@@ -1,0 +1,1 @@
+"""The ACL service, and the credentials of new client agents (AutoConfig, AutoEncrypt)."""

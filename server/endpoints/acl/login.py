@@ -1,0 +1,214 @@
+"""ACL: login, which exchanges an external credential for a token, and logout, which deletes such a token."""
+
+import asyncio
+import logging
+from collections.abc import Callable
+from typing import Any
+
+import msgspec
+
+from model.commands import CommandType
+from model.errors import ACL_NOT_FOUND, PERMISSION_DENIED, RpcError
+from model.go.json import encode_json
+from model.go.text import go_quote
+from model.store.tables import Watch
+from model.structs.acl import (
+    ACLAuthMethod,
+    ACLAuthMethodListRequest,
+    ACLAuthMethodListResponse,
+    ACLAuthMethodListStub,
+    ACLLink,
+    ACLLoginRequest,
+    ACLLogoutRequest,
+    ACLNodeIdentity,
+    ACLOIDCAuthURLRequest,
+    ACLOIDCAuthURLResponse,
+    ACLOIDCCallbackRequest,
+    ACLOIDCToken,
+    ACLServiceIdentity,
+    ACLTemplatedPolicy,
+    ACLTemplatedPolicyVariables,
+    ACLToken,
+    ACLTokenBatchDeleteRequest,
+)
+from server.acl.login.binding import NODE, POLICY, ROLE, SERVICE, TEMPLATED_POLICY, Binding, compute_bindings
+from server.acl.login.errors import InvalidSettings, LoginRefused
+from server.acl.login.identity import Identity
+from server.acl.login.oidc import LoginAttempt
+from server.acl.login.oidc_settings import OIDC
+from server.endpoints.acl.tokens import create_token
+from server.endpoints.acl.validation import check_logins_enabled
+from server.query.context import Context, propose, read, write
+from server.state.acl import Acl
+
+log = logging.getLogger("lictor.acl")
+
+_LOGIN_DESCRIPTION = "token created via login"
+MAX_META = 64 << 10
+"""Bytes of a login's metadata."""
+
+
+@write("ACL.Login")
+async def login(context: Context, args: ACLLoginRequest) -> ACLToken:
+    """Create a token for a credential of an auth method, with the rights that the binding rules grant."""
+    check_logins_enabled(context)
+    auth = args.auth
+    if auth is None:
+        raise RpcError("Invalid Login request: Missing auth parameters")
+    if args.token:
+        raise RpcError("do not provide a token when logging in")
+    method = _find_method(context, auth.auth_method)
+    description = _token_description(auth.meta)
+    try:
+        identity = await context.credentials.verify(method, auth.bearer_token)
+    except (LoginRefused, InvalidSettings) as error:
+        raise RpcError(str(error)) from None
+    return await _create_login_token(context, method, identity, description)
+
+
+async def _create_login_token(
+    context: Context, method: ACLAuthMethod, identity: Identity, description: str
+) -> ACLToken:
+    """Create the token for a verified identity."""
+    try:
+        # The method and its rules may have changed during the verification.
+        method = _current_method(context, method)
+        rules, _ = context.fsm.store.acl.binding_rules(method.name)
+        # Kubernetes' controller writes one for each service: parsing thousands of selectors takes a while.
+        granted_bindings = _existing_bindings(
+            context.fsm.store.acl, await asyncio.to_thread(compute_bindings, rules, identity)
+        )
+    except (LoginRefused, InvalidSettings) as error:
+        raise RpcError(str(error)) from None
+    if not granted_bindings:
+        raise RpcError(PERMISSION_DENIED)
+    token = ACLToken(
+        description=description,
+        local=method.token_locality != "global",
+        auth_method=method.name,
+        expiration_ttl=method.max_token_ttl,
+        policies=[ACLLink(name=binding.name) for binding in granted_bindings if binding.kind == POLICY] or None,
+        roles=[ACLLink(name=binding.name) for binding in granted_bindings if binding.kind == ROLE] or None,
+        service_identities=[
+            ACLServiceIdentity(service_name=binding.name) for binding in granted_bindings if binding.kind == SERVICE
+        ]
+        or None,
+        node_identities=[
+            ACLNodeIdentity(node_name=binding.name, datacenter=context.datacenter)
+            for binding in granted_bindings
+            if binding.kind == NODE
+        ]
+        or None,
+        templated_policies=[
+            ACLTemplatedPolicy(
+                template_name=binding.name, template_variables=ACLTemplatedPolicyVariables(name=binding.variable)
+            )
+            for binding in granted_bindings
+            if binding.kind == TEMPLATED_POLICY
+        ]
+        or None,
+    )
+    created = await create_token(context, token, from_login=True)
+    log.info("created a token for a login: accessor=%s auth_method=%s", created.accessor_id, method.name)
+    return created
+
+
+def _find_method(context: Context, name: str) -> ACLAuthMethod:
+    method, _ = context.fsm.store.acl.method(name)
+    if method is None:
+        raise RpcError(f"{ACL_NOT_FOUND}: auth method {go_quote(name)} not found")
+    return method
+
+
+def _current_method(context: Context, method: ACLAuthMethod) -> ACLAuthMethod:
+    """Return the current auth method, if its type and settings are those that verified the credential."""
+    current = _find_method(context, method.name)
+    if (current.type, current.config, current.create_index) != (method.type, method.config, method.create_index):
+        raise RpcError(f"the auth method {go_quote(method.name)} has changed during the login: log in again")
+    return current
+
+
+def _existing_bindings(acl: Acl, granted_bindings: list[Binding]) -> list[Binding]:
+    """Return the bindings without roles that do not exist."""
+    look_up: dict[str, Callable[[str], tuple[Any, int]]] = {ROLE: acl.role_by_name, POLICY: acl.policy_by_name}
+    return [
+        binding
+        for binding in granted_bindings
+        if binding.kind not in look_up or look_up[binding.kind](binding.name)[0] is not None
+    ]
+
+
+def _token_description(meta: dict[str, str] | None, prefix: str = _LOGIN_DESCRIPTION) -> str:
+    if not meta:
+        return prefix
+    text = encode_json(dict(sorted(meta.items()))).decode()
+    if len(text) > MAX_META:
+        raise RpcError(f"Invalid Login request: Meta is longer than {MAX_META} bytes")
+    return f"{prefix}: {text}"
+
+
+@read("ACL.OIDCAuthMethods")
+def oidc_methods(context: Context, args: ACLAuthMethodListRequest, watch: Watch | None) -> ACLAuthMethodListResponse:
+    """Return the auth methods for interactive logins, for a page that has no token yet: only their names."""
+    check_logins_enabled(context)
+    methods, index = context.fsm.store.acl.all_methods(watch)
+    names = [
+        ACLAuthMethodListStub(name=method.name, display_name=method.display_name, type=OIDC)
+        for method in methods
+        if method.type == OIDC
+    ]
+    return ACLAuthMethodListResponse(auth_methods=names, index=index)
+
+
+@write("ACL.OIDCAuthURL")
+async def oidc_auth_url(context: Context, args: ACLOIDCAuthURLRequest) -> ACLOIDCAuthURLResponse:
+    """Return the URL at which a user logs in with an auth method's OpenID provider."""
+    check_logins_enabled(context)
+    auth = args.auth
+    if auth is None:
+        raise RpcError("Invalid OIDC request: Missing auth parameters")
+    for name, value in (("RedirectURI", auth.redirect_uri), ("ClientNonce", auth.client_nonce)):
+        if not value:
+            raise RpcError(f"Invalid OIDC request: Missing {name}")
+    started_login = LoginAttempt(auth.auth_method, auth.redirect_uri, auth.client_nonce, auth.meta)
+    try:
+        url = await context.credentials.authorization_url(_find_method(context, auth.auth_method), started_login)
+    except (LoginRefused, InvalidSettings) as error:
+        raise RpcError(str(error)) from None
+    return ACLOIDCAuthURLResponse(auth_url=url)
+
+
+@write("ACL.OIDCCallback")
+async def oidc_callback(context: Context, args: ACLOIDCCallbackRequest) -> ACLOIDCToken:
+    """Create a token for a user who logged in at an OpenID provider, with the rights that the binding rules
+    grant.
+    """
+    check_logins_enabled(context)
+    auth = args.auth
+    if auth is None:
+        raise RpcError("Invalid OIDC request: Missing auth parameters")
+    method = _find_method(context, auth.auth_method)
+    try:
+        identity, meta, logout_url = await context.credentials.verify_code(
+            method, auth.state, auth.code, auth.client_nonce
+        )
+    except (LoginRefused, InvalidSettings) as error:
+        raise RpcError(str(error)) from None
+    description = _token_description(meta, "token created via OIDC login")
+    token = await _create_login_token(context, method, identity, description)
+    return ACLOIDCToken(**msgspec.structs.asdict(token), idp_logout_url=logout_url)
+
+
+@write("ACL.Logout")
+async def logout(context: Context, args: ACLLogoutRequest) -> bool:
+    """Delete the token of this request, which a login has created."""
+    check_logins_enabled(context)
+    if not args.token:
+        raise RpcError(ACL_NOT_FOUND)
+    if args.token in context.acl.configured_tokens:
+        raise RpcError(f"{PERMISSION_DENIED}: token wasn't created via login")
+    token = context.acl.token(args.token)
+    if not token.auth_method:
+        raise RpcError(f"{PERMISSION_DENIED}: token wasn't created via login")
+    await propose(context, CommandType.ACL_TOKEN_DELETE, ACLTokenBatchDeleteRequest(token_ids=[token.accessor_id]))
+    return True

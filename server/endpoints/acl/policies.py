@@ -1,0 +1,158 @@
+"""ACL: policies, and the authorization of single accesses."""
+
+from functools import partial
+
+import msgspec
+
+from eventloop.offload import run_or_offload
+from model.acl.decisions import ACCESSES
+from model.acl.hashes import policy_hash
+from model.acl.identities import BUILTIN_POLICIES
+from model.acl.rules import RulesError, parse_rules
+from model.commands import CommandType
+from model.errors import RpcError
+from model.go.text import go_quote
+from model.store.tables import Watch
+from model.structs.acl import (
+    ACLAuthorizationResponse,
+    ACLPolicy,
+    ACLPolicyBatchDeleteRequest,
+    ACLPolicyBatchGetRequest,
+    ACLPolicyBatchResponse,
+    ACLPolicyBatchSetRequest,
+    ACLPolicyDeleteRequest,
+    ACLPolicyGetRequest,
+    ACLPolicyListRequest,
+    ACLPolicyListResponse,
+    ACLPolicyListStub,
+    ACLPolicyResponse,
+    ACLPolicySetRequest,
+    RemoteACLAuthorizationRequest,
+)
+from server.endpoints.acl.validation import check_enabled, check_policy_name, generate_id, is_uuid
+from server.query.authorizer import authorizer
+from server.query.context import Context, local, one_at_a_time, propose, read, write
+from server.state.acl import check_uuid
+
+_STUB_FIELDS = ACLPolicyListStub.__struct_fields__
+
+
+@read("ACL.PolicyRead")
+def read_policy(context: Context, args: ACLPolicyGetRequest, watch: Watch | None) -> ACLPolicyResponse:
+    """Return one policy, by ID or name."""
+    check_enabled(context)
+    authorizer(context, args.token).require("acl", "read")
+    acl = context.fsm.store.acl
+    if args.policy_id:
+        check_uuid(args.policy_id, "policy")
+        policy, index = acl.policy(args.policy_id, watch)
+    else:
+        policy, index = acl.policy_by_name(args.policy_name, watch)
+    return ACLPolicyResponse(policy=policy, index=index)
+
+
+@read("ACL.PolicyList")
+def list_policies(context: Context, args: ACLPolicyListRequest, watch: Watch | None) -> ACLPolicyListResponse:
+    """Return all policies, without their rules, by name."""
+    check_enabled(context)
+    authorizer(context, args.token).require("acl", "read")
+    policies, index = context.fsm.store.acl.all_policies(watch)
+    stubs = [ACLPolicyListStub(**{name: getattr(policy, name) for name in _STUB_FIELDS}) for policy in policies]
+    return ACLPolicyListResponse(policies=sorted(stubs, key=lambda stub: stub.name) or None, index=index)
+
+
+@read("ACL.PolicyBatchRead")
+def read_policies(context: Context, args: ACLPolicyBatchGetRequest, watch: Watch | None) -> ACLPolicyBatchResponse:
+    """Return the policies with these IDs, as far as they exist."""
+    check_enabled(context)
+    authorizer(context, args.token).require("acl", "read")
+    acl = context.fsm.store.acl
+    policies = [acl.policy(policy_id, watch) for policy_id in args.policy_ids or ()]
+    index = max((policy_index for _, policy_index in policies), default=0)
+    return ACLPolicyBatchResponse(policies=[policy for policy, _ in policies if policy is not None], index=index)
+
+
+@read("ACL.PolicyResolve")
+def resolve_policies(context: Context, args: ACLPolicyBatchGetRequest, watch: Watch | None) -> ACLPolicyBatchResponse:
+    """Return the policies with these IDs, as far as they belong to the request's token."""
+    check_enabled(context)
+    token = context.acl.token(args.token)
+    requested_ids = frozenset(args.policy_ids or ())
+    policies = [policy for policy in context.acl.policies(token) if policy.id in requested_ids]
+    _, index = context.fsm.store.acl.all_policies(watch)
+    return ACLPolicyBatchResponse(policies=policies, index=index)
+
+
+@write("ACL.PolicySet")
+@one_at_a_time
+async def set_policy(context: Context, args: ACLPolicySetRequest) -> ACLPolicy:
+    """Create or replace a policy, and return it as it is stored."""
+    check_enabled(context)
+    authorizer(context, args.token).require("acl", "write")
+    acl = context.fsm.store.acl
+    policy = args.policy
+    check_policy_name(policy.name)
+    same_name, _ = acl.policy_by_name(policy.name)
+    if not policy.id:
+        if same_name is not None:
+            raise RpcError(f"Invalid Policy: A Policy with Name {go_quote(policy.name)} already exists")
+        policy = msgspec.structs.replace(policy, id=generate_id(context, acl.policies))
+    else:
+        if not is_uuid(policy.id):
+            raise RpcError("Policy ID invalid UUID")
+        existing, _ = acl.policy(policy.id)
+        if existing is None:
+            raise RpcError(f"cannot find policy {policy.id}")
+        if same_name is not None and same_name.id != policy.id:
+            raise RpcError(f"Invalid Policy: A policy with name {go_quote(policy.name)} already exists")
+        if policy.id in BUILTIN_POLICIES:
+            if policy.datacenters:
+                raise RpcError(f"Changing the Datacenters of the {existing.name} policy is not permitted")
+            if policy.rules != existing.rules:
+                raise RpcError(f"Changing the Rules for the builtin {existing.name} policy is not permitted")
+    try:
+        await run_or_offload(partial(parse_rules, policy.rules))
+    except RulesError as error:
+        raise RpcError(str(error)) from None
+    policy = msgspec.structs.replace(policy, hash=policy_hash(policy))
+    await propose(context, CommandType.ACL_POLICY, ACLPolicyBatchSetRequest(policies=[policy]))
+    stored, _ = context.fsm.store.acl.policy(policy.id)
+    return stored or policy
+
+
+@write("ACL.PolicyDelete")
+@one_at_a_time
+async def delete_policy(context: Context, args: ACLPolicyDeleteRequest) -> str:
+    """Delete a policy; returns its name, "" when it does not exist."""
+    check_enabled(context)
+    authorizer(context, args.token).require("acl", "write")
+    check_uuid(args.policy_id, "policy")
+    policy, _ = context.fsm.store.acl.policy(args.policy_id)
+    if policy is None:
+        return ""
+    if policy.id in BUILTIN_POLICIES:
+        raise RpcError(f"Delete operation not permitted on the builtin {policy.name} policy")
+    await propose(context, CommandType.ACL_POLICY_DELETE, ACLPolicyBatchDeleteRequest(policy_ids=[policy.id]))
+    return policy.name
+
+
+@local("ACL.Authorize")
+async def authorize(context: Context, args: RemoteACLAuthorizationRequest) -> list[ACLAuthorizationResponse]:
+    """Return for each access whether the token allows it. Raises RpcError for an invalid access."""
+    check_enabled(context)
+    authz = authorizer(context, args.token)
+    decisions = []
+    for access_request in args.requests or ():
+        if access_request.resource not in ACCESSES:
+            raise RpcError(f"Invalid ACL resource requested: {go_quote(access_request.resource)}")
+        if access_request.access not in ACCESSES[access_request.resource]:
+            raise RpcError(f"Invalid access level for {access_request.resource} resource: {access_request.access}")
+        decisions.append(
+            ACLAuthorizationResponse(
+                resource=access_request.resource,
+                access=access_request.access,
+                segment=access_request.segment,
+                allow=authz.allowed(access_request.resource, access_request.access, access_request.segment),
+            )
+        )
+    return decisions

@@ -1,0 +1,142 @@
+"""ACL: roles."""
+
+import msgspec
+
+from model.acl.hashes import role_hash
+from model.acl.templates import templated_policies
+from model.commands import CommandType
+from model.errors import RpcError
+from model.go.text import go_quote
+from model.store.tables import Watch
+from model.structs.acl import (
+    ACLRole,
+    ACLRoleBatchDeleteRequest,
+    ACLRoleBatchGetRequest,
+    ACLRoleBatchResponse,
+    ACLRoleBatchSetRequest,
+    ACLRoleDeleteRequest,
+    ACLRoleGetRequest,
+    ACLRoleListRequest,
+    ACLRoleListResponse,
+    ACLRoleResponse,
+    ACLRoleSetRequest,
+)
+from server.compat.newer_fields import require_known_fields
+from server.endpoints.acl.validation import (
+    check_enabled,
+    check_role_name,
+    generate_id,
+    is_uuid,
+    normalize_links,
+    normalize_node_identities,
+    normalize_service_identities,
+)
+from server.query.authorizer import authorizer
+from server.query.context import Context, one_at_a_time, propose, read, write
+from server.state.acl import check_uuid
+
+
+@read("ACL.RoleRead")
+def read_role(context: Context, args: ACLRoleGetRequest, watch: Watch | None) -> ACLRoleResponse:
+    """Return one role, by ID or name."""
+    check_enabled(context)
+    authorizer(context, args.token).require("acl", "read")
+    acl = context.fsm.store.acl
+    if args.role_id:
+        check_uuid(args.role_id, "role")
+        role, index = acl.role(args.role_id, watch)
+    else:
+        role, index = acl.role_by_name(args.role_name, watch)
+    return ACLRoleResponse(role=role, index=index)
+
+
+@read("ACL.RoleList")
+def list_roles(context: Context, args: ACLRoleListRequest, watch: Watch | None) -> ACLRoleListResponse:
+    """Return all roles, or those with a policy, by name."""
+    check_enabled(context)
+    authorizer(context, args.token).require("acl", "read")
+    if args.policy:
+        check_uuid(args.policy, "role")
+    roles, index = context.fsm.store.acl.all_roles(watch)
+    if args.policy:
+        roles = [role for role in roles if any(link.id == args.policy for link in role.policies or ())]
+    return ACLRoleListResponse(roles=sorted(roles, key=lambda role: role.name) or None, index=index)
+
+
+@read("ACL.RoleBatchRead")
+def read_roles(context: Context, args: ACLRoleBatchGetRequest, watch: Watch | None) -> ACLRoleBatchResponse:
+    """Return the roles with these IDs, as far as they exist."""
+    check_enabled(context)
+    authorizer(context, args.token).require("acl", "read")
+    acl = context.fsm.store.acl
+    roles = [acl.role(role_id, watch) for role_id in args.role_ids or ()]
+    index = max((role_index for _, role_index in roles), default=0)
+    return ACLRoleBatchResponse(roles=[role for role, _ in roles if role is not None], index=index)
+
+
+@read("ACL.RoleResolve")
+def resolve_roles(context: Context, args: ACLRoleBatchGetRequest, watch: Watch | None) -> ACLRoleBatchResponse:
+    """Return the roles with these IDs, as far as they belong to the request's token."""
+    check_enabled(context)
+    token = context.acl.token(args.token)
+    requested_ids = frozenset(args.role_ids or ())
+    roles = [role for role in context.acl.roles(token) if role.id in requested_ids]
+    _, index = context.fsm.store.acl.all_roles(watch)
+    return ACLRoleBatchResponse(roles=roles, index=index)
+
+
+@write("ACL.RoleSet")
+@one_at_a_time
+async def set_role(context: Context, args: ACLRoleSetRequest) -> ACLRole:
+    """Create or replace a role, and return it as it is stored."""
+    check_enabled(context)
+    authorizer(context, args.token).require("acl", "write")
+    acl = context.fsm.store.acl
+    role = args.role
+    check_role_name(role.name)
+    same_name, _ = acl.role_by_name(role.name)
+    if not role.id:
+        if same_name is not None:
+            raise RpcError(f"Invalid Role: A Role with Name {go_quote(role.name)} already exists")
+        role = msgspec.structs.replace(role, id=generate_id(context, acl.roles))
+    else:
+        if not is_uuid(role.id):
+            raise RpcError("Role ID invalid UUID")
+        if acl.role(role.id)[0] is None:
+            raise RpcError(f"cannot find role {role.id}")
+        if same_name is not None and same_name.id != role.id:
+            raise RpcError(f"Invalid Role: A role with name {go_quote(role.name)} already exists")
+    services = normalize_service_identities(role.service_identities, "role")
+    nodes = normalize_node_identities(role.node_identities, "role")
+    templated = templated_policies(role.templated_policies)
+    require_known_fields(context, role)
+    role = msgspec.structs.replace(
+        role,
+        policies=normalize_links(role.policies, acl, "policy"),
+        service_identities=sorted(services, key=lambda identity: identity.service_name) if services else None,
+        node_identities=sorted(nodes, key=lambda identity: (identity.node_name, identity.datacenter))
+        if nodes
+        else None,
+        templated_policies=templated,
+    )
+    role = msgspec.structs.replace(role, hash=role_hash(role))
+    try:
+        await propose(context, CommandType.ACL_ROLE, ACLRoleBatchSetRequest(roles=[role]))
+    except RpcError as error:
+        raise RpcError(f"Failed to apply role upsert request: {error.text}") from None
+    stored, _ = context.fsm.store.acl.role(role.id)
+    return stored or role
+
+
+@write("ACL.RoleDelete")
+@one_at_a_time
+async def delete_role(context: Context, args: ACLRoleDeleteRequest) -> str:
+    """Delete a role; returns its name, "" when it does not exist."""
+    check_enabled(context)
+    authorizer(context, args.token).require("acl", "write")
+    check_uuid(args.role_id, "role")
+    role, _ = context.fsm.store.acl.role(args.role_id)
+    if role is None:
+        return ""
+    await propose(context, CommandType.ACL_ROLE_DELETE, ACLRoleBatchDeleteRequest(role_ids=[role.id]))
+    return role.name

@@ -1,0 +1,152 @@
+"""Validation of names, IDs and links for access control. Pure; the errors are Consul's."""
+
+import re
+from collections.abc import Container, Sequence
+from typing import Any
+
+import msgspec
+
+from model.acl.identities import RESERVED_PREFIX
+from model.errors import ACL_DISABLED, RpcError
+from model.go.text import go_quote
+from model.structs.acl import (
+    ACLLink,
+    ACLNodeIdentity,
+    ACLServiceIdentity,
+)
+from model.uuids import UUID
+from server.query.context import Context
+from server.state.acl import Acl, check_uuid
+
+_POLICY_NAME = re.compile(r"[A-Za-z0-9\-_]+(/[A-Za-z0-9\-_]*)?", re.ASCII)
+_MAX_POLICY_NAME = 128
+_RESERVED_POLICY_NAMES = ("/", "builtin/")
+_ROLE_NAME = re.compile(r"[A-Za-z0-9\-_]{1,256}", re.ASCII)
+_IDENTITY_NAME = re.compile(r"[a-z0-9]([a-z0-9\-_]*[a-z0-9])?", re.ASCII)
+MAX_IDENTITY_NAME = 256
+
+
+def check_enabled(context: Context) -> None:
+    """Raise RpcError while access control is disabled."""
+    if not context.acl.enabled:
+        raise RpcError(ACL_DISABLED)
+
+
+def check_logins_enabled(context: Context) -> None:
+    """Raise RpcError while access control or logins are disabled: the tokens of logins link to replicated roles."""
+    check_enabled(context)
+    if context.acl.is_secondary and not context.acl.settings.token_replication:
+        raise RpcError("Token replication is required for auth methods to function")
+
+
+def check_policy_name(name: str) -> None:
+    """Validate the name of a policy, which may have one slash inside. Raises RpcError."""
+    if not name:
+        raise RpcError("Invalid Policy: no Name is set")
+    invalid = "Invalid Policy: invalid Name."
+    if len(name) > _MAX_POLICY_NAME:
+        raise RpcError(f"{invalid} Length must be greater than 0 and less than {_MAX_POLICY_NAME}")
+    if name.startswith(_RESERVED_POLICY_NAMES):
+        raise RpcError(f"{invalid} Names cannot be prefixed with '/' or 'builtin/'")
+    if not _POLICY_NAME.fullmatch(name):
+        raise RpcError(f"{invalid} Only alphanumeric characters, a single '/', '-' and '_' are allowed")
+
+
+def check_role_name(name: str) -> None:
+    """Validate the name of a role. Raises RpcError."""
+    if not name:
+        raise RpcError("Invalid Role: no Name is set")
+    if not _ROLE_NAME.fullmatch(name):
+        raise RpcError("Invalid Role: invalid Name. Only alphanumeric characters, '-' and '_' are allowed")
+
+
+def is_uuid(text: str) -> bool:
+    """Return whether a string is a UUID."""
+    return UUID.fullmatch(text) is not None
+
+
+def is_reserved(text: str) -> bool:
+    """Return whether a UUID is reserved for the cluster."""
+    return text.startswith(RESERVED_PREFIX)
+
+
+def generate_id(context: Context, existing: Container[Any]) -> str:
+    """Generate a UUID that is neither in `existing` nor reserved."""
+    while True:
+        candidate = context.uuid()
+        if candidate not in existing and not is_reserved(candidate):
+            return candidate
+
+
+def normalize_service_identities(
+    identities: Sequence[ACLServiceIdentity] | None, holder: str
+) -> list[ACLServiceIdentity] | None:
+    """Validate the identities of a "token" or "role", and merge those of one service. Raises RpcError."""
+    merged: dict[str, ACLServiceIdentity] = {}
+    for identity in identities or ():
+        name = identity.service_name
+        if not name:
+            raise RpcError(f"Service identity is missing the service name field on this {holder}")
+        if not _is_valid_name(name):
+            raise RpcError(
+                f"Service identity {go_quote(name)} has an invalid name. "
+                "Only lowercase alphanumeric characters, '-' and '_' are allowed"
+            )
+        before = merged.get(name)
+        if before is not None:
+            datacenters = dict.fromkeys((*(before.datacenters or ()), *(identity.datacenters or ())))
+            identity = msgspec.structs.replace(identity, datacenters=list(datacenters) or None)
+        merged[name] = identity
+    return list(merged.values()) or None
+
+
+def normalize_node_identities(
+    identities: Sequence[ACLNodeIdentity] | None, holder: str
+) -> list[ACLNodeIdentity] | None:
+    """Validate the identities of a "token" or "role", and remove duplicates. Raises RpcError."""
+    merged: dict[tuple[str, str], ACLNodeIdentity] = {}
+    for identity in identities or ():
+        if not identity.node_name:
+            raise RpcError(f"Node identity is missing the node name field on this {holder}")
+        if not identity.datacenter:
+            raise RpcError(f"Node identity is missing the datacenter field on this {holder}")
+        if not _is_valid_name(identity.node_name):
+            raise RpcError(
+                "Node identity has an invalid name. Only lowercase alphanumeric characters, '-' and '_' are allowed"
+            )
+        merged[identity.node_name, identity.datacenter] = identity
+    return list(merged.values()) or None
+
+
+def _is_valid_name(name: str) -> bool:
+    return len(name) <= MAX_IDENTITY_NAME and _IDENTITY_NAME.fullmatch(name) is not None
+
+
+def check_links(links: Sequence[ACLLink] | None, acl: Acl, kind: str) -> None:
+    """Raise RpcError when a link by ID refers to no "policy" or "role"."""
+    for link in links or ():
+        if not link.id:
+            continue
+        try:
+            check_uuid(link.id, kind)
+        except RpcError as error:
+            raise RpcError(f"Error looking up {kind} for ID: {go_quote(link.id)}: {error.text}") from None
+        if (acl.policy(link.id) if kind == "policy" else acl.role(link.id))[0] is None:
+            raise RpcError(f"No such ACL {kind} with ID {go_quote(link.id)}")
+
+
+def normalize_links(raw_links: Sequence[ACLLink] | None, acl: Acl, kind: str) -> list[ACLLink] | None:
+    """Return links to a "policy" or "role" by ID, without duplicates; names are resolved. Raises RpcError.
+
+    Whether an ID exists is checked when the command is applied.
+    """
+    normalized: dict[str, ACLLink] = {}
+    for link in raw_links or ():
+        if not link.id:
+            row = (acl.policy_by_name(link.name) if kind == "policy" else acl.role_by_name(link.name))[0]
+            if row is None:
+                raise RpcError(f"No such ACL {kind} with name {go_quote(link.name)}")
+            link = msgspec.structs.replace(link, id=row.id)
+        # Names are filled in when the links are read: they may change.
+        normalized.setdefault(link.id, msgspec.structs.replace(link, name=""))
+    return list(normalized.values()) or None

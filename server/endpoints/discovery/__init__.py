@@ -1,0 +1,1 @@
+"""The Catalog, Health, Coordinate, PreparedQuery and Internal services."""

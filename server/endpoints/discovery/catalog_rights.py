@@ -1,0 +1,96 @@
+"""The rights to write nodes, services and checks.
+
+A rule is about an exact name, but the catalog finds rows by ID, and by name in any case of letters. So a write also
+needs the right to each stored row that it replaces or removes.
+"""
+
+from model.acl.check_rights import require_check_owner, require_reserved_id
+from model.errors import RpcError
+from model.structs.catalog import HealthCheck, Node, NodeService, service_names
+from server.endpoints.mesh.code_rights import require_service_code
+from server.query.authorizer import Authorizer
+from server.state.catalog import CRITICAL, SERF_HEALTH
+from server.state.store import Store
+
+
+def stored_node_name(store: Store, name: str) -> str:
+    """Return a node's name as the catalog spells it; that of an unknown node as it is."""
+    node = store.catalog.nodes.get(name.lower())
+    return node.node if node is not None else name
+
+
+def stored_service_name(store: Store, name: str) -> str:
+    """Return a service's name as its instances spell it; as it is if any has this spelling, or there is none."""
+    instances = store.catalog.instances
+    first = instances.first_by("name", name.lower())
+    if first is None or first.service.service == name:
+        return name
+    is_used = any(row.service.service == name for row in instances.find_by("name", name.lower()))
+    return name if is_used else first.service.service
+
+
+def require_node_write(store: Store, authz: Authorizer, name: str, node_id: str, is_removal: bool = False) -> None:
+    """Raise RpcError unless a token may write a node, and those that have its name or ID now.
+
+    A failed node may be replaced without the right to it, as by its own agent that starts with a new name.
+    """
+    authz.require("node", "write", name)
+    if authz.allows_all:
+        return
+    nodes = store.catalog.nodes
+    for stored in (nodes.get(name.lower()), *(nodes.find_by("id", node_id.lower()) if node_id else ())):
+        if stored is None or stored.node == name:
+            continue
+        is_renamed = not is_removal and bool(node_id) and stored.id.lower() == node_id.lower()
+        if (is_renamed and _has_failed(store, stored)) or authz.allowed("node", "write", stored.node):
+            continue
+        if authz.node_read(stored.node):
+            authz.require("node", "write", stored.node)
+        raise RpcError("Permission denied: the token lacks 'node:write' on the node that has this ID or name")
+
+
+def _has_failed(store: Store, node: Node) -> bool:
+    health = store.catalog.check(node.node, SERF_HEALTH)
+    return health is not None and health.status == CRITICAL and not health.service_id
+
+
+def require_service_write(store: Store, authz: Authorizer, node: str, service: NodeService) -> None:
+    """Raise RpcError unless a token may register an instance, and write the one that has its ID now."""
+    if authz.allows_all:
+        return
+    for name in service_names(service):
+        authz.require("service", "write", name)
+    existing = store.catalog.instance(node, service.id)
+    if existing is not None:
+        authz.require("service", "write", existing.service.service)
+    for name in service_names(service):
+        if existing is None or name not in service_names(existing.service):
+            authz.require("service", "write", stored_service_name(store, name))
+    require_service_code(store, authz, node, service)
+
+
+def require_check_write(
+    store: Store, authz: Authorizer, check: HealthCheck, registered: NodeService | None = None
+) -> None:
+    """Raise RpcError unless a token may write a check, and the one that has its ID now.
+
+    `registered` is the service that the same request writes.
+    """
+    if authz.allows_all:
+        return
+
+    def service_name(service_id: str) -> str:
+        if registered is not None and registered.id == service_id:
+            return registered.service
+        instance = store.catalog.instance(check.node, service_id)
+        return instance.service.service if instance is not None else ""
+
+    node = stored_node_name(store, check.node)
+    existing = store.catalog.check(node, check.check_id)
+    if existing is not None:
+        require_check_owner(authz, existing, node)
+    if check.service_id:
+        authz.require("service", "write", service_name(check.service_id) or check.service_name)
+    else:
+        authz.require("node", "write", node)
+    require_reserved_id(authz, check, node, service_name)

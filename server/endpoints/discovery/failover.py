@@ -1,0 +1,94 @@
+"""Failover of prepared queries: to other datacenters, or to services that peers export."""
+
+import logging
+from collections.abc import Callable, Sequence
+
+import msgspec
+
+from model.errors import RpcError
+from model.structs.catalog import CheckServiceNode
+from model.structs.queries import (
+    PreparedQuery,
+    PreparedQueryExecuteRemoteRequest,
+    PreparedQueryExecuteRequest,
+    PreparedQueryExecuteResponse,
+    QueryFailoverOptions,
+    QueryFailoverTarget,
+)
+from server.query.context import Context
+
+log = logging.getLogger("lictor.server")
+
+
+def failover_targets(failover: QueryFailoverOptions, datacenters: Sequence[str]) -> list[QueryFailoverTarget]:
+    """Return the failover targets in order. `datacenters` are all known ones, nearest first, with the local one.
+
+    Unknown datacenters and the local one are left out.
+    """
+    if failover.targets:
+        candidates = list(failover.targets)
+    else:
+        other_datacenters = list(datacenters[1:])
+        names = other_datacenters[: failover.nearest_n] + list(failover.datacenters or ())
+        candidates = [QueryFailoverTarget(datacenter=name) for name in dict.fromkeys(names)]
+    known_datacenters = set(datacenters[1:])
+    return [target for target in candidates if target.peer or target.datacenter in known_datacenters]
+
+
+async def execute_failover(
+    context: Context,
+    args: PreparedQueryExecuteRequest,
+    query: PreparedQuery,
+    result: PreparedQueryExecuteResponse,
+    find_in_peer: Callable[[str], list[CheckServiceNode]],
+) -> PreparedQueryExecuteResponse:
+    """Return the result of the first target with instances; of the last one when none has.
+
+    `find_in_peer` returns the instances that were imported from a peer.
+    """
+    local = context.datacenter
+    datacenters = [local, *(name for name in context.datacenters() if name != local)]
+    for number, target in enumerate(failover_targets(query.service.failover, datacenters), 1):
+        if target.peer:
+            nodes = find_in_peer(target.peer)
+            result = msgspec.structs.replace(
+                result, nodes=nodes, datacenter="", peer_name=target.peer, failovers=number
+            )
+            if nodes:
+                break
+            continue
+        request = PreparedQueryExecuteRemoteRequest(
+            connect=args.connect,
+            datacenter=target.datacenter,
+            limit=args.limit,
+            query=query,
+            token=args.token,
+            allow_stale=args.allow_stale,
+            require_consistent=args.require_consistent,
+        )
+        result = msgspec.structs.replace(result, failovers=number)
+        try:
+            reply = await _execute_remote(context, request)
+        except RpcError as error:
+            log.warning(
+                "Failed querying for service in datacenter: service=%s datacenter=%s error=%s",
+                *(query.service.service, target.datacenter, error),
+            )
+            continue
+        result = msgspec.structs.replace(
+            result, nodes=reply.nodes, dns=reply.dns, datacenter=reply.datacenter or target.datacenter, peer_name=""
+        )
+        if reply.nodes:
+            break
+    return result
+
+
+async def _execute_remote(context: Context, request: PreparedQueryExecuteRemoteRequest) -> PreparedQueryExecuteResponse:
+    reason = "No path to datacenter"
+    for address in context.route(request.datacenter):
+        try:
+            reply: PreparedQueryExecuteResponse = await context.forward("PreparedQuery.ExecuteRemote", request, address)
+            return reply
+        except ConnectionError as error:
+            reason = str(error)
+    raise RpcError(reason)

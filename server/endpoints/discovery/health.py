@@ -1,0 +1,153 @@
+"""Health: checks, and the instances of a service together with their checks."""
+
+from collections.abc import Mapping
+
+from mesh.entries.api_gateways import GATEWAY
+from model.errors import RpcError
+from model.store.tables import Watch
+from model.structs.catalog import CheckServiceNode, HealthCheck
+from model.structs.catalog_rpc import (
+    ChecksInStateRequest,
+    IndexedCheckServiceNodes,
+    IndexedHealthChecks,
+    NodeSpecificRequest,
+    QuerySource,
+    ServiceSpecificRequest,
+)
+from server.endpoints.discovery.health_filter import filter_by_health
+from server.endpoints.mesh.gateways import api_gateway_instances, connect_instances, ingress_instances
+from server.query.authorizer import Authorizer, authorizer
+from server.query.context import Context, read
+from server.query.reads import Unanswered
+from server.query.selection import (
+    Selection,
+    instance_read_check,
+    matches_tags,
+    node_matches_meta,
+    requested_tags,
+    rows_with_central_defaults,
+)
+from server.state.catalog_tables import CatalogTables, Instance
+
+
+def _select_checks(
+    catalog: CatalogTables,
+    checks_and_index: tuple[list[HealthCheck], int],
+    expression: str,
+    meta: Mapping[str, str] | None,
+    source: QuerySource,
+    authz: Authorizer,
+    hides_name: bool = False,
+) -> Selection:
+    """Select the checks that were requested and that the token may read."""
+    checks, index = checks_and_index
+
+    def may_see(check: HealthCheck) -> bool:
+        return authz.node_read(check.node) and (not check.service_name or authz.service_read(check.service_name))
+
+    return Selection(
+        authz,
+        checks,
+        may_see,
+        lambda rows, hidden: IndexedHealthChecks(health_checks=rows, index=index, results_filtered_by_acls=hidden),
+        is_requested=lambda check: node_matches_meta(catalog, check.node, meta),
+        kind=HealthCheck,
+        expression=expression,
+        near=source,
+        node_of=lambda check: str(check.node),
+        hides_name=hides_name,
+    )
+
+
+@read("Health.ChecksInState")
+def checks_in_state(context: Context, args: ChecksInStateRequest, watch: Watch | None) -> Selection:
+    """Return the checks with a status, or all for "any"."""
+    catalog, authz = context.fsm.store.catalog.for_peer(args.peer_name), authorizer(context, args.token)
+    checks, index = catalog.checks_in_state(args.state, watch)
+    if args.node_meta_filters:  # Then a change of a node may change the result, too.
+        index = max(index, catalog.list_nodes(watch)[1])
+    return _select_checks(catalog, (checks, index), args.filter, args.node_meta_filters, args.source, authz)
+
+
+@read("Health.NodeChecks")
+def node_checks(context: Context, args: NodeSpecificRequest, watch: Watch | None) -> Selection:
+    """Return the checks of a node and of its services."""
+    catalog, authz = context.fsm.store.catalog.for_peer(args.peer_name), authorizer(context, args.token)
+    checks_and_index = catalog.node_checks(args.node, watch)
+    return _select_checks(
+        catalog, checks_and_index, args.filter, None, QuerySource(), authz, not authz.node_read(args.node)
+    )
+
+
+@read("Health.ServiceChecks")
+def service_checks(context: Context, args: ServiceSpecificRequest, watch: Watch | None) -> Selection:
+    """Return the checks of a service's instances."""
+    catalog, authz = context.fsm.store.catalog.for_peer(args.peer_name), authorizer(context, args.token)
+    if not args.service_name:
+        raise RpcError("Must provide service name")
+    checks_and_index = catalog.service_checks(args.service_name, watch)
+    hides_name = not authz.service_read(args.service_name)
+    return _select_checks(
+        catalog, checks_and_index, args.filter, args.node_meta_filters, args.source, authz, hides_name
+    )
+
+
+@read("Health.ServiceNodes")
+def service_nodes(context: Context, args: ServiceSpecificRequest, watch: Watch | None) -> Selection | Unanswered:
+    """Return the instances of a service (or its proxies) with all their checks."""
+    store, authz = context.fsm.store, authorizer(context, args.token)
+    if not args.service_name:
+        raise RpcError("Must provide service name")
+    if (args.ingress or args.connect) and not authz.service_read(args.service_name):
+        return Unanswered(IndexedCheckServiceNodes(nodes=[]))
+    catalog = store.catalog.for_peer(args.peer_name)
+    rows: list[Instance]
+    if args.ingress and args.peer_name:
+        rows, index = [], catalog.service_index(args.service_name)
+    elif args.ingress:
+        find_gateways = api_gateway_instances if args.service_kind == GATEWAY else ingress_instances
+        rows, index = find_gateways(store, args.service_name, watch)
+    elif args.connect:
+        rows, index = connect_instances(store, args.service_name, watch, args.peer_name)
+    else:
+        rows, index = catalog.service_instances(args.service_name, watch)
+    if args.merge_central_config:
+        index = max(index, store.config_entries.index)
+    tags = [] if args.ingress or args.connect else requested_tags(args)
+
+    def to_rows(selected: list[Instance]) -> list[CheckServiceNode]:
+        if args.merge_central_config:
+            selected = rows_with_central_defaults(store, selected, watch)
+        return filter_by_health(args, catalog.with_checks(selected))
+
+    return Selection(
+        authz,
+        rows,
+        instance_read_check(authz),
+        lambda selected, hidden: IndexedCheckServiceNodes(
+            nodes=selected or ([] if hidden else None), index=index, results_filtered_by_acls=hidden
+        ),
+        is_requested=lambda row: (
+            matches_tags(row.service.tags, tags) and node_matches_meta(catalog, row.node, args.node_meta_filters)
+        ),
+        convert=to_rows,
+        kind=CheckServiceNode,
+        expression=args.filter,
+        near=args.source,
+        node_of=lambda row: row.node.node,
+        hides_name=not authz.service_read(args.service_name),
+    )
+
+
+def filter_visible(rows: list[CheckServiceNode], authz: Authorizer) -> list[CheckServiceNode]:
+    """Return the instances that a token may read."""
+    if authz.allows_all:
+        return rows
+    return [
+        row
+        for row in rows
+        if row.node is not None
+        and row.service is not None
+        and authz.node_read(row.node.node)
+        and authz.service_read(row.service.service)
+    ]

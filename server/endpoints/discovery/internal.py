@@ -1,0 +1,188 @@
+"""Internal: calls of the UI and of agents beyond the public services."""
+
+from collections.abc import Iterable
+
+from gossip.wire import GossipError
+from mesh.explain.facts import MAX_AGENTS, PROXY_QUERY, ProxyQuery
+from mesh.gateways.links import GATEWAY_KINDS
+from model.codec.wire import pack
+from model.errors import PERMISSION_DENIED, RpcError
+from model.store.tables import Watch
+from model.structs.catalog import CheckServiceNode, GatewayService, Node, NodeInfo
+from model.structs.catalog_rpc import (
+    CatalogSummary,
+    DCSpecificRequest,
+    EventFireRequest,
+    EventFireResponse,
+    HealthSummary,
+    IndexedNodeDump,
+    IndexedNodesWithGateways,
+    NodeSpecificRequest,
+    ProxyReportsRequest,
+    ProxyReportsResponse,
+    ServiceDumpRequest,
+)
+from server.endpoints.mesh.gateways import services_behind
+from server.query.authorizer import Authorizer, authorizer
+from server.query.context import Context, local, read
+from server.query.selection import Selection, instance_read_check
+from server.state.catalog_tables import CatalogTables, Instance
+
+
+def _node_info(catalog: CatalogTables, node: Node, authz: Authorizer) -> tuple[NodeInfo, bool]:
+    """Return a node with its services and checks, and whether the token hid some of them."""
+    key = node.node.lower()
+    services = [row.service for row in catalog.instances.find_by("node", key)]
+    checks = catalog.checks.find_by("node", key)
+    hidden = False
+    if not authz.allows_all:
+        all_rows = len(services) + len(checks)
+        services = [service for service in services if authz.service_read(service.service)]
+        checks = [check for check in checks if not check.service_name or authz.service_read(check.service_name)]
+        hidden = len(services) + len(checks) < all_rows
+    info = NodeInfo(
+        id=node.id,
+        node=node.node,
+        address=node.address,
+        tagged_addresses=node.tagged_addresses,
+        meta=node.meta,
+        services=services,
+        checks=checks,
+    )
+    return info, hidden
+
+
+@read("Internal.NodeInfo")
+def node_info(context: Context, args: NodeSpecificRequest, watch: Watch | None) -> IndexedNodeDump:
+    """Return one node with its services and checks."""
+    store, authz = context.fsm.store, authorizer(context, args.token)
+    catalog = store.catalog.for_peer(args.peer_name)
+    node, _, index = catalog.node_services(args.node, watch)
+    if not authz.node_read(node.node if node is not None else args.node):
+        return IndexedNodeDump(index=index, results_filtered_by_acls=True)
+    if node is None:
+        return IndexedNodeDump(index=index)
+    info, hidden = _node_info(catalog, node, authz)
+    return IndexedNodeDump(dump=[info], index=index, results_filtered_by_acls=hidden)
+
+
+@read("Internal.NodeDump")
+def node_dump(context: Context, args: DCSpecificRequest, watch: Watch | None) -> Selection:
+    """Return all nodes with their services and checks."""
+    store, authz = context.fsm.store, authorizer(context, args.token)
+    _, index = store.catalog.all_instances(watch)
+    some_hidden = False
+
+    def to_node_infos(nodes: list[Node]) -> list[NodeInfo]:
+        nonlocal some_hidden
+        infos = [_node_info(store.catalog, node, authz) for node in nodes]
+        some_hidden = any(hidden for _, hidden in infos)
+        return [info for info, _ in infos]
+
+    return Selection(
+        authz,
+        store.catalog.nodes.rows(),
+        lambda node: authz.node_read(node.node),
+        lambda dump, hidden: IndexedNodeDump(dump=dump, index=index, results_filtered_by_acls=hidden or some_hidden),
+        convert=to_node_infos,
+        kind=NodeInfo,
+        expression=args.filter,
+    )
+
+
+@read("Internal.ServiceDump")
+def service_dump(context: Context, args: ServiceDumpRequest, watch: Watch | None) -> Selection:
+    """Return all instances, or those of one kind, with their nodes and checks."""
+    store, authz = context.fsm.store, authorizer(context, args.token)
+    catalog = store.catalog.for_peer(args.peer_name)
+    if args.use_service_kind:
+        rows, index = catalog.instances_of_kind(args.service_kind, watch)
+    else:
+        rows, index = catalog.all_instances(watch)
+
+    def to_rows(selected: list[Instance]) -> list[CheckServiceNode]:
+        selected.sort(key=lambda row: (row.service.service, row.node, row.service.id))
+        return catalog.with_checks(selected)
+
+    def reply(seen: list[CheckServiceNode], hidden: bool) -> IndexedNodesWithGateways:
+        if args.use_service_kind:
+            return IndexedNodesWithGateways(nodes=seen, index=index, results_filtered_by_acls=hidden)
+        gateways: list[GatewayService] = []
+        names = {row.service.service: None for row in seen if row.service and row.service.kind in GATEWAY_KINDS}
+        for name in names:
+            links, _ = services_behind(store, name, watch)
+            gateways.extend(link for link in links if authz.service_read(link.service.name))
+        return IndexedNodesWithGateways(
+            nodes=seen,
+            gateways=gateways,
+            index=max(index, store.gateways.list_services("", watch)[1]),
+            results_filtered_by_acls=hidden,
+        )
+
+    return Selection(
+        authz, rows, instance_read_check(authz), reply, convert=to_rows, kind=CheckServiceNode, expression=args.filter
+    )
+
+
+@read("Internal.CatalogOverview")
+def catalog_overview(context: Context, args: DCSpecificRequest, watch: Watch | None) -> CatalogSummary:
+    """Counts of nodes, services and checks by health."""
+    if not authorizer(context, args.token).allowed("operator", "read"):
+        raise RpcError(f"{PERMISSION_DENIED}: token with AccessorID '' lacks permission 'operator:read'")
+    catalog = context.fsm.store.catalog
+    nodes = [
+        _worst_status(
+            check.status for check in catalog.checks.find_by("node", node.node.lower()) if not check.service_id
+        )
+        for node in catalog.nodes
+    ]
+    services: dict[str, list[str]] = {}
+    for instance in catalog.with_checks(catalog.instances):
+        if instance.service is not None:
+            worst = _worst_status(check.status for check in instance.checks or ())
+            services.setdefault(instance.service.service, []).append(worst)
+    checks: dict[str, list[str]] = {}
+    for check in catalog.checks:
+        checks.setdefault(check.name, []).append(check.status)
+    return CatalogSummary(
+        nodes=[_summary("", nodes)] if nodes else None,
+        services=[_summary(name, services[name]) for name in sorted(services)],
+        checks=[_summary(name, checks[name]) for name in sorted(checks)],
+    )
+
+
+def _worst_status(statuses: Iterable[str]) -> str:
+    seen = set(statuses)
+    return next((status for status in ("critical", "warning") if status in seen), "passing")
+
+
+def _summary(name: str, statuses: list[str]) -> HealthSummary:
+    return HealthSummary(
+        name=name,
+        total=len(statuses),
+        passing=statuses.count("passing"),
+        warning=statuses.count("warning"),
+        critical=statuses.count("critical"),
+    )
+
+
+@local("Internal.ProxyReports")
+async def proxy_reports(context: Context, args: ProxyReportsRequest) -> ProxyReportsResponse:
+    """Ask agents of this datacenter about the proxies of a service, for another datacenter."""
+    authorizer(context, args.token).require("service", "write", args.service)
+    query = ProxyQuery(service=args.service, skip=args.skip)
+    try:
+        responses = await context.query(PROXY_QUERY, pack(query), (args.nodes or [])[:MAX_AGENTS])
+    except GossipError as error:
+        raise RpcError(str(error)) from None
+    return ProxyReportsResponse(responses=[responses[name] for name in sorted(responses)])
+
+
+@local("Internal.EventFire")
+async def event_fire(context: Context, args: EventFireRequest) -> EventFireResponse:
+    """Broadcast a user event."""
+    if not args.name:
+        raise RpcError("Must provide event name")
+    authorizer(context, args.token).require("event", "write", args.name)
+    await context.fire_event(args.name, args.payload or b"")
+    return EventFireResponse(index=1, known_leader=context.raft.leader is not None)

@@ -1,0 +1,274 @@
+"""PreparedQuery: defines queries for services, and executes them, with failover to other datacenters."""
+
+import random
+
+import msgspec
+
+from mesh.services.metadata import pairs_problem
+from model.commands import CommandType
+from model.errors import PERMISSION_DENIED, QUERY_NOT_FOUND, RpcError
+from model.go.durations import DurationError, parse_duration
+from model.go.ip import is_same_ip
+from model.store.tables import Watch
+from model.structs.catalog import CheckServiceNode
+from model.structs.catalog_rpc import DCSpecificRequest, QuerySource
+from model.structs.queries import (
+    IndexedPreparedQueries,
+    PreparedQuery,
+    PreparedQueryExecuteRemoteRequest,
+    PreparedQueryExecuteRequest,
+    PreparedQueryExecuteResponse,
+    PreparedQueryExplainResponse,
+    PreparedQueryRequest,
+    PreparedQuerySpecificRequest,
+    ServiceQuery,
+)
+from server.endpoints.discovery.failover import execute_failover
+from server.endpoints.discovery.health import filter_visible
+from server.endpoints.mesh.gateways import connect_instances
+from server.query.authorizer import Authorizer, authorizer
+from server.query.context import Context, follow_up, one_at_a_time, propose, read, write
+from server.query.selection import matches_meta, sort_by_distance
+from server.state.store import Store
+
+REDACTED = "<hidden>"
+
+
+@write("PreparedQuery.Apply")
+@one_at_a_time
+async def apply(context: Context, args: PreparedQueryRequest) -> str:
+    """Create (the reply is the new ID), update or delete a query."""
+    query = args.query
+    if query is None:
+        raise RpcError("Must provide a prepared query")
+    authz = authorizer(context, args.token)
+    rows = context.fsm.store.queries.rows
+    if args.op == "create":
+        if query.id:
+            raise RpcError("ID must be empty when creating a new prepared query")
+        identifier = context.uuid()
+        while identifier in rows:
+            identifier = context.uuid()
+        query = msgspec.structs.replace(query, id=identifier)
+    else:
+        try:
+            _check_id(query.id)
+        except RpcError as error:
+            raise RpcError(f"Prepared Query lookup failed: {error.text}") from None
+        old = rows.get(query.id)
+        if old is None:
+            raise RpcError(f"Cannot modify non-existent prepared query: '{query.id}'")
+        if old.name or old.template.type:
+            authz.require("query", "write", old.name)
+    if args.op in ("create", "update"):
+        if query.name or query.template.type:
+            authz.require("query", "write", query.name)
+        try:
+            _check_definition(query)
+        except RpcError as error:
+            raise RpcError(f"Invalid prepared query: {error.text}") from None
+    elif args.op != "delete":
+        raise RpcError(f"Unknown prepared query operation: {args.op}")
+    try:
+        request = msgspec.structs.replace(args, query=query, token="")
+        await propose(context, CommandType.PREPARED_QUERY, request)
+    except RpcError as error:
+        raise RpcError(f"raft apply failed: {error.text}") from None
+    return query.id
+
+
+def _check_id(query_id: str) -> None:
+    if len(query_id) != 36:
+        raise RpcError("failed prepared query lookup: index error: UUID must be 36 characters")
+
+
+def _check_definition(query: PreparedQuery) -> None:
+    """Raise RpcError for an invalid definition."""
+    if not query.name and not query.template.type and not query.session:
+        raise RpcError("Must be bound to a session")
+    if query.token == REDACTED:
+        raise RpcError(f"Bad Token '{REDACTED}', it looks like a query definition with a redacted token was submitted")
+    service = query.service
+    if service.sameness_group:
+        raise RpcError("sameness-groups are an enterprise-only feature")
+    if not service.service:
+        raise RpcError("Must provide a Service name to query")
+    failover = service.failover
+    if failover.nearest_n < 0:
+        raise RpcError(f"Bad NearestN '{failover.nearest_n}', must be >= 0")
+    if failover.targets and (failover.nearest_n or failover.datacenters):
+        raise RpcError("Targets cannot be populated with NearestN or Datacenters")
+    for meta in (service.node_meta, service.service_meta):
+        if problem := pairs_problem(meta):
+            raise RpcError(problem)
+    if query.dns.ttl:
+        try:
+            ttl = parse_duration(query.dns.ttl)
+        except DurationError as error:
+            raise RpcError(f"Bad DNS TTL '{query.dns.ttl}': {error}") from None
+        if ttl < 0:
+            raise RpcError(f"DNS TTL '{ttl}', must be >=0")
+
+
+def _redact_token(query: PreparedQuery, authz: Authorizer) -> PreparedQuery:
+    if query.token and not authz.allowed("acl", "write"):
+        return msgspec.structs.replace(query, token=REDACTED)
+    return query
+
+
+def _can_read(query: PreparedQuery, authz: Authorizer) -> bool:
+    """Return whether a token may read a query; those without a name need the right to manage tokens, or their
+    ID.
+    """
+    if authz.allowed("acl", "write"):
+        return True
+    return bool(query.name or query.template.type) and authz.allowed("query", "read", query.name)
+
+
+@read("PreparedQuery.Get")
+def get(context: Context, args: PreparedQuerySpecificRequest, watch: Watch | None) -> IndexedPreparedQueries:
+    """Return one query by its ID."""
+    _check_id(args.query_id)
+    authz = authorizer(context, args.token)
+    query, index = context.fsm.store.queries.get(args.query_id, watch)
+    if query is None:
+        raise RpcError(QUERY_NOT_FOUND)
+    # The ID is enough to read a query without a name.
+    if (query.name or query.template.type) and not _can_read(query, authz):
+        raise RpcError(PERMISSION_DENIED)
+    return IndexedPreparedQueries(queries=[_redact_token(query, authz)], index=index)
+
+
+@read("PreparedQuery.List")
+def list_queries(context: Context, args: DCSpecificRequest, watch: Watch | None) -> IndexedPreparedQueries:
+    """Return all queries."""
+    authz = authorizer(context, args.token)
+    rows, index = context.fsm.store.queries.list_all(watch)
+    seen = [_redact_token(row, authz) for row in rows if _can_read(row, authz)]
+    return IndexedPreparedQueries(queries=seen, index=index, results_filtered_by_acls=len(seen) < len(rows))
+
+
+def _resolve(context: Context, args: PreparedQueryExecuteRequest) -> PreparedQuery:
+    query = context.fsm.store.queries.resolve(args.query_id_or_name, args.agent.segment)
+    if query is None:
+        raise RpcError(QUERY_NOT_FOUND)
+    return query
+
+
+@read("PreparedQuery.Explain")
+def explain(context: Context, args: PreparedQueryExecuteRequest, watch: Watch | None) -> PreparedQueryExplainResponse:
+    """Return the rendered query that a name resolves to."""
+    authz = authorizer(context, args.token)
+    query = _resolve(context, args)
+    if not _can_read(query, authz):
+        raise RpcError(PERMISSION_DENIED)
+    return PreparedQueryExplainResponse(query=_redact_token(query, authz))
+
+
+@read("PreparedQuery.Execute")
+def execute(context: Context, args: PreparedQueryExecuteRequest, watch: Watch | None) -> PreparedQueryExecuteResponse:
+    """Return the local instances that a query matches, in random order or nearest first."""
+    query = _resolve(context, args)
+    authz = authorizer(context, query.token or args.token)
+    service = query.service
+    if args.connect:
+        service = msgspec.structs.replace(service, connect=True)
+    nodes, hidden = _find_healthy(context, service, authz)
+    store = context.fsm.store
+    source = _distance_source(store, service, args)
+    nodes = sort_by_distance(store, source, nodes, [row.node.node if row.node else "" for row in nodes])
+    if source.node:  # A node is nearest to itself, even without a coordinate.
+        nodes.sort(key=lambda row: row.node is None or row.node.node.lower() != source.node.lower())
+    if args.limit > 0:
+        nodes = nodes[: args.limit]
+    return PreparedQueryExecuteResponse(
+        service=service.service,
+        nodes=nodes,
+        dns=query.dns,
+        datacenter="" if service.peer else context.datacenter,
+        peer_name=service.peer,
+        results_filtered_by_acls=hidden,
+    )
+
+
+@follow_up("PreparedQuery.Execute")
+async def execute_with_failover(
+    context: Context, args: PreparedQueryExecuteRequest, result: PreparedQueryExecuteResponse
+) -> PreparedQueryExecuteResponse:
+    """Return the local result of a query, or that of its failover targets when it is empty."""
+    if result.nodes:
+        return result
+    query = _resolve(context, args)
+
+    def find_in_peer(peer: str) -> list[CheckServiceNode]:
+        service = msgspec.structs.replace(query.service, peer=peer, connect=args.connect or query.service.connect)
+        nodes, _ = _find_healthy(context, service, authorizer(context, query.token or args.token))
+        return nodes[: args.limit] if args.limit > 0 else nodes
+
+    return await execute_failover(context, args, query, result, find_in_peer)
+
+
+@read("PreparedQuery.ExecuteRemote")
+def execute_remote(
+    context: Context, args: PreparedQueryExecuteRemoteRequest, watch: Watch | None
+) -> PreparedQueryExecuteResponse:
+    """Return the local instances that another datacenter's query matches."""
+    service = args.query.service
+    if args.connect:
+        service = msgspec.structs.replace(service, connect=True)
+    nodes, hidden = _find_healthy(context, service, authorizer(context, args.query.token or args.token))
+    return PreparedQueryExecuteResponse(
+        service=service.service,
+        nodes=nodes[: args.limit] if args.limit > 0 else nodes,
+        dns=args.query.dns,
+        datacenter=context.datacenter,
+        results_filtered_by_acls=hidden,
+    )
+
+
+def _find_healthy(context: Context, service: ServiceQuery, authz: Authorizer) -> tuple[list[CheckServiceNode], bool]:
+    """Return the healthy instances that a query matches, in random order, and whether the token hid some."""
+    catalog = context.fsm.store.catalog.for_peer(service.peer)
+    if service.connect:
+        instances, _ = connect_instances(context.fsm.store, service.service, None, service.peer)
+    else:
+        instances, _ = catalog.service_instances(service.service)
+    rows = catalog.with_checks(instances)
+    seen = filter_visible(rows, authz)  # Before any other criterion; see `selection.py`.
+    healthy = [row for row in seen if _matches(row, service)]
+    random.Random(context.random()).shuffle(healthy)
+    return healthy, len(seen) < len(rows)
+
+
+def _matches(row: CheckServiceNode, criteria: ServiceQuery) -> bool:
+    if row.node is None or row.service is None:
+        return False
+    ignored = criteria.ignore_check_ids or ()
+    for check in row.checks or ():
+        is_failing = check.status == "critical" or (criteria.only_passing and check.status != "passing")
+        if is_failing and check.check_id not in ignored:
+            return False
+    if not matches_meta(row.node.meta, criteria.node_meta) or not matches_meta(row.service.meta, criteria.service_meta):
+        return False
+    instance_tags = {tag.lower() for tag in row.service.tags or ()}
+    for tag in criteria.tags or ():
+        if tag.startswith("!"):
+            if tag[1:].lower() in instance_tags:
+                return False
+        elif tag.lower() not in instance_tags:
+            return False
+    return True
+
+
+def _distance_source(store: Store, service: ServiceQuery, args: PreparedQueryExecuteRequest) -> QuerySource:
+    """Return the node from which distances count: the caller's choice, else that of the query."""
+    node_name = args.source.node or service.near
+    if node_name == "_ip":
+        address = args.source.ip
+        node_name = next(
+            (node.node for node in store.catalog.nodes if address and is_same_ip(node.address, address)), ""
+        )
+        node_name = node_name or args.agent.node
+    elif node_name == "_agent":
+        node_name = args.agent.node
+    return QuerySource(node=node_name)

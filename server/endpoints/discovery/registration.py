@@ -1,0 +1,125 @@
+"""Validates registrations, and completes them before they go into the log."""
+
+import msgspec
+
+from mesh.services.metadata import service_metadata_problem
+from mesh.services.ports import with_default_port
+from mesh.services.validation import format_problems, service_problems
+from model.errors import RpcError
+from model.structs.catalog import HealthCheck, HealthCheckDefinition, Node, NodeService, Weights, service_names
+from model.structs.catalog_rpc import RegisterRequest
+from model.uuids import uuid_problem
+
+_ANY_ADDRESS = ("0.0.0.0", "::", "[::]")
+
+
+def check_node(node: str, node_id: str) -> None:
+    """Raise RpcError unless a node has a name, and its ID is empty or a UUID."""
+    if not node:
+        raise RpcError("Must provide node")
+    if node_id and (problem := uuid_problem(node_id)):
+        raise RpcError(f"Bad node ID: {problem}")
+
+
+def prepare_registration(args: RegisterRequest, datacenter: str) -> RegisterRequest:
+    """Return the request as it goes into the log. Raises RpcError naming what is missing or invalid."""
+    check_node(args.node, "")
+    if args.peer_name:
+        raise RpcError("cannot register requests with PeerName in them")
+    if not args.address and not args.skip_node_update:
+        raise RpcError("Must provide address if SkipNodeUpdate is not set")
+    check_node(args.node, args.id)
+    service = prepare_service(args.service) if args.service is not None else None
+    checks = [*(args.checks or ()), *([args.check] if args.check is not None else ())]
+    refuse_peer(service, *checks)
+    prepared_checks = [_with_type(prepare_check(check, args.node)) for check in checks]
+    return msgspec.structs.replace(
+        args,
+        service=service,
+        check=None,
+        checks=prepared_checks or None,
+        datacenter=args.datacenter or datacenter,
+        token="",
+    )
+
+
+def check_metadata(node: str, service: NodeService) -> None:
+    """Raise RpcError unless the metadata of a service is valid. Imports from peers are not checked."""
+    if problem := service_metadata_problem(service.kind, service.meta):
+        raise RpcError(f"Invalid Service Meta for node {node} and serviceID {service.id}: {problem}")
+
+
+def modifies_node(node: Node | None, request: RegisterRequest) -> bool:
+    """Return whether a registration creates or modifies a node."""
+    if node is None:
+        return True
+    if request.skip_node_update:
+        return False
+    if request.locality and request.locality != node.locality:
+        return True
+    return (node.id, node.node, node.address, node.tagged_addresses or {}, node.meta or {}) != (
+        request.id,
+        request.node,
+        request.address,
+        request.tagged_addresses or {},
+        request.node_meta or {},
+    )
+
+
+def refuse_peer(*parts: NodeService | HealthCheck | Node | None) -> None:
+    """Raise RpcError for a row that claims to be imported: only the stream of a peering writes those."""
+    if any(part is not None and part.peer_name for part in parts):
+        raise RpcError("cannot register requests with PeerName in them")
+
+
+def prepare_service(service: NodeService) -> NodeService:
+    """Return a service as it is stored: with an ID and weights. Raises RpcError naming what is missing."""
+    if not service.id and service.service:
+        service = msgspec.structs.replace(service, id=service.service)
+    if service.id and not service.service:
+        raise RpcError("Must provide service name (Service.Service) when service ID is provided")
+    if service.address in _ANY_ADDRESS:
+        raise RpcError("Invalid service address")
+    if not all(map(_is_utf8, service_names(service))):
+        raise RpcError("Invalid service name: not UTF-8")  # Its callers' proxies would reject it.
+    problems = service_problems(service)
+    if problems:
+        raise RpcError(format_problems(problems))
+    weights = service.weights
+    if weights is None or weights.passing < 1 or weights.warning < 0:
+        weights = Weights(passing=1, warning=1)
+    return msgspec.structs.replace(with_default_port(service), weights=weights)
+
+
+def _is_utf8(name: str) -> bool:
+    """Return whether a name was valid UTF-8: other bytes are kept as halves of surrogate pairs."""
+    return not any("\ud800" <= letter <= "\udfff" for letter in name)
+
+
+def prepare_check(check: HealthCheck, node: str) -> HealthCheck:
+    """Return a check as it is stored: with an ID and its node."""
+    return msgspec.structs.replace(check, check_id=check.check_id or check.name, node=check.node or node)
+
+
+def _with_type(check: HealthCheck) -> HealthCheck:
+    return check if check.type else msgspec.structs.replace(check, type=check_type(check.definition))
+
+
+def check_type(definition: HealthCheckDefinition) -> str:
+    """Return the type of check that a definition describes; "" when it describes none that can run.
+
+    Types that probe something need an interval.
+    """
+    probing = {
+        "http": definition.http,
+        "tcp": definition.tcp,
+        "udp": definition.udp,
+        "grpc": definition.grpc,
+        "h2ping": definition.h2ping,
+        "os_service": definition.os_service,
+        "docker": definition.docker_container_id and definition.script_args,
+        "script": definition.script_args,
+    }
+    passive = {"ttl": definition.ttl, "alias": definition.alias_node or definition.alias_service}
+    kinds = {**(probing if definition.interval > 0 else {}), **passive}
+    return next((kind for kind, value in kinds.items() if value), "")

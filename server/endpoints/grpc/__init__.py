@@ -1,0 +1,1 @@
+"""The gRPC services for `consul-dataplane` and for Consul's client agents."""

@@ -1,0 +1,101 @@
+"""The common part of the gRPC services for clients without an agent: `consul-dataplane`, `consul-k8s`.
+
+A response is made from this server's own state, so it needs no leader. There is either one message
+(`rpc.grpc.unary`), or one at once and another after each change (`stream`).
+"""
+
+import asyncio
+from collections.abc import Callable
+from typing import TypeVar
+
+from eventloop.retries import pause_before_retry
+from model.acl.topics import RIGHTS_TOPIC, token_topic
+from model.errors import (
+    ACL_NOT_FOUND,
+    NO_LEADER,
+    RpcError,
+)
+from model.store.tables import Watch
+from rpc.grpc.server import Call, Method, coroutine
+from rpc.grpc.status import CallError, Code
+from rpc.grpc.unary import Request, call_error
+from server.query.authorizer import Authorizer, authorizer
+from server.query.context import Context
+
+NO_TOKEN = "An ACL token must be provided (via the `x-consul-token` metadata field) to call this endpoint"
+REPLICATION_LAG = 1.0
+"""Seconds after which a server that does not lead has applied what was acknowledged before."""
+RECHECK = 60.0
+"""Seconds after which a stream looks again at a token that may have expired."""
+
+
+def stream(context: Context, name: str, read: Callable[[Request, Watch], bytes]) -> Method:
+    """Make a method that sends the result of `read`, at once and after each change, to callers with any valid token.
+
+    A caller that does not read gets nothing more until it does, and then only the newest message.
+    """
+
+    async def handle(message: bytes, call: Call) -> None:
+        request = Request(message, call)
+        last_response: bytes | None = None
+        try:
+            await require_current(context, name)
+            await read_settled(context, request.token, require_token(context, request.token))
+            while True:
+                await call.drain()
+                await context.acl.prepare(request.token)
+                authorizer(context, request.token)
+                store, watch = context.fsm.store, Watch()
+                watch.track(RIGHTS_TOPIC, token_topic(request.token))
+                response = read(request, watch)
+                if response != last_response:
+                    call.send(response)
+                    last_response = response
+                await watch.wait(store.watches, RECHECK)
+        except RpcError as error:
+            raise call_error(error) from None
+
+    return coroutine(handle)
+
+
+async def require_current(context: Context, name: str) -> None:
+    """Count a read by its name, and wait until this server has the state of its cluster. Raises RpcError."""
+    context.request_limits.count_call(name, True, context.raft.is_leader)
+    try:
+        async with asyncio.timeout(context.limits.hold_timeout):
+            while not (context.raft.has_caught_up and context.acl.ready):
+                await pause_before_retry(0.05)
+    except TimeoutError:
+        raise RpcError(NO_LEADER) from None
+
+
+def require_token(context: Context, token: str) -> Callable[[Authorizer], None]:
+    """Return a check that any token passes, whatever its rights."""
+
+    def check(_: Authorizer) -> None:
+        if context.acl.settings.enabled and not token:
+            raise CallError(Code.UNAUTHENTICATED, NO_TOKEN)
+
+    return check
+
+
+T = TypeVar("T")
+
+
+async def read_settled(context: Context, token: str, read: Callable[[Authorizer], T]) -> T:
+    """Return the result of `read` on this server's state with the rights of a token.
+
+    A follower receives a new token or service a moment after the leader, and its author may read at once: so a missing
+    one is looked up again until it should be there. Raises RpcError, CallError.
+    """
+    loop = asyncio.get_running_loop()
+    deadline = loop.time() + REPLICATION_LAG
+    while True:
+        try:
+            await context.acl.prepare(token)
+            return read(authorizer(context, token))
+        except (RpcError, CallError) as error:
+            missing = error.contains(ACL_NOT_FOUND) if isinstance(error, RpcError) else error.code is Code.NOT_FOUND
+            if not missing or context.raft.is_leader or loop.time() >= deadline:
+                raise
+        await pause_before_retry(0.05, deadline - loop.time())

@@ -1,0 +1,1 @@
+"""The KVS, Session and Txn services."""

@@ -1,0 +1,95 @@
+"""KVS: the history of keys."""
+
+from itertools import islice
+
+from kv.history import HISTORY, KvHistory
+from kv.keys import KEYS, TOMBSTONES
+from model.errors import HISTORY_UNAVAILABLE, RpcError
+from model.store.tables import Watch
+from model.structs.kv import Author, DirEntry, IndexedDirEntries, IndexedKeyChanges, KeyChange, KeyHistoryRequest
+from server.endpoints.kv.keys import check_list_policy
+from server.query.authorizer import Authorizer, authorizer
+from server.query.context import Context, read
+
+
+def _open_history(context: Context, args: KeyHistoryRequest, watch: Watch | None) -> tuple[KvHistory, Authorizer]:
+    """Return the history and the caller's rights. Raises RpcError."""
+    authz, history = authorizer(context, args.token), context.fsm.store.kv.history
+    if args.recurse:
+        check_list_policy(context, authz, args.key)
+    else:
+        authz.require("key", "read", args.key)
+    if watch is not None:
+        watch.track(HISTORY)
+    if not history.max_bytes:
+        raise RpcError(f"{HISTORY_UNAVAILABLE}: enable it with `lictor operator retention set -key-history=16MB`")
+    return history, authz
+
+
+def _require_coverage(history: KvHistory, key: str) -> None:
+    if not history.covers(key):
+        raise RpcError(f'{HISTORY_UNAVAILABLE}: "{key}" is not below one of KeyHistoryPrefixes')
+
+
+@read("KVS.History")
+def list_changes(context: Context, args: KeyHistoryRequest, watch: Watch | None) -> IndexedKeyChanges:
+    """Return the changes of a key or a prefix, the newest first. Only operators learn who made them."""
+    store = context.fsm.store
+    history, authz = _open_history(context, args, watch)
+    recorded_parts = []
+    if args.recurse and not history.covers(args.key):
+        # A prefix that the token may not read is named by the part that it has asked for.
+        below = (prefix for prefix in history.prefixes if prefix.startswith(args.key))
+        recorded_parts = sorted({prefix if authz.key_read(prefix) else f"{args.key}…" for prefix in below})
+    if not recorded_parts:
+        _require_coverage(history, args.key)
+    shows_callers = authz.allowed("operator", "read")
+    changes = (
+        _describe(record.index, before.key, after, record.author or Author(), shows_callers)
+        for record, before, after in history.changes(args.key, args.recurse, args.since, store.kv.entries.get)
+        if authz.key_read(before.key)
+    )
+    return IndexedKeyChanges(
+        changes=list(islice(changes, max(0, args.limit) or None)),
+        oldest_index=history.oldest_index,
+        only_prefixes=recorded_parts or None,
+        index=max(store.indexes.get(KEYS, TOMBSTONES), history.oldest_index),  # It may be emptied while no key changes.
+        results_filtered_by_acls=args.recurse and not authz.key_read_below(args.key),
+    )
+
+
+def _describe(index: int, key: str, after: DirEntry | None, author: Author, shows_caller: bool) -> KeyChange:
+    entry = after or DirEntry()
+    return KeyChange(
+        index=index,
+        key=key,
+        operation="set" if after is not None else "expire" if author.is_expiry else "delete",
+        value=entry.value,
+        flags=entry.flags,
+        session=entry.session,
+        time=author.time,
+        accessor_id=author.accessor_id if shows_caller else "",
+        address=author.address if shows_caller else "",
+    )
+
+
+@read("KVS.ListAt")
+def list_at(context: Context, args: KeyHistoryRequest, watch: Watch | None) -> IndexedDirEntries:
+    """Return a key, or those with a prefix, as they were right after the index `since`."""
+    store = context.fsm.store
+    history, authz = _open_history(context, args, watch)
+    _require_coverage(history, args.key)
+    if args.since < history.oldest_index:
+        raise RpcError(f"{HISTORY_UNAVAILABLE}: index {args.since} is before {history.oldest_index}, where it begins")
+    latest = max(context.raft.applied_index + context.fsm.index_offset, store.indexes.highest())
+    if args.since > latest:
+        raise RpcError(f"{HISTORY_UNAVAILABLE}: index {args.since} is in the future")
+    present = store.kv.with_prefix(args.key)[0] if args.recurse else [store.kv.get(args.key)[0] or DirEntry()]
+    entries = {entry.key: entry for entry in present}
+    for _, before, _ in history.changes(args.key, args.recurse, args.since, store.kv.entries.get):
+        entries[before.key] = before
+    return IndexedDirEntries(
+        entries=[entry for key, entry in sorted(entries.items()) if entry.create_index and authz.key_read(key)] or None,
+        index=store.indexes.get(KEYS, TOMBSTONES),
+        results_filtered_by_acls=args.recurse and not authz.key_read_below(args.key),
+    )

@@ -1,0 +1,134 @@
+"""KVS: reads and writes keys."""
+
+import contextlib
+
+import msgspec
+
+from model.commands import CommandType
+from model.errors import RpcError, StaleCommand
+from model.go.durations import SECOND
+from model.go.time import GoTime
+from model.load import USAGE
+from model.store.tables import Watch
+from model.structs.kv import Author, DirEntry, IndexedDirEntries, IndexedKeyList, KeyListRequest, KeyRequest, KVSRequest
+from server.query.authorizer import Authorizer, authorizer
+from server.query.context import Context, find_older_servers, propose, read, require_current_servers, write
+from server.state.store import Store
+
+LOCK_ATTEMPTS = 5
+"""Attempts to lock a key that is released each time while the command is on its way."""
+
+
+@write("KVS.Apply")
+@write("KVS.ApplyExpiring")
+async def apply(context: Context, args: KVSRequest) -> bool:
+    """Apply one operation; True only for a conditional one that took effect."""
+    authz = authorizer(context, args.token)
+    key = args.dir_ent.key
+    if not key and args.op != "delete-tree":
+        raise RpcError("Must provide key")
+    authz.require("key", "write-prefix" if args.op == "delete-tree" else "write", key)
+    if args.ttl or args.dir_ent.expiration_time is not None:
+        args = _with_expiration(context, args)
+    author = find_author(context, args.token)
+    if args.token or args.author is not author:
+        args = msgspec.structs.replace(args, token="", author=author)
+    try:
+        if args.op == "lock":
+            return await _lock(context, args)
+        return bool(await propose(context, CommandType.KVS, args))
+    except RpcError as error:
+        raise RpcError(f"raft apply failed: {error.text}") from None
+
+
+async def _lock(context: Context, args: KVSRequest) -> bool:
+    """Lock a key, unless a lock delay holds it back; also one that begins while the command is on its way."""
+    for _ in range(LOCK_ATTEMPTS):
+        store = context.fsm.store
+        if not store.kv.may_lock(args.dir_ent.key, store.clock()):
+            break
+        with contextlib.suppress(StaleCommand):
+            request = msgspec.structs.replace(args, judged_at=judged_at(context))
+            return bool(await propose(context, CommandType.KVS, request))
+    return False
+
+
+def judged_at(context: Context) -> int:
+    """Return what a command that locks keys says of the present state; 0 while a server would ignore that."""
+    return 0 if find_older_servers(context, 5) else context.raft.applied_index + context.fsm.index_offset + 1
+
+
+def _with_expiration(context: Context, args: KVSRequest) -> KVSRequest:
+    """Return a write with the time at which its key expires, by this server's clock and in whole seconds."""
+    if args.ttl <= 0:
+        raise RpcError("a key that expires needs a TTL above 0")
+    require_current_servers(context, "keys with a TTL", 5)
+    expiration = GoTime(-(-(context.now_nanoseconds() + args.ttl) // SECOND))
+    entry = msgspec.structs.replace(args.dir_ent, expiration_time=expiration)
+    return msgspec.structs.replace(args, dir_ent=entry, ttl=0)
+
+
+def find_author(context: Context, token: str) -> Author | None:
+    """Return who makes the present call; None while keys have no history."""
+    if not context.fsm.store.kv.history.max_bytes:
+        return None
+    usage, now = USAGE.get(), GoTime.from_unix_nanoseconds(context.now_nanoseconds())
+    return Author(accessor_id=context.acl.find_accessor(token), address=usage.address if usage else "", time=now)
+
+
+@read("KVS.Get")
+def get(context: Context, args: KeyRequest, watch: Watch | None) -> IndexedDirEntries:
+    """Return one key."""
+    store, authz = context.fsm.store, authorizer(context, args.token)
+    authz.require("key", "read", args.key)
+    entry, index = store.kv.get(args.key, watch)
+    return IndexedDirEntries(entries=[entry] if entry is not None else None, index=index)
+
+
+def check_list_policy(context: Context, authz: Authorizer, prefix: str) -> None:
+    """Raise RpcError if `acl.enable_key_list_policy` requires the right to list, and the token lacks it."""
+    if context.acl.settings.key_list_policy:
+        authz.require("key", "list", prefix)
+
+
+def _list_prefix(store: Store, authz: Authorizer, prefix: str, watch: Watch | None) -> tuple[list[DirEntry], int, bool]:
+    """Return the entries below a prefix that a token may read, the index, and whether others may be hidden.
+
+    The latter depends on the token alone: if it depended on keys, a hidden one could be guessed prefix by prefix.
+    """
+    if authz.key_read_below(prefix):
+        entries, index = store.kv.with_prefix(prefix, watch)
+        if not entries and watch is not None:
+            # The index is then that of all keys, and Consul returns it when the nearest of them change. Clients that
+            # wait for one prefix after the other, as Spring's do, would otherwise see no change until their wait is
+            # over.
+            common_prefix = store.kv.entries.longest_common_prefix(prefix) if authz.key_read_below("") else ""
+            watch.track(("kv/", common_prefix))
+        return entries, index, False
+    return *store.kv.with_prefix(prefix, watch, authz.key_read), True
+
+
+@read("KVS.List")
+def list_entries(context: Context, args: KeyRequest, watch: Watch | None) -> IndexedDirEntries:
+    """Return all keys that begin with a prefix, with their values."""
+    store, authz = context.fsm.store, authorizer(context, args.token)
+    check_list_policy(context, authz, args.key)
+    entries, index, hidden = _list_prefix(store, authz, args.key, watch)
+    return IndexedDirEntries(entries=entries or None, index=index, results_filtered_by_acls=hidden)
+
+
+@read("KVS.ListKeys")
+def list_keys(context: Context, args: KeyListRequest, watch: Watch | None) -> IndexedKeyList:
+    """Return the keys that begin with a prefix, truncated after the separator."""
+    store, authz = context.fsm.store, authorizer(context, args.token)
+    check_list_policy(context, authz, args.prefix)
+    entries, index, hidden = _list_prefix(store, authz, args.prefix, watch)
+    keys = [entry.key for entry in entries]
+    if args.seperator:
+        start = len(args.prefix)
+        truncated: dict[str, None] = {}
+        for key in keys:
+            separator_index = key.find(args.seperator, start)
+            truncated[key if separator_index < 0 else key[: separator_index + len(args.seperator)]] = None
+        keys = list(truncated)
+    return IndexedKeyList(keys=keys, index=index, results_filtered_by_acls=hidden)

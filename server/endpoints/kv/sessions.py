@@ -1,0 +1,134 @@
+"""Session: creates, destroys, renews and lists sessions."""
+
+import msgspec
+
+from kv.session_ttl import MAX_TTL
+from model.commands import CommandType
+from model.errors import RpcError
+from model.go.durations import SECOND, DurationError, format_duration, parse_duration
+from model.store.tables import Watch
+from model.structs.catalog_rpc import NodeSpecificRequest
+from model.structs.session import IndexedSessions, Session, SessionRequest, SessionSpecificRequest
+from server.endpoints.discovery.catalog_rights import stored_node_name
+from server.endpoints.kv.session_checks import prepare_checks, restore_checks
+from server.query.authorizer import Authorizer, authorizer
+from server.query.context import Context, confirm_leadership, propose, read, write
+
+
+@write("Session.Apply")
+async def apply(context: Context, args: SessionRequest) -> str:
+    """Create a session (the reply is its ID) or destroy one."""
+    authz = authorizer(context, args.token)
+    session = args.session
+    if args.op == "destroy":
+        if not session.id:
+            raise RpcError("Must provide ID")
+        if session.id not in context.fsm.store.sessions.rows:
+            await confirm_leadership(context)
+        existing = context.fsm.store.sessions.rows.get(session.id)
+        if existing is None:
+            return ""
+        authz.require("session", "write", existing.node)
+    elif args.op == "create":
+        if not session.node:
+            raise RpcError("Must provide Node")
+        authz.require("session", "write", session.node)
+        authz.require("session", "write", stored_node_name(context.fsm.store, session.node))
+        _check_settings(session, int(context.limits.min_session_ttl * SECOND))
+        identifier = context.uuid()
+        while identifier in context.fsm.store.sessions.rows:
+            identifier = context.uuid()
+        session = msgspec.structs.replace(session, id=identifier)
+        await prepare_checks(context, session)
+    try:
+        request = msgspec.structs.replace(args, session=session, token="")
+        result = await propose(context, CommandType.SESSION, request)
+    except RpcError as error:
+        if args.op == "create":
+            await restore_checks(context, session)
+        raise RpcError(f"apply failed: {error.text}") from None
+    if args.op == "destroy":
+        context.session_timers.remove(session.id)
+    elif args.op == "create":
+        created = context.fsm.store.sessions.rows.get(str(result))
+        if created is not None:
+            context.session_timers.renew(created)
+    return str(result or "")
+
+
+def _check_settings(session: Session, min_ttl: int) -> None:
+    if session.behavior not in ("", "release", "delete"):
+        raise RpcError(f"Invalid Behavior setting '{session.behavior}'")
+    if not session.ttl:
+        return
+    try:
+        ttl = parse_duration(session.ttl)
+    except DurationError as error:
+        raise RpcError(f"Session TTL '{session.ttl}' invalid: {error}") from None
+    if ttl != 0 and not min_ttl <= ttl <= MAX_TTL:
+        limits = f"{format_duration(min_ttl)}={format_duration(MAX_TTL)}"
+        raise RpcError(f"Invalid Session TTL '{ttl}', must be between [{limits}]")
+
+
+def _session_id(args: SessionSpecificRequest) -> str:
+    return args.session_id or args.session
+
+
+def _reply_with_visible(sessions: list[Session], index: int, authz: Authorizer) -> IndexedSessions:
+    seen = sessions if authz.allows_all else [row for row in sessions if authz.session_read(row.node)]
+    return IndexedSessions(sessions=seen or None, index=index, results_filtered_by_acls=len(seen) < len(sessions))
+
+
+@read("Session.Get")
+def get(context: Context, args: SessionSpecificRequest, watch: Watch | None) -> IndexedSessions:
+    """Return one session."""
+    store, authz = context.fsm.store, authorizer(context, args.token)
+    session, index = store.sessions.get(_session_id(args), watch)
+    return _reply_with_visible([session] if session is not None else [], index, authz)
+
+
+@read("Session.List")
+def list_sessions(context: Context, args: SessionSpecificRequest, watch: Watch | None) -> IndexedSessions:
+    """Return all sessions."""
+    store, authz = context.fsm.store, authorizer(context, args.token)
+    sessions, index = store.sessions.all(watch)
+    return _reply_with_visible(sessions, index, authz)
+
+
+@read("Session.NodeSessions")
+def node_sessions(context: Context, args: NodeSpecificRequest, watch: Watch | None) -> IndexedSessions:
+    """Return the sessions of a node."""
+    store, authz = context.fsm.store, authorizer(context, args.token)
+    sessions, index = store.sessions.for_node(args.node, watch)
+    if not authz.session_read(args.node):  # The response must not reveal whether there are any.
+        return IndexedSessions(index=index, results_filtered_by_acls=True)
+    return _reply_with_visible(sessions, index, authz)
+
+
+@write("Session.Renew")
+async def renew(context: Context, args: SessionSpecificRequest) -> IndexedSessions:
+    """Renew a session's TTL; the reply is empty when the session does not exist.
+
+    Holders of locks rely on a renewal for a whole TTL, so no other leader may have ended the session, nor this one be
+    about to.
+    """
+    authz = authorizer(context, args.token)
+    await confirm_leadership(context)
+    session, index = context.fsm.store.sessions.get(_session_id(args))
+    if session is None:
+        return IndexedSessions()
+    authz.require("session", "write", session.node)
+    if not context.session_timers.renew(session):
+        await expire(context, session.id)
+        return IndexedSessions()
+    return IndexedSessions(sessions=[session], index=index)
+
+
+async def expire(context: Context, session_id: str) -> None:
+    """Destroy a session whose TTL is over, if it exists. Raises RaftError, RpcError."""
+    session = context.fsm.store.sessions.rows.get(session_id)
+    if session is not None:
+        ending = Session(id=session_id, node=session.node)
+        request = SessionRequest(op="destroy", datacenter=context.datacenter, session=ending)
+        await propose(context, CommandType.SESSION, request)
+    context.session_timers.remove(session_id)

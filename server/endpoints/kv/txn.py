@@ -1,0 +1,205 @@
+"""Txn: transactions."""
+
+import contextlib
+from itertools import islice
+
+import msgspec
+
+from model.commands import CommandType
+from model.errors import RpcError, StaleCommand
+from model.store.tables import Watch
+from model.structs.txn import (
+    TxnError,
+    TxnOp,
+    TxnReadRequest,
+    TxnReadResponse,
+    TxnRequest,
+    TxnResponse,
+    TxnResult,
+    is_write,
+)
+from server.endpoints.discovery.catalog_rights import require_check_write, require_node_write, require_service_write
+from server.endpoints.discovery.registration import (
+    check_metadata,
+    check_node,
+    prepare_check,
+    prepare_service,
+    refuse_peer,
+)
+from server.endpoints.kv.keys import LOCK_ATTEMPTS, find_author, judged_at
+from server.endpoints.kv.session_checks import require_known_check
+from server.query.authorizer import Authorizer, authorizer
+from server.query.context import Context, propose, read, write
+from server.query.reads import Unanswered
+from server.state import txn
+from server.state.store import Store
+
+_NO_OPERATION = TxnOp()
+"""An operation without effect or result."""
+
+
+def _can_read_target(store: Store, op: TxnOp, authz: Authorizer) -> bool:
+    """Return whether a token may read the target of an operation.
+
+    It depends on the requested names, not on what exists: "does not exist" would reveal that.
+    """
+    if op.kv is not None and op.kv.verb in ("get", "get-or-empty"):
+        return authz.key_read(op.kv.dir_ent.key)
+    if op.node is not None and op.node.verb == "get" and not op.node.node.id:
+        return authz.node_read(op.node.node.node)
+    if op.service is not None and op.service.verb == "get":
+        requested = op.service.service
+        instance = store.catalog.instance(op.service.node, requested.id)
+        return authz.service_read(
+            instance.service.service if instance is not None else requested.service or requested.id
+        )
+    if op.check is not None and op.check.verb == "get":
+        check = op.check.check
+        existing_check = store.catalog.check(check.node, check.check_id)
+        if existing_check is not None and existing_check.service_name:
+            return authz.service_read(existing_check.service_name)
+        return authz.node_read(check.node)
+    return True
+
+
+MAX_ROWS = 200_000
+"""Rows that a transaction may read."""
+MAX_ROWS_WITH_WRITES = 5_000
+
+
+def _prepare_operation(context: Context, op: TxnOp, authz: Authorizer) -> TxnOp:
+    """Return an operation as it goes into the log. Raises RpcError for one that is invalid on its own."""
+    store = context.fsm.store
+    if not _can_read_target(store, op, authz):
+        return _NO_OPERATION
+    if op.kv is not None:
+        entry, verb = op.kv.dir_ent, op.kv.verb
+        if not entry.key and verb != "delete-tree":
+            raise RpcError("Must provide key")
+        if entry.expiration_time is not None:
+            raise RpcError("keys cannot get a TTL in a transaction")
+        if verb == "lock" and not store.kv.may_lock(entry.key, store.clock()):
+            raise RpcError(f'failed to lock key "{entry.key}", lock is delayed')
+        if verb == "delete-tree":
+            authz.require("key", "write-prefix", entry.key)
+        elif verb in ("check-index", "check-session"):
+            authz.require("key", "read", entry.key)
+        elif verb not in ("get", "get-tree", "get-or-empty"):
+            authz.require("key", "write", entry.key)
+    elif op.node is not None:
+        if op.node.verb == "get":
+            return op
+        node = op.node.node
+        check_node(node.node, node.id)
+        refuse_peer(node)
+        require_node_write(store, authz, node.node, node.id, is_removal=op.node.verb not in ("set", "cas"))
+        if not node.datacenter:
+            node = msgspec.structs.replace(node, datacenter=context.datacenter)
+            return msgspec.structs.replace(op, node=msgspec.structs.replace(op.node, node=node))
+    elif op.service is not None:
+        if op.service.verb == "get":
+            return op
+        service = prepare_service(op.service.service)
+        refuse_peer(service)
+        if op.service.verb in ("set", "cas"):
+            check_metadata(op.service.node, service)
+            require_service_write(store, authz, op.service.node, service)
+        else:  # Under this ID there may be a service of another name.
+            existing = store.catalog.instance(op.service.node, service.id)
+            authz.require("service", "write", (existing.service if existing is not None else service).service)
+        return msgspec.structs.replace(op, service=msgspec.structs.replace(op.service, service=service))
+    elif op.check is not None and op.check.verb != "get":
+        check = op.check.check
+        require_known_check(context, check)
+        refuse_peer(check)
+        if op.check.verb in ("set", "cas"):
+            check = prepare_check(check, check.node)
+        require_check_write(store, authz, check)
+        return msgspec.structs.replace(op, check=msgspec.structs.replace(op.check, check=check))
+    elif op.session is not None:
+        session = store.sessions.rows.get(op.session.session.id)
+        if session is not None:
+            authz.require("session", "write", session.node)
+    return op
+
+
+def _prepare_all(context: Context, ops: list[TxnOp], authz: Authorizer) -> tuple[list[TxnOp], list[TxnError]]:
+    prepared, errors = [], []
+    for position, op in enumerate(ops):
+        try:
+            prepared.append(_prepare_operation(context, op, authz))
+        except RpcError as error:
+            errors.append(TxnError(op_index=position, what=error.text))
+    return prepared, errors
+
+
+def _check_tree_reads(context: Context, ops: list[TxnOp]) -> list[TxnError]:
+    """Return an error if a transaction with writes reads too many keys: every server does that when it applies
+    the command.
+    """
+    remaining = MAX_ROWS_WITH_WRITES
+    for position, op in enumerate(ops):
+        if op.kv is not None and op.kv.verb == "get-tree":
+            remaining -= sum(
+                1 for _ in islice(context.fsm.store.kv.entries.with_prefix(op.kv.dir_ent.key), remaining + 1)
+            )
+            if remaining < 0:
+                text = f"a transaction that writes may read {MAX_ROWS_WITH_WRITES} keys of trees at most"
+                return [TxnError(op_index=position, what=text)]
+    return []
+
+
+@write("Txn.Apply")
+async def apply(context: Context, args: TxnRequest) -> TxnResponse:
+    """Apply operations, all or none."""
+    for _ in range(LOCK_ATTEMPTS - 1):
+        with contextlib.suppress(StaleCommand):
+            return await _validate_and_propose(context, args)
+    return await _validate_and_propose(context, args)
+
+
+async def _validate_and_propose(context: Context, args: TxnRequest) -> TxnResponse:
+    authz = authorizer(context, args.token)
+    ops, errors = _prepare_all(context, args.ops or [], authz)
+    errors = errors or _check_tree_reads(context, ops)
+    if errors:
+        return TxnResponse(errors=errors)
+    author, judged = find_author(context, args.token), judged_at(context) if txn.locked_keys(ops) else 0
+    command = msgspec.structs.replace(args, ops=ops, token="", author=author, judged_at=judged)
+    result = await propose(context, CommandType.TXN, command)
+    assert isinstance(result, TxnResponse)
+    if result.results and not authz.allows_all:
+        seen = [row for row in result.results if _can_read_result(row, authz)]
+        return msgspec.structs.replace(result, results=seen)
+    return result
+
+
+def _can_read_result(row: TxnResult, authz: Authorizer) -> bool:
+    if row.kv is not None:
+        return authz.key_read(row.kv.key)
+    if row.node is not None:
+        return authz.node_read(row.node.node)
+    if row.service is not None:
+        return authz.service_read(row.service.service)
+    if row.check is not None:
+        name = row.check.service_name
+        return authz.service_read(name) if name else authz.node_read(row.check.node)
+    return True
+
+
+@read("Txn.Read")
+def read_transaction(context: Context, args: TxnReadRequest, watch: Watch | None) -> TxnReadResponse | Unanswered:
+    """Run operations that only read. It never blocks: there is no common index for them."""
+    authz = authorizer(context, args.token)
+    ops, errors = _prepare_all(context, args.ops or [], authz)
+    if errors:
+        return Unanswered(TxnReadResponse(errors=errors))
+    if any(is_write(op) for op in ops):
+        raise RpcError("Transaction contains writes")
+    results, failed = txn.apply_operations(context.fsm.store, 0, ops, MAX_ROWS)
+    if results is None or authz.allows_all:
+        return TxnReadResponse(results=results, errors=failed)
+    trees = [op.kv.dir_ent.key for op in ops if op.kv is not None and op.kv.verb == "get-tree"]
+    hidden = _NO_OPERATION in ops or not all(authz.key_read_below(prefix) for prefix in trees)
+    seen = [row for row in results if _can_read_result(row, authz)]
+    return TxnReadResponse(results=seen, results_filtered_by_acls=hidden)

@@ -1,0 +1,1 @@
+"""The services of the mesh: ConfigEntry, ConnectCA, Intention, DiscoveryChain and FederationState."""

@@ -1,0 +1,74 @@
+"""ConnectCA: roots, configuration, and signing."""
+
+import msgspec
+
+from mesh.identity.spiffe import AgentIdentity, GatewayIdentity, ServiceIdentity
+from model.errors import CONNECT_NOT_ENABLED, RpcError
+from model.store.tables import Watch
+from model.structs.catalog_rpc import DCSpecificRequest
+from model.structs.connect import CAConfiguration, CARequest, CASignRequest, IndexedCARoots, IssuedCert
+from server.certificate_authority.authority import LeafIdentity
+from server.certificate_authority.providers import redact_config
+from server.query.authorizer import authorizer
+from server.query.context import Context, read, write
+
+
+@read("ConnectCA.Roots")
+def roots(context: Context, args: DCSpecificRequest, watch: Watch | None) -> IndexedCARoots:
+    """Return all roots; keys never leave the servers."""
+    ca = context.fsm.store.connect_ca
+    rows, index = ca.list_roots(watch)
+    active = ca.active_root()
+    return IndexedCARoots(
+        active_root_id=active.id if active else "",
+        trust_domain=context.ca.trust_domain,
+        roots=[msgspec.structs.replace(row, signing_key="", signing_cert="") for row in rows],
+        index=index,
+    )
+
+
+@read("ConnectCA.ConfigurationGet")
+def configuration(context: Context, args: DCSpecificRequest, watch: Watch | None) -> CAConfiguration:
+    """Return the configuration, without the secrets of an external provider."""
+    authorizer(context, args.token).require("operator", "write")
+    config = context.fsm.store.connect_ca.config
+    if config is None:
+        raise RpcError(CONNECT_NOT_ENABLED)
+    return redact_config(config)
+
+
+@write("ConnectCA.ConfigurationSet")
+async def configure(context: Context, args: CARequest) -> None:
+    """Change the configuration."""
+    authorizer(context, args.token).require("operator", "write")
+    if args.config is None:
+        raise RpcError("missing CA configuration")
+    current = context.fsm.store.connect_ca.config
+    if args.config.state and (current is None or args.config.state != current.state):
+        raise RpcError("Provider State is read-only. It must be omitted or identical to the current value")
+    await context.ca.configure(args.config)
+
+
+@write("ConnectCA.Sign")
+async def sign(context: Context, args: CASignRequest) -> IssuedCert:
+    """Issue a leaf certificate."""
+    authz = authorizer(context, args.token)
+
+    def check(identity: LeafIdentity) -> None:
+        if isinstance(identity, ServiceIdentity):
+            authz.require("service", "write", identity.service)
+        elif isinstance(identity, AgentIdentity):
+            authz.require("node", "write", identity.node)
+        elif isinstance(identity, GatewayIdentity):
+            authz.require("mesh", "write")
+        else:
+            authz.require("acl", "write")  # The servers have a token of their own, which may do everything.
+
+    return await context.ca.sign(args.csr, check)
+
+
+@write("ConnectCA.SignIntermediate")
+async def sign_intermediate(context: Context, args: CASignRequest) -> str:
+    """Sign the intermediate certificate of a secondary datacenter."""
+    authorizer(context, args.token).require("operator", "write")
+    return await context.ca.sign_intermediate(args.csr)

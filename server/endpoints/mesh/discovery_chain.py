@@ -1,0 +1,32 @@
+"""DiscoveryChain: the compiled discovery chain of a service."""
+
+import msgspec
+
+from mesh.chains import Overrides, compile_chain
+from model.errors import CONNECT_NOT_ENABLED, RpcError
+from model.store.tables import Watch
+from model.structs.discovery_chain import DiscoveryChainRequest, DiscoveryChainResponse
+from server.query.authorizer import authorizer
+from server.query.context import Context, read
+
+
+@read("DiscoveryChain.Get")
+def get(context: Context, args: DiscoveryChainRequest, watch: Watch | None) -> DiscoveryChainResponse:
+    """Return the chain of a service. Raises RpcError when its entries contradict each other."""
+    store = context.fsm.store
+    authorizer(context, args.token).require("service", "read", args.name)
+    if not args.name:
+        raise RpcError("Must provide service name")
+    trust_domain = context.ca.trust_domain
+    if not trust_domain:
+        raise RpcError(CONNECT_NOT_ENABLED)
+    entries = store.config_entries
+    lookup = entries.lookup(watch)
+    overrides = Overrides(args.override_protocol, args.override_connect_timeout, args.override_mesh_gateway.mode)
+    datacenter = args.evaluate_in_datacenter or context.datacenter
+    chain = compile_chain(args.name, lookup, datacenter, trust_domain, overrides, args.port)
+    address = store.virtual_ips.address(args.name, watch)
+    if address:
+        by_hand = store.virtual_ips.manual_ips(args.name)
+        chain = msgspec.structs.replace(chain, auto_virtual_ips=[address], manual_virtual_ips=by_hand)
+    return DiscoveryChainResponse(chain=chain, index=max(entries.index, store.virtual_ips.index))

@@ -1,0 +1,116 @@
+"""Writes configuration entries: the leader checks that they fit together before a change goes into the log.
+
+The rules are applied before the log and not in it, because servers of several versions apply it, and later ones read
+it again: all must get the same state. A command says how much of the log was applied when it was validated, and has
+no effect if another about configuration entries came since (`server.fsm`); then it is validated again. So two writes
+cannot contradict each other, also when the leader changes.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Any
+
+import msgspec
+
+from mesh.entries.graph import check_change
+from mesh.intention_changes import apply_change
+from mesh.intention_changes import check_change as check_intention
+from model.commands import CommandType
+from model.errors import RpcError, StaleCommand
+from model.structs.config_entries import ServiceIntentionsConfigEntry
+from model.structs.config_rpc import ConfigEntryRequest, kind_of
+from model.structs.intentions import IntentionRequest
+from server.compat import earlier_rules
+from server.compat.releases import Release
+from server.query.context import Context, propose
+from server.state.config_entries import ConfigEntries, entry_name
+
+MAX_ATTEMPTS = 10
+"""Attempts to validate a change; others come between only while two servers lead for a moment."""
+
+Derivation = Callable[[], ConfigEntryRequest | None]
+"""Returns, in a thread, the change of an entry that a request amounts to; None for none. Raises RpcError."""
+
+
+class _Entries:
+    """All entries at one moment. Most changes look up a few, so only those that go through all have them sorted."""
+
+    def __init__(self, entries: ConfigEntries) -> None:
+        self._by_key = entries.rows.by_key()
+
+    def __iter__(self) -> Iterator[Any]:
+        return map(self._by_key.__getitem__, sorted(self._by_key))
+
+    def lookup(self, kind: str, name: str) -> Any:
+        return self._by_key.get((kind, name))
+
+
+async def write_entry(context: Context, request: ConfigEntryRequest) -> bool:
+    """Write or delete an entry; returns whether it took effect, which a check-and-set may not.
+
+    Raises RpcError when the entries would contradict each other afterwards.
+    """
+    return bool(await _validate_and_propose(context, CommandType.CONFIG_ENTRY, request, lambda _: lambda: request))
+
+
+async def copy_entry(context: Context, request: ConfigEntryRequest) -> bool:
+    """Write or delete an entry that is derived from others, or that was validated in another datacenter."""
+    return bool(await _validate_and_propose(context, CommandType.CONFIG_ENTRY, request, None))
+
+
+async def change_intention(context: Context, request: IntentionRequest) -> None:
+    """Create, update, upsert or delete one intention. Raises RpcError when it conflicts with the entries."""
+
+    mutation = request.mutation
+    assert mutation is not None
+
+    def derive(affected: list[ServiceIntentionsConfigEntry]) -> ConfigEntryRequest | None:
+        entry = apply_change(affected, request.op, mutation, check_intention)
+        if entry is None:
+            return None
+        return ConfigEntryRequest("upsert" if entry.sources else "delete", request.datacenter, entry)
+
+    await _validate_and_propose(
+        context, CommandType.INTENTION, request, lambda entries: partial(derive, entries.changed_by(mutation))
+    )
+
+
+async def _validate_and_propose(
+    context: Context,
+    command: CommandType,
+    request: ConfigEntryRequest | IntentionRequest,
+    prepare: Callable[[ConfigEntries], Derivation] | None,
+) -> Any:
+    """Propose a request, after the validation of the change that it amounts to; without `prepare`, at once."""
+    async with context.entry_edits:
+        for _ in range(MAX_ATTEMPTS):
+            store = context.fsm.store
+            judged_at = context.raft.applied_index + 1
+            if prepare is not None:  # In a thread, as a change of all proxies touches the chain of every service.
+                entries = store.config_entries
+                await asyncio.to_thread(_validate, _Entries(entries), prepare(entries), store.catalog.has_first_release)
+            try:
+                return await propose(context, command, msgspec.structs.replace(request, judged_at=judged_at))
+            except StaleCommand:
+                continue
+    raise RpcError("the configuration entries change all the time; try again")
+
+
+def _validate(entries: _Entries, derive: Derivation, has_first_release: bool) -> None:
+    if (change := derive()) is None:
+        return
+    kind, name = kind_of(change.entry), entry_name(change.entry)
+    old = entries.lookup(kind, name)
+    if change.op.endswith("-cas") and change.entry.modify_index != (old.modify_index if old is not None else 0):
+        return  # It will have no effect.
+    is_removal = change.op.startswith("delete")
+    if is_removal and old is None:
+        return
+    entry = None if is_removal else change.entry
+    check_change(entries.lookup, entries, kind, name, entry, change.datacenter)
+    if has_first_release:
+        try:
+            earlier_rules.check_change(Release.FIRST, entries.lookup, entries, kind, name, entry, change.datacenter)
+        except RpcError as error:
+            raise RpcError(f"not before all servers have the new version of lictor: {error.text}") from None

@@ -1,0 +1,129 @@
+"""The rights that each kind of configuration entry requires."""
+
+from typing import Any
+
+from model.errors import PERMISSION_DENIED, RpcError
+from model.structs.api_gateway import (
+    APIGatewayConfigEntry,
+    BoundAPIGatewayConfigEntry,
+    FileSystemCertificateConfigEntry,
+    HTTPRouteConfigEntry,
+    InlineCertificateConfigEntry,
+    TCPRouteConfigEntry,
+)
+from model.structs.config_entries import (
+    ExportedServicesConfigEntry,
+    GlobalRateLimitConfigEntry,
+    IngressGatewayConfigEntry,
+    MeshConfigEntry,
+    ProxyConfigEntry,
+    ServiceIntentionsConfigEntry,
+    TerminatingGatewayConfigEntry,
+)
+from model.structs.config_rpc import CONFIG_ENTRY_KINDS
+from model.structs.jwt import JWTProviderConfigEntry
+from model.structs.routing import ServiceResolverConfigEntry, ServiceRouterConfigEntry, ServiceSplitterConfigEntry
+from server.endpoints.discovery.catalog_rights import stored_service_name
+from server.endpoints.mesh.code_rights import authorize_entry_code
+from server.query.authorizer import Authorizer
+from server.state.config_entries import entry_name
+from server.state.store import Store
+
+_MESH_ENTRIES = (
+    ProxyConfigEntry,
+    MeshConfigEntry,
+    IngressGatewayConfigEntry,
+    TerminatingGatewayConfigEntry,
+    ExportedServicesConfigEntry,
+    JWTProviderConfigEntry,
+    APIGatewayConfigEntry,
+    HTTPRouteConfigEntry,
+    TCPRouteConfigEntry,
+    InlineCertificateConfigEntry,
+    FileSystemCertificateConfigEntry,
+)
+_PUBLIC_KINDS = frozenset(("proxy-defaults", "mesh"))
+_MESH_READ_KINDS = frozenset(
+    (
+        *("exported-services", "http-route", "tcp-route", "inline-certificate", "file-system-certificate"),
+        "jwt-provider",
+    )
+)
+
+
+def require_write(authz: Authorizer, entry: Any) -> None:
+    """Raise RpcError unless an entry may be written or deleted."""
+    if isinstance(entry, BoundAPIGatewayConfigEntry):
+        raise RpcError(f"{PERMISSION_DENIED}: only writeable by controller")
+    if isinstance(entry, _MESH_ENTRIES):
+        authz.require("mesh", "write")
+    elif isinstance(entry, GlobalRateLimitConfigEntry):
+        authz.require("operator", "write")
+    elif isinstance(entry, ServiceIntentionsConfigEntry):
+        authz.require("intention", "write", entry_name(entry))
+    else:
+        authz.require("service", "write", entry_name(entry))
+        for name in sorted(_referenced_services(entry)):
+            authz.require("service", "read", name)
+
+
+def authorize_entry(store: Store, authz: Authorizer, entry: Any) -> Any:
+    """Return an entry as it is stored. Raises RpcError unless a token may write it with this content."""
+    require_write(authz, entry)
+    if isinstance(entry, ServiceIntentionsConfigEntry):
+        require_destination(store, authz, entry.name)
+        for identifier in {source.legacy_id for source in entry.sources or ()} - {""}:
+            holders = store.config_entries.intentions_with_id(identifier)
+            if holders and all(holder.name != entry.name for holder in holders):  # Writes by this ID would be diverted.
+                authz.require("intention", "write", holders[0].name)
+    return authorize_entry_code(store, authz, entry)
+
+
+def require_destination(store: Store, authz: Authorizer, name: str) -> None:
+    """Raise RpcError if new intentions would apply to a service of another spelling without the right to that."""
+    if not authz.allows_all and store.config_entries.get("service-intentions", name)[0] is None:
+        authz.require("intention", "write", stored_service_name(store, name))
+
+
+def can_read(authz: Authorizer, kind: str, name: str) -> bool:
+    """Return whether an entry may be read."""
+    try:
+        require_read(authz, kind, name)
+    except RpcError:
+        return False
+    return True
+
+
+def require_read(authz: Authorizer, kind: str, name: str) -> None:
+    """Raise RpcError unless an entry may be read."""
+    if kind not in CONFIG_ENTRY_KINDS or kind in _PUBLIC_KINDS:
+        return
+    if kind == "jwt-provider" and authz.allowed_some("service", "write"):
+        return  # Their proxies verify JWTs.
+    if kind in _MESH_READ_KINDS:
+        authz.require("mesh", "read")
+    elif kind == "rate-limit":
+        authz.require("operator", "read")
+    elif kind == "service-intentions":
+        authz.require("intention", "read", name)
+    else:
+        authz.require("service", "read", name)
+
+
+def _referenced_services(entry: Any) -> set[str]:
+    """Return the other services that an entry of a discovery chain refers to."""
+    services: set[str] = set()
+    if isinstance(entry, ServiceRouterConfigEntry):
+        destinations = [route.destination for route in entry.routes or () if route.destination is not None]
+        services = {destination.service for destination in destinations}
+        services |= {mirror.name for destination in destinations for mirror in destination.mirrors or ()}
+    elif isinstance(entry, ServiceSplitterConfigEntry):
+        services = {split.service for split in entry.splits or ()}
+    elif isinstance(entry, ServiceResolverConfigEntry):
+        services = {failover.service for failover in (entry.failover or {}).values()}
+        services |= {
+            target.service for failover in (entry.failover or {}).values() for target in failover.targets or ()
+        }
+        if entry.redirect is not None:
+            services.add(entry.redirect.service)
+    return services - {"", entry.name}

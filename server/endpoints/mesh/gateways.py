@@ -1,0 +1,83 @@
+"""Queries about gateways: the services behind one, and the gateways in front of a service."""
+
+import msgspec
+
+from mesh.chains import protocol_of
+from mesh.entries.api_gateways import BOUND, GATEWAY
+from model.store.tables import Watch
+from model.structs.catalog import GatewayService
+from server.state.catalog_tables import Instance
+from server.state.store import Store
+
+
+def _protocol_matches(store: Store, row: GatewayService, watch: Watch | None) -> bool:
+    """Return whether a link is valid: a wildcard listener accepts only services with its protocol."""
+    if not row.from_wildcard or row.gateway_kind != "ingress-gateway":
+        return True
+    return protocol_of(store.config_entries.lookup(watch), row.service.name) == row.protocol
+
+
+def services_behind(store: Store, gateway: str, watch: Watch | None) -> tuple[list[GatewayService], int]:
+    """Return the services behind a gateway, and the index to wait from."""
+    rows, index = store.gateways.list_services(gateway, watch)
+    return [row for row in rows if _protocol_matches(store, row, watch)], index
+
+
+def ingress_gateways(store: Store, service: str, watch: Watch | None) -> list[GatewayService]:
+    """Return the ingress gateways that expose a service."""
+    rows = store.gateways.list_gateways(service, watch)
+    return [row for row in rows if row.gateway_kind == "ingress-gateway" and _protocol_matches(store, row, watch)]
+
+
+def connect_instances(store: Store, service: str, watch: Watch | None, peer: str = "") -> tuple[list[Instance], int]:
+    """Return the mesh endpoints of a service: its proxies, its native instances, and its terminating gateways.
+
+    A service that was imported from a `peer` is reached through that peer's gateways.
+    """
+    if peer:
+        return store.catalog.for_peer(peer).connect_instances(service, watch)
+    instances, index = store.catalog.connect_instances(service, watch)
+    links = [row for row in store.gateways.list_gateways(service, watch) if row.gateway_kind == "terminating-gateway"]
+    for link in links:
+        rows, gateway_index = store.catalog.service_instances(link.gateway.name, watch)
+        gateways = [row for row in rows if row.service.kind == link.gateway_kind]
+        instances = instances + gateways
+        index = max(index, link.modify_index, gateway_index if gateways else 0)
+    return instances, index
+
+
+def ingress_instances(store: Store, service: str, watch: Watch | None) -> tuple[list[Instance], int]:
+    """Return the instances of a service's ingress gateways, each once, and the index to wait from."""
+    links = ingress_gateways(store, service, watch)
+    index = max((row.modify_index for row in links), default=0)
+    instances: list[Instance] = []
+    for gateway in sorted({row.gateway.name for row in links}):
+        rows, gateway_index = store.catalog.service_instances(gateway, watch)
+        instances.extend(row for row in rows if row.service.kind == "ingress-gateway")
+        index = max(index, gateway_index) if rows else index
+    return instances, index
+
+
+def api_gateway_instances(store: Store, service: str, watch: Watch | None) -> tuple[list[Instance], int]:
+    """Return the instances of the API gateways whose routes lead to a service, and the index to wait from.
+
+    Each has the port of a listener with such a route, and is there once for each of them.
+    """
+    entries, index = store.config_entries.list_kind(BOUND, watch)
+    instances: list[Instance] = []
+    for bound in entries:
+        routes = (bound.services or {}).get(service)
+        gateway, _ = store.config_entries.get(GATEWAY, bound.name, watch)
+        if not routes or gateway is None:
+            continue
+        names = {item.name for item in bound.listeners or () if not set(routes).isdisjoint(item.routes or ())}
+        ports = sorted({listener.port for listener in gateway.listeners or () if listener.name in names})
+        rows, gateway_index = store.catalog.service_instances(bound.name, watch)
+        index = max(index, gateway_index)
+        instances += [
+            msgspec.structs.replace(row, service=msgspec.structs.replace(row.service, port=port))
+            for row in rows
+            if row.service.kind == GATEWAY
+            for port in ports
+        ]
+    return instances, index

@@ -1,0 +1,29 @@
+"""Virtual addresses that are assigned to services manually, such as Kubernetes' cluster IPs."""
+
+import ipaddress
+
+from model.commands import CommandType
+from model.errors import RpcError
+from model.structs.operator import AssignVirtualIPsRequest, AssignVirtualIPsResponse
+from server.query.authorizer import authorizer
+from server.query.context import Context, propose, write
+
+MAX_ADDRESSES = 8
+
+
+@write("Internal.AssignManualServiceVIPs")
+async def assign(context: Context, args: AssignVirtualIPsRequest) -> AssignVirtualIPsResponse:
+    """Replace the addresses of a service. Raises RpcError for an invalid IPv4 address."""
+    authorizer(context, args.token).require("mesh", "write")
+    addresses = args.manual_vips or []
+    if len(addresses) > MAX_ADDRESSES:
+        raise RpcError(f"cannot associate more than {MAX_ADDRESSES} manual virtual IPs with the same service")
+    for raw_address in addresses:
+        try:
+            address: object = ipaddress.ip_address(raw_address)
+        except ValueError:
+            address = "<nil>"
+        if not isinstance(address, ipaddress.IPv4Address):
+            raise RpcError(f'"{address}" is not a valid IPv4 address')
+    response: AssignVirtualIPsResponse = await propose(context, CommandType.MANUAL_VIRTUAL_IPS, args)
+    return response

@@ -1,0 +1,1 @@
+"""The Operator and Status services, snapshots and the gossip keyring."""

@@ -1,0 +1,124 @@
+"""Operator: feature gates, the switches of a datacenter for single features.
+
+What operators have switched is one row of the system metadata, which every release has in its log and snapshots.
+"""
+
+import json
+from typing import Final
+
+from model.commands import CommandType
+from model.errors import RpcError
+from model.feature_gates import FEATURES
+from model.store.tables import Watch
+from model.structs.catalog_rpc import DCSpecificRequest
+from model.structs.operator import (
+    FeatureGate,
+    FeatureGateQuery,
+    FeatureGateSetRequest,
+    FeatureGateSetResponse,
+    IndexedFeatureGates,
+    IndexedFeatureNames,
+    SystemMetadataEntry,
+    SystemMetadataRequest,
+)
+from server.query.authorizer import authorizer
+from server.query.context import Context, one_at_a_time, propose, read, require_current_servers, write
+from server.state.store import Store
+
+POLICY: Final = "lictor-feature-gates"
+"""The key of the row: a JSON object from names to reasons, such as `operator-disabled`."""
+NEW_DEFAULTS: Final = "lictor-feature-defaults"
+"""The key of the row with the names of the features that are enabled by default because the datacenter began so."""
+MIN_VERSION: Final = "1.16.4"
+"""The version that servers report; `require_current_servers` tells releases apart."""
+
+
+def is_enabled(store: Store, name: str, watch: Watch | None = None) -> bool:
+    """Return whether a feature is enabled."""
+    return _find_reason(store, name, watch).endswith("enabled")
+
+
+def _find_reason(store: Store, name: str, watch: Watch | None = None) -> str:
+    default = "default-enabled" if _is_default(store, name, watch) else "default-disabled"
+    return _load_policy(store, watch).get(name) or default
+
+
+def _is_default(store: Store, name: str, watch: Watch | None = None) -> bool:
+    return FEATURES[name].is_default or name in (store.metadata.value(NEW_DEFAULTS, watch) or "").split()
+
+
+async def set_new_defaults(context: Context) -> None:
+    """Enable by default the features that are for new datacenters. Only the first leader calls it."""
+    names = " ".join(name for name, feature in FEATURES.items() if feature.is_default_when_new)
+    entry = SystemMetadataEntry(key=NEW_DEFAULTS, value=names)
+    await propose(context, CommandType.SYSTEM_METADATA, SystemMetadataRequest(op="upsert", entry=entry))
+
+
+def _load_policy(store: Store, watch: Watch | None = None) -> dict[str, str]:
+    policy: dict[str, str] = json.loads(store.metadata.value(POLICY, watch) or "{}")
+    return policy
+
+
+def _find_gate(store: Store, name: str) -> FeatureGate:
+    """Return the gate with a name. Raises RpcError for an unknown one."""
+    feature = FEATURES.get(name)
+    if feature is None:
+        raise RpcError(f'unknown feature gate "{name}"')
+    row = store.metadata.rows.get(POLICY)
+    index = row.modify_index if row is not None else 0
+    reason = _find_reason(store, name)
+    enabled = reason.endswith("enabled")
+    return FeatureGate(
+        name=name,
+        stage=feature.stage,
+        min_version=MIN_VERSION,
+        default_enabled=_is_default(store, name),
+        before_minimum_version="enabled" if feature.is_default else "disabled",
+        description=feature.description,
+        owner=feature.owner,
+        desired_enabled=enabled,
+        effective_enabled=enabled,
+        eligible=True,
+        source="registry-default" if reason.startswith("default-") else reason.partition("-")[0],
+        reason=reason,
+        policy_index=index,
+        status_index=index,
+    )
+
+
+@read("Operator.FeatureGates")
+def list_gates(context: Context, args: FeatureGateQuery, watch: Watch | None) -> IndexedFeatureGates:
+    """Return all feature gates, or one."""
+    authorizer(context, args.token).require("operator", "read")
+    store = context.fsm.store
+    gates = [_find_gate(store, name) for name in ((args.name,) if args.name else FEATURES)]
+    return IndexedFeatureGates(features=gates, index=store.metadata.list_all(watch)[1])
+
+
+@read("Operator.EnabledFeatures")
+def list_enabled(context: Context, args: DCSpecificRequest, watch: Watch | None) -> IndexedFeatureNames:
+    """Return the names of the enabled features, which any valid token may know: proxies depend on them."""
+    authorizer(context, args.token)
+    store = context.fsm.store
+    names = [name for name in FEATURES if is_enabled(store, name)]
+    return IndexedFeatureNames(names=names, index=store.metadata.list_all(watch)[1])
+
+
+@write("Operator.FeatureGateSet")
+@one_at_a_time
+async def set_gate(context: Context, args: FeatureGateSetRequest) -> FeatureGateSetResponse:
+    """Enable or disable a feature, unless the policy has changed since `policy_index`."""
+    authorizer(context, args.token).require("operator", "write")
+    store = context.fsm.store
+    gate = _find_gate(store, args.name)
+    if not args.enabled and not FEATURES[args.name].can_be_disabled:
+        raise RpcError(f'feature gate "{args.name}" cannot be disabled')
+    if args.policy_index not in (0, gate.policy_index):
+        return FeatureGateSetResponse(applied=False, feature=gate)
+    reason = f"{'bootstrap' if args.bootstrap else 'operator'}-{'enabled' if args.enabled else 'disabled'}"
+    if gate.reason != reason:
+        require_current_servers(context, "feature gates", 3)
+        policy = json.dumps({**_load_policy(store), args.name: reason}, sort_keys=True)
+        entry = SystemMetadataEntry(key=POLICY, value=policy)
+        await propose(context, CommandType.SYSTEM_METADATA, SystemMetadataRequest(op="upsert", entry=entry))
+    return FeatureGateSetResponse(applied=True, feature=_find_gate(context.fsm.store, args.name))

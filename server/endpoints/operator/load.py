@@ -1,0 +1,50 @@
+"""Operator.Load: who causes the load of this server, also while there is no leader."""
+
+from model.load import ANY, KEPT_ROWS, LOAD, Key, Row, merge_small
+from model.structs.operator import LoadReport, LoadRequest, LoadRow
+from model.targets import ELLIPSIS
+from server.query.authorizer import Authorizer, authorizer
+from server.query.context import Context, local
+
+UNKNOWN_TOKEN = "unknown token"
+HIDDEN = "(hidden)"
+
+
+@local("Operator.Load")
+async def load(context: Context, args: LoadRequest) -> LoadReport:
+    """Return the load of the last seconds. Callers have the accessor IDs of their tokens, never the secrets."""
+    authz = authorizer(context, args.token)
+    authz.require("operator", "read")
+    report = LOAD.report()
+    rows = merge_small(report.rows) if len(report.rows) > KEPT_ROWS else report.rows
+    return LoadReport(
+        cpu_seconds=report.cpu_seconds,
+        rows=[_describe(context, authz, key, row) for key, row in rows.items()],
+        seconds=report.seconds,
+    )
+
+
+def _hide_target(authz: Authorizer, target: str) -> str:
+    """Return a target without its name, unless the token may read that key or service."""
+    kind, _, name = target.partition("=")
+    if name.endswith(ELLIPSIS):
+        may_read = authz.key_read_below(name[:-1]) if kind == "key" else authz.allows_all
+    else:
+        may_read = authz.key_read(name) if kind == "key" else authz.service_read(name)
+    return target if may_read or not name else f"{kind}={HIDDEN}"
+
+
+def _describe(context: Context, authz: Authorizer, key: Key, row: Row) -> LoadRow:
+    caller, method, target = key
+    if caller not in (row.address, ANY):  # It is a secret.
+        caller = context.acl.find_accessor(caller) or UNKNOWN_TOKEN
+    return LoadRow(
+        address=row.address,
+        caller=caller,
+        cpu_seconds=row.seconds,
+        forwarded=row.forwarded,
+        method=method,
+        requests=row.requests,
+        size=row.size,
+        target=_hide_target(authz, target),
+    )

@@ -1,0 +1,80 @@
+"""The `rate-limit` entries of the cluster: how they reach the limits of a server, who may not set them, their end."""
+
+import asyncio
+import logging
+
+from model.errors import RpcError
+from model.go.durations import SECOND
+from model.load import USAGE
+from model.store.tables import Watch
+from model.structs.config_entries import GlobalRateLimitConfigEntry
+from model.structs.config_rpc import ConfigEntryRequest
+from server.endpoints.mesh.entry_changes import copy_entry
+from server.fsm import Fsm
+from server.query.context import Context
+from server.request_limits import KIND, RequestLimits
+
+log = logging.getLogger("lictor.leader")
+
+MAX_LIMITS = 100
+"""Each call is compared with all of them."""
+MIN_GLOBAL_RATE = 1.0
+"""Calls per second for everybody below which nobody could work, operators included."""
+
+
+class EntryWatch(Watch):
+    """Applies the `rate-limit` entries of the state to the limits, now and after each change."""
+
+    __slots__ = ("_fsm", "_limits")
+
+    def __init__(self, fsm: Fsm, limits: RequestLimits) -> None:
+        super().__init__()
+        self.track(("config", KIND))
+        self._fsm = fsm
+        self._limits = limits
+        fsm.store.watches.add(self)  # Those of all stores: also of one that is restored.
+        self._update()
+
+    def fire(self) -> None:
+        """Read the entries soon. Called while a command is applied."""
+        asyncio.get_running_loop().call_soon(self._update)
+
+    def _update(self) -> None:
+        self._limits.apply_entries(self._fsm.store.config_entries.list_kind(KIND)[0])
+
+
+def check_limit(context: Context, token: str, entry: GlobalRateLimitConfigEntry) -> None:
+    """Raise RpcError for a limit that would lock out the operator who sets it, or that could have no effect."""
+    config, match, end = entry.config, entry.match, entry.expiration_time
+    assert config is not None
+    if end is not None and end.seconds <= context.now_nanoseconds() // SECOND:
+        raise RpcError("the ExpirationTime of the limit has passed already")
+    if match is None:
+        if any(rate is not None and rate < MIN_GLOBAL_RATE for rate in (config.read_rate, config.write_rate)):
+            raise RpcError(
+                "this limit would lock out everybody, also you: allow all callers at least 1 call per second"
+            )
+        return
+    names = {row.name for row in context.fsm.store.config_entries.list_kind(KIND)[0]}
+    if entry.name not in names and len(names) >= MAX_LIMITS:
+        raise RpcError(f"there are {MAX_LIMITS} limits already: remove some first")
+    if match.caller and context.acl.enabled and context.fsm.store.acl.token_by_secret(match.caller) is not None:
+        raise RpcError("Match.Caller is the secret of a token: use its accessor ID, which `lictor top` shows")
+    usage = USAGE.get()
+    own_names = (context.acl.find_accessor(token), usage.address if usage is not None else "")
+    if match.caller in ("", *own_names) and not (match.key or match.method or match.service):
+        raise RpcError(
+            f"this limit would lock you out: {match.caller} is your own token or address. Limit only a method, a key "
+            "or a service of it, or use another token, from another host"
+        )
+
+
+async def remove_expired_limits(context: Context) -> None:
+    """Remove limits that have ended; they have no effect already. Raises RpcError, RaftError."""
+    if context.primary_datacenter != context.datacenter:
+        return  # The primary one removes them, and configuration is replicated from there.
+    now = context.now_nanoseconds() // SECOND
+    for entry in context.fsm.store.config_entries.list_kind(KIND)[0]:
+        if entry.expiration_time is not None and entry.expiration_time.seconds < now:
+            await copy_entry(context, ConfigEntryRequest("delete-cas", context.datacenter, entry))
+            log.info("a rate limit has ended: name=%s", entry.name)

@@ -1,0 +1,170 @@
+"""Operator: Raft's membership and autopilot's settings."""
+
+import msgspec
+
+from model.commands import CommandType
+from model.errors import RpcError
+from model.store.tables import Watch
+from model.structs.base import Empty
+from model.structs.catalog_rpc import DCSpecificRequest
+from model.structs.operator import (
+    AutopilotConfig,
+    AutopilotHealthReply,
+    AutopilotSetConfigRequest,
+    AutopilotState,
+    OperatorUsageRequest,
+    RaftConfigurationResponse,
+    RaftRemovePeerRequest,
+    RaftServer,
+    ServiceUsage,
+    TransferLeaderRequest,
+    TransferLeaderResponse,
+    Usage,
+)
+from server.compat.releases import SERVERS
+from server.query.authorizer import authorizer
+from server.query.context import Context, propose, read, write
+from server.raft.errors import NotLeader, RaftError
+
+
+@read("Operator.RaftGetConfiguration")
+def raft_configuration(context: Context, args: DCSpecificRequest, watch: Watch | None) -> RaftConfigurationResponse:
+    """Return the members of Raft."""
+    authorizer(context, args.token).require("operator", "read")
+    leader = context.raft.leader
+    names = {member.id: member.name for member in context.server_members()}
+    last_indexes = {
+        observation.server.id: observation.stats.last_index for observation in context.autopilot.observations
+    }
+    if leader is not None and context.raft.is_leader:
+        last_indexes[leader.id] = int(context.raft.stats()["last_log_index"])
+    servers = [
+        RaftServer(
+            id=server.id,
+            node=names.get(server.id) or "(unknown)",
+            address=server.address,
+            leader=leader is not None and leader.id == server.id,
+            voter=server.voter,
+            protocol_version="3",
+            last_index=last_indexes.get(server.id, 0),
+        )
+        for server in context.raft.servers
+    ]
+    return RaftConfigurationResponse(servers=servers)
+
+
+NOT_A_MEMBER = "was not found in the Raft configuration"
+
+
+async def _remove_server(context: Context, args: RaftRemovePeerRequest, server_id: str, label: str) -> Empty:
+    authorizer(context, args.token).require("operator", "write")
+    if server_id not in {server.id for server in context.raft.servers}:
+        raise RpcError(f"{label} {NOT_A_MEMBER}")
+    await context.raft.remove_server(server_id)
+    return Empty()
+
+
+@write("Operator.RaftRemovePeerByID")
+async def remove_by_id(context: Context, args: RaftRemovePeerRequest) -> Empty:
+    """Remove a server by its ID."""
+    return await _remove_server(context, args, args.id, f'id "{args.id}"')
+
+
+@write("Operator.RaftRemovePeerByAddress")
+async def remove_by_address(context: Context, args: RaftRemovePeerRequest) -> Empty:
+    """Remove a server by its address."""
+    server_id = next((server.id for server in context.raft.servers if server.address == args.address), "")
+    return await _remove_server(context, args, server_id, f'address "{args.address}"')
+
+
+@read("Operator.Usage")
+def usage(context: Context, args: OperatorUsageRequest, watch: Watch | None) -> Usage:
+    """Return the numbers of nodes, services and instances of this datacenter."""
+    authorizer(context, args.token).require("operator", "read")
+    catalog = context.fsm.store.catalog
+    names, services_index = catalog.service_names(watch)
+    nodes, nodes_index = catalog.list_nodes(watch)
+    mesh_counts = dict.fromkeys(sorted(_MESH_KINDS), 0)
+    billable = 0
+    for row in catalog.instances:
+        service = row.service
+        if service.kind in mesh_counts:
+            mesh_counts[service.kind] += 1
+        elif not service.kind:
+            billable += service.service != SERVERS
+            mesh_counts[_NATIVE] += service.connect.native
+    service_usage = ServiceUsage(
+        services=len(names),
+        service_instances=len(catalog.instances),
+        connect_service_instances=mesh_counts,
+        billable_service_instances=billable,
+        nodes=len(nodes),
+    )
+    return Usage(usage={context.datacenter: service_usage}, index=max(services_index, nodes_index))
+
+
+_NATIVE = "connect-native"
+_MESH_KINDS = (_NATIVE, "connect-proxy", "mesh-gateway", "terminating-gateway", "ingress-gateway", "api-gateway")
+
+
+@write("Operator.TransferLeader")
+async def transfer_leader(context: Context, args: TransferLeaderRequest) -> TransferLeaderResponse:
+    """Transfer leadership to the server with an ID, or to the one with the longest log. Raises RpcError."""
+    authorizer(context, args.token).require("operator", "write")
+    if args.id:
+        target = next((server for server in context.raft.servers if server.id == args.id), None)
+        if target is None:
+            raise RpcError(f"Could not find address for server id {args.id}")
+        if not target.voter:
+            raise RpcError(f'id "{args.id}" does not vote, so it cannot lead')
+        if target.id == _leader_id(context):
+            raise RpcError(f'id "{args.id}" is the leader already')
+    try:
+        await context.raft.transfer_leadership(args.id or None)
+    except NotLeader:
+        raise
+    except RaftError as error:
+        raise RpcError(f"leadership was not transferred: {error}") from None
+    return TransferLeaderResponse(success=True)
+
+
+@read("Operator.AutopilotGetConfiguration")
+def autopilot_configuration(context: Context, args: DCSpecificRequest, watch: Watch | None) -> AutopilotConfig:
+    """Return autopilot's settings. Raises RpcError until the first leader has written them."""
+    authorizer(context, args.token).require("operator", "read")
+    config = context.fsm.store.autopilot.config
+    if config is None:  # The first leader has only just been elected.
+        raise RpcError("autopilot config not initialized yet")
+    return config
+
+
+@write("Operator.AutopilotSetConfiguration")
+async def set_autopilot_configuration(context: Context, args: AutopilotSetConfigRequest) -> bool:
+    """Change autopilot's settings; False when a check-and-set did not match."""
+    authorizer(context, args.token).require("operator", "write")
+    return bool(await propose(context, CommandType.AUTOPILOT, msgspec.structs.replace(args, token="")))
+
+
+@write("Operator.ServerHealth")
+async def server_health(context: Context, args: DCSpecificRequest) -> AutopilotHealthReply:
+    """Return the health of each server; only the leader knows it."""
+    authorizer(context, args.token).require("operator", "read")
+    return context.autopilot.health(_leader_id(context))
+
+
+@write("Operator.AutopilotState")
+async def autopilot_state(context: Context, args: DCSpecificRequest) -> AutopilotState:
+    """Return autopilot's state; only the leader knows it."""
+    authorizer(context, args.token).require("operator", "read")
+    nodes = context.fsm.store.catalog.nodes
+
+    def meta_of(name: str) -> dict[str, str] | None:
+        node = nodes.get(name.lower())
+        return node.meta if node is not None else None
+
+    return context.autopilot.state(_leader_id(context), meta_of)
+
+
+def _leader_id(context: Context) -> str:
+    leader = context.raft.leader
+    return leader.id if leader is not None else ""

@@ -1,0 +1,113 @@
+"""Snapshots of the whole state: saved as an archive, and restored on every server.
+
+A restore is a command of the log like any other, so all servers change to the new state at the same index; see
+`docs/decisions/restore.md`. The archive is validated and decoded before anything is proposed: an invalid one changes
+nothing.
+"""
+
+import asyncio
+import io
+import logging
+from typing import IO, BinaryIO, cast
+
+from gossip.consul import LOG_FORMAT
+from model.errors import RpcError
+from model.go.errors import go_text
+from model.structs.operator import SnapshotRequest, SnapshotResponse
+from rpc.snapshot_stream import RESTORE, SAVE, spool
+from server.fsm import Fsm, restore_command
+from server.query.authorizer import authorizer
+from server.query.context import Context, find_older_servers
+from server.raft.errors import RaftError
+from server.snapshot_archive import ArchiveError, ArchiveMeta, ArchiveServer, read_archive, write_archive
+from server.state import stash
+
+log = logging.getLogger("lictor.snapshot")
+
+CHUNK_TIMEOUT = 60.0
+"""Seconds for each chunk of a restore to be committed."""
+
+
+async def require_snapshot_right(context: Context, token: str) -> None:
+    """Raise RpcError unless a token may read and replace everything."""
+    await context.acl.prepare(token)
+    authorizer(context, token).require("acl", "write")
+
+
+async def handle_snapshot(
+    context: Context, request: SnapshotRequest, archive: IO[bytes]
+) -> tuple[SnapshotResponse, IO[bytes]]:
+    """Save or restore here: on the leader, or on any server for a save with `allow_stale`.
+
+    Returns the response and the archive of a save, rewound. Raises RpcError.
+    """
+    await require_snapshot_right(context, request.token)
+    if request.op == SAVE:
+        return await _save(context, request)
+    if request.op != RESTORE:
+        raise RpcError(f"unrecognized snapshot op {request.op}")
+    if request.allow_stale:
+        raise RpcError("stale not allowed for restore")
+    await _restore(context, archive)
+    return SnapshotResponse(known_leader=True), spool()
+
+
+async def _save(context: Context, request: SnapshotRequest) -> tuple[SnapshotResponse, IO[bytes]]:
+    raft = context.raft
+    if not request.allow_stale:
+        try:
+            await raft.read_barrier()  # The archive must have every acknowledged write.
+        except RaftError as error:
+            raise RpcError(str(error)) from None
+    # Index, servers and rows must be of the same moment: no await between these lines.
+    index, term = raft.applied
+    meta = ArchiveMeta(
+        index + context.fsm.index_offset,
+        term,
+        0,
+        servers=[ArchiveServer(server.id, server.address, server.voter) for server in raft.servers],
+        configuration_index=raft.configuration_index,
+    )
+    write = context.fsm.export_archive()
+    saved = spool()
+    try:
+        await asyncio.to_thread(write_archive, cast(BinaryIO, saved), meta, write, context.now_nanoseconds() / 1e9)
+    except OSError as error:
+        saved.close()
+        raise RpcError(f"failed to write snapshot: {go_text(error)}") from None
+    saved.seek(0)
+    last_contact = 0 if raft.is_leader else int(raft.last_contact * 1e9)
+    response = SnapshotResponse(index=meta.index, known_leader=raft.leader is not None, last_contact=last_contact)
+    return response, saved
+
+
+def _read_archive(context: Context, archive: IO[bytes], can_unstash: bool) -> tuple[int, bytes]:
+    """Return the archive's index and records, fully validated, with its stash in the tables. Raises RpcError."""
+    try:
+        meta, state = read_archive(cast(BinaryIO, archive))
+    except ArchiveError as error:
+        raise RpcError(str(error)) from None
+    with state:
+        records = state.read()
+    store, _ = context.fsm.decode(io.BytesIO(records))
+    recoveries = list(stash.unstash(store)) if can_unstash else []
+    if not recoveries:
+        return meta.index, records
+    for key, recovery in recoveries:
+        if recovery.lost_fields:
+            log.warning("%s", stash.describe_loss(key, recovery))
+    unstashed = io.BytesIO()
+    Fsm(store).export()(unstashed)
+    return meta.index, unstashed.getvalue()
+
+
+async def _restore(context: Context, archive: IO[bytes]) -> None:
+    # Older servers may not read what the stash holds: then `server.leader.stash_recovery` waits for their upgrade.
+    can_unstash = not find_older_servers(context, LOG_FORMAT)
+    index, records = await asyncio.to_thread(_read_archive, context, archive, can_unstash)
+    try:
+        async with context.edits:  # What was validated against the old state must not be applied to the new one.
+            await context.raft.propose(restore_command(index, records), CHUNK_TIMEOUT)
+    except RaftError as error:
+        raise RpcError(f"failed to restore snapshot: {error}") from None
+    await context.restart_leadership()

@@ -1,0 +1,65 @@
+"""Status: the leader and the members of Raft."""
+
+import contextlib
+
+import msgspec
+
+from model.errors import NO_LEADER, RpcError
+from model.go.durations import SECOND
+from model.structs.base import Empty
+from model.structs.catalog_rpc import DCSpecificRequest
+from model.structs.operator import AppliedIndex, RaftStats
+from server.query.context import Context, confirm_leadership, local
+from server.query.reads import can_serve_reads
+from server.raft.errors import RaftError
+
+
+@local("Status.Ping")
+async def ping(context: Context, args: Empty) -> Empty:
+    """Reply at once."""
+    return Empty()
+
+
+@local("Status.Leader")
+async def leader(context: Context, args: DCSpecificRequest) -> str:
+    """Return the leader's `ip:port`, or "" while there is none.
+
+    The first leader of a cluster counts only once it is in the catalog: clients that wait for a leader then create a
+    session, which needs the node.
+    """
+    current = context.raft.leader if context.fsm.store.indexes.get("nodes") else None
+    return current.address if current is not None else ""
+
+
+@local("Status.Peers")
+async def peers(context: Context, args: DCSpecificRequest) -> list[str]:
+    """Return the `ip:port` of all members."""
+    return [server.address for server in context.raft.servers]
+
+
+def local_raft_stats(context: Context) -> RaftStats:
+    """Return the state of this server's log."""
+    stats = context.raft.stats()
+    return RaftStats(
+        last_contact=stats["last_contact"],
+        last_index=int(stats["last_log_index"]),
+        last_term=int(stats["last_log_term"]),
+        disk=context.raft.disk,
+    )
+
+
+@local("Status.RaftStats")
+async def raft_stats(context: Context, args: Empty) -> RaftStats:
+    """Return the state of this server's log, and its time."""
+    return msgspec.structs.replace(local_raft_stats(context), clock=context.now_nanoseconds() // SECOND)
+
+
+@local("Status.AppliedIndex")
+async def applied_index(context: Context, args: AppliedIndex) -> AppliedIndex:
+    """Return what the leader has applied, which is at least what the follower has. Raises RpcError."""
+    if args.index > context.raft.applied_index:
+        with contextlib.suppress(RaftError):
+            await confirm_leadership(context)
+    if not can_serve_reads(context) or args.index > context.raft.applied_index:
+        raise RpcError(NO_LEADER)
+    return AppliedIndex(index=context.raft.applied_index)

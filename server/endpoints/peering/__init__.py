@@ -1,0 +1,1 @@
+"""Cluster peering: peers, exported services, and the port at which peers connect."""

@@ -1,0 +1,84 @@
+"""What every server does for other clusters: it presents a certificate, and exchanges the secrets of their
+tokens.
+
+A peer may know only some of the servers, or a gateway that chooses one. So each server can prove its identity; the
+leader issues the certificates.
+"""
+
+import logging
+import time
+
+from connect_proxy.identity import load_from_memory
+from mesh.identity import certificates
+from mesh.identity.spiffe import ServerIdentity, peering_server_name
+from model.codec.protobuf import ProtobufError
+from model.errors import RpcError
+from model.store.tables import Watch
+from model.structs.connect import CASignRequest, IssuedCert
+from model.structs.peer_stream import decode, encode
+from model.structs.peering import ExchangeSecretRequest
+from rpc.contexts import server_context
+from rpc.grpc.server import Call, coroutine
+from rpc.grpc.status import CallError, Code
+from server.acl.resolver import MANAGEMENT_SECRET_KEY
+from server.endpoints.peering.peers import WRONG_SECRET
+from server.query.context import EXCHANGE, Context
+
+log = logging.getLogger("lictor.peering")
+
+MIN_PAUSE, MAX_PAUSE = 0.5, 30.0
+"""Seconds between two attempts to get a certificate."""
+
+
+async def serve_peers(context: Context) -> None:
+    """Serve the port, and keep its certificate valid, until cancelled."""
+
+    async def exchange(message: bytes, call: Call) -> None:
+        try:
+            reply = await context.call("Peering.ExchangeSecret", decode(ExchangeSecretRequest, message))
+        except (RpcError, ProtobufError) as error:
+            raise CallError(error_code(error), str(error)) from None
+        call.send(encode(reply))
+
+    context.peer_port.methods[EXCHANGE] = coroutine(exchange)
+    pause = MIN_PAUSE
+    while True:
+        store, watch = context.fsm.store, Watch()
+        if not store.connect_ca.list_roots(watch)[0]:
+            await watch.wait(store.watches, MAX_PAUSE)
+            continue
+        roots_index = store.connect_ca.list_roots()[1]
+        try:
+            seconds = await _renew_certificate(context)
+            pause = MIN_PAUSE
+        except (RpcError, ConnectionError) as error:
+            log.debug("no certificate for peers yet: error=%s", error)
+            seconds, pause = pause, min(2 * pause, MAX_PAUSE)  # The leader may wait hours for a Vault.
+        store, watch = context.fsm.store, Watch()
+        if store.connect_ca.list_roots(watch)[1] == roots_index:  # Else they have changed while that was signed.
+            await watch.wait(store.watches, seconds)
+
+
+def error_code(error: RpcError | ProtobufError) -> Code:
+    """Return the code by which a peer knows whether its token is invalid, or may be tried again a moment later."""
+    if isinstance(error, ProtobufError):
+        return Code.INVALID_ARGUMENT
+    return Code.PERMISSION_DENIED if error.contains(WRONG_SECRET) else Code.UNAVAILABLE
+
+
+async def _renew_certificate(context: Context) -> float:
+    """Install a new certificate; returns the seconds after which the next one is due. Raises RpcError."""
+    domain, datacenter = context.ca.trust_domain, context.datacenter
+    name = peering_server_name(datacenter, domain)
+    key = certificates.generate_key()
+    request = CASignRequest(
+        csr=certificates.create_request(key, ServerIdentity(domain, datacenter), (name,)),
+        datacenter=datacenter,
+        token=context.fsm.store.metadata.value(MANAGEMENT_SECRET_KEY),
+    )
+    issued: IssuedCert = await context.call("ConnectCA.Sign", request)
+    tls = server_context()
+    load_from_memory(tls, issued.cert_pem, certificates.key_pem(key))
+    tls.set_alpn_protocols(["h2"])
+    context.peer_port.server_name, context.peer_port.tls = name, tls
+    return max(MIN_PAUSE, (issued.valid_before.unix - time.time()) / 2)

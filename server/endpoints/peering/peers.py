@@ -1,0 +1,349 @@
+"""Peering: creates tokens for other clusters, connects with theirs, and lists peers."""
+
+import asyncio
+import base64
+import hmac
+import ipaddress
+import re
+import ssl
+
+import msgspec
+
+from mesh.exports import EXPORTS, consuming_peers, uses_mesh_gateways
+from mesh.identity import certificates
+from mesh.identity.certificates import CertificateError
+from mesh.identity.spiffe import peering_server_name
+from mesh.services.metadata import pairs_problem
+from mesh.snapshot.endpoints import endpoints_of
+from mesh.snapshot.traffic import MESH_GATEWAY
+from model.commands import CommandType
+from model.errors import PEERING_DISABLED, RpcError
+from model.go.errors import format_address
+from model.go.json import JsonError, decode_base64, decode_json, encode_json
+from model.store.tables import Watch
+from model.structs.peer_stream import decode, encode
+from model.structs.peering import (
+    ACTIVE,
+    DELETING,
+    ESTABLISHING,
+    FAILING,
+    PENDING,
+    TERMINATED,
+    ExchangeSecretRequest,
+    ExchangeSecretResponse,
+    IndexedPeerings,
+    IndexedTrustBundles,
+    Peering,
+    PeeringDelete,
+    PeeringDeleteRequest,
+    PeeringEstablishRequest,
+    PeeringQuery,
+    PeeringSecrets,
+    PeeringToken,
+    PeeringTokenRequest,
+    PeeringTokenResponse,
+    PeeringWrite,
+    RemoteInfo,
+)
+from rpc.contexts import trusting_context
+from rpc.grpc import client
+from rpc.grpc.status import CallError
+from server.query.authorizer import authorizer
+from server.query.context import EXCHANGE, Context, one_at_a_time, propose, read, write
+
+MAX_TOKEN = 256 << 10
+MAX_ADDRESSES = 64
+MAX_ATTEMPTS = 3
+"""Attempts with all addresses of a token, a moment apart."""
+MAX_GATEWAY_ATTEMPTS = 12
+"""Attempts while an address leads to a follower: a gateway may choose the leader the next time."""
+PAUSE = 0.5
+WRONG_SECRET = "invalid peering establishment secret"
+_NAME = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
+_HOST = re.compile(r"[A-Za-z0-9]([A-Za-z0-9.-]{0,251}[A-Za-z0-9])?")
+
+
+def mesh_gateway_addresses(context: Context, wan: bool) -> list[str]:
+    """Return the addresses of the healthy mesh gateways, for other clusters (`wan`) or for this one.
+
+    Empty unless the `mesh` entry routes the traffic between peers' servers through them.
+    """
+    store = context.fsm.store
+    mesh, _ = store.config_entries.get("mesh", "mesh")
+    if not uses_mesh_gateways(mesh):
+        return []
+    instances, _ = store.catalog.instances_of_kind(MESH_GATEWAY)
+    endpoints = endpoints_of(store.catalog.with_checks(instances), wan)
+    return [format_address(endpoint.address, endpoint.port) for endpoint in endpoints]
+
+
+def server_addresses(context: Context) -> list[str]:
+    """Return the addresses at which peers reach our servers: their own, or those of mesh gateways."""
+    mesh, _ = context.fsm.store.config_entries.get("mesh", "mesh")
+    if uses_mesh_gateways(mesh):
+        return mesh_gateway_addresses(context, wan=True)
+    return sorted(
+        member.grpc_tls for member in context.server_members() if member.grpc_tls and member.status == "alive"
+    )
+
+
+def require_peering(context: Context) -> None:
+    """Raise RpcError while peering is disabled."""
+    if not context.peering_enabled:
+        raise RpcError(PEERING_DISABLED)
+
+
+def _validate_peering(name: str, partition: str, meta: dict[str, str] | None) -> None:
+    """Raise RpcError unless the name and the metadata of a peering are valid."""
+    if partition not in ("", "default"):
+        raise RpcError("Partitions are a Consul Enterprise feature")
+    if not _NAME.fullmatch(name):
+        raise RpcError(
+            f"{name} is not a valid peer name: a valid peering name must consist of lower case alphanumeric characters "
+            "or '-', and must start and end with an alphanumeric character"
+        )
+    if problem := pairs_problem(meta):
+        raise RpcError(f"meta tags failed validation: {problem}")
+
+
+def with_stream_status(context: Context, row: Peering) -> Peering:
+    """Return a peering with the status of its stream, without the peer's authorities."""
+    status = context.peer_streams.get(row.id)
+    state = row.state
+    if state == ACTIVE and status is None and context.raft.is_leader:
+        state = FAILING
+    row = msgspec.structs.replace(row, state=state, peer_ca_pems=None if not row.peer_id else row.peer_ca_pems)
+    return row if status is None else msgspec.structs.replace(row, stream_status=status)
+
+
+@read("Peering.List")
+def list_peerings(context: Context, args: PeeringQuery, watch: Watch | None) -> IndexedPeerings:
+    """Return all peers."""
+    require_peering(context)
+    authorizer(context, args.token).require("peering", "read")
+    rows, index = context.fsm.store.peerings.list_all(watch)
+    return IndexedPeerings(peerings=[with_stream_status(context, row) for row in rows], index=index)
+
+
+@read("Peering.Read")
+def read_peering(context: Context, args: PeeringQuery, watch: Watch | None) -> IndexedPeerings:
+    """Return one peer, or none."""
+    require_peering(context)
+    authorizer(context, args.token).require("peering", "read")
+    peerings = context.fsm.store.peerings
+    row = peerings.find_by_name(args.name, watch)
+    return IndexedPeerings(
+        peerings=[with_stream_status(context, row)] if row is not None else None, index=peerings.list_all()[1]
+    )
+
+
+@read("Peering.TrustBundles")
+def trust_bundles(context: Context, args: PeeringQuery, watch: Watch | None) -> IndexedTrustBundles:
+    """Return the roots of the peers that may call a service, or of all peers."""
+    store = context.fsm.store
+    authz = authorizer(context, args.token)
+    if args.name:
+        authz.require("service", "write", args.name)
+    elif not authz.allowed_some("service", "write"):
+        authz.require("peering", "read")
+    bundles, index = store.peerings.all_bundles(watch)
+    if args.name:
+        entry, exports_index = store.config_entries.get(*EXPORTS, watch)
+        consumers = consuming_peers(entry, args.name)
+        bundles = [bundle for bundle in bundles if bundle.peer_name in consumers]
+        index = max(index, exports_index)
+    return IndexedTrustBundles(bundles=bundles, index=index)
+
+
+@write("Peering.GenerateToken")
+@one_at_a_time
+async def generate_token(context: Context, args: PeeringTokenRequest) -> PeeringTokenResponse:
+    """Create a token with which another cluster can connect once. It replaces an earlier one of the same name."""
+    require_peering(context)
+    authorizer(context, args.token).require("peering", "write")
+    _validate_peering(args.peer_name, args.partition, args.meta)
+    for address in args.server_external_addresses or ():
+        check_address(address)
+    store = context.fsm.store
+    roots, _ = store.connect_ca.list_roots()
+    if not context.ca.trust_domain or not roots:
+        raise RpcError("CA has not finished initializing")
+    addresses = server_addresses(context)
+    if not addresses and not args.server_external_addresses:
+        mesh, _ = store.config_entries.get("mesh", "mesh")
+        if uses_mesh_gateways(mesh):
+            raise RpcError(
+                "servers are configured to PeerThroughMeshGateways, but no mesh gateway instances are registered"
+            )
+        raise RpcError("no server of this cluster serves gRPC with TLS (ports.grpc_tls), which peers connect to")
+    row = store.peerings.find_by_name(args.peer_name) or Peering(
+        id=context.uuid(), name=args.peer_name, meta=args.meta or None, state=PENDING
+    )
+    if row.peer_id:
+        raise RpcError(f'this cluster has connected to "{row.name}" with a token of that cluster; delete it first')
+    if row.state == TERMINATED:
+        row = msgspec.structs.replace(row, state=PENDING)
+    old_secrets = store.peerings.secrets.get(row.id) or PeeringSecrets(peering_id=row.id)
+    secrets = msgspec.structs.replace(old_secrets, establishment=context.uuid())
+    await propose(context, CommandType.PEERING, PeeringWrite(peering=row, secrets=secrets))
+    token = PeeringToken(
+        ca=[root.root_cert for root in roots],
+        manual_server_addresses=args.server_external_addresses or None,
+        server_addresses=addresses,
+        server_name=peering_server_name(context.datacenter, context.ca.trust_domain),
+        peer_id=row.id,
+        establishment_secret=secrets.establishment,
+        remote=RemoteInfo(datacenter=context.datacenter),
+    )
+    return PeeringTokenResponse(peering_token=base64.b64encode(encode_json(token)).decode())
+
+
+def check_address(address: str) -> None:
+    """Raise RpcError unless an address is a host or IP address with a port."""
+    host, _, port = address.rpartition(":")
+    valid = port.isascii() and port.isdigit() and 0 < int(port[:6]) < 1 << 16
+    try:
+        ipaddress.ip_address(host.strip("[]"))
+    except ValueError:
+        valid = valid and _HOST.fullmatch(host) is not None
+    if not valid:
+        raise RpcError(f"{address[:300]} is not a valid peering server address")
+
+
+def parse_token(text: str) -> PeeringToken:
+    """Parse a peering token. Raises RpcError naming what is invalid."""
+    if len(text) > MAX_TOKEN:
+        raise RpcError(f"the peering token has more than {MAX_TOKEN} characters")
+    try:
+        raw = decode_base64(text)
+    except JsonError as error:
+        raise RpcError(f"failed to decode token: {error}") from None
+    try:
+        token = decode_json(PeeringToken, raw, unknown="ignore")
+    except JsonError as error:
+        raise RpcError(str(error)) from None
+    for pem in token.ca or ():
+        try:
+            certificates.load_certificate(pem)
+        except CertificateError as error:
+            raise RpcError(f"peering token invalid CA: {error}") from None
+    addresses = token.manual_server_addresses or token.server_addresses
+    if not addresses:
+        raise RpcError("peering token server addresses value is empty")
+    if len(addresses) > MAX_ADDRESSES:
+        raise RpcError(f"the peering token has more than {MAX_ADDRESSES} server addresses")
+    for address in addresses:
+        check_address(address)
+    if not token.server_name:
+        raise RpcError("peering token server name value is empty")
+    if not token.peer_id:
+        raise RpcError("peering token peer ID value is empty")
+    return msgspec.structs.replace(token, server_addresses=addresses)
+
+
+def dialling_context(authorities: list[str] | None) -> ssl.SSLContext:
+    """Return the TLS context for a peer's servers, with its token's authorities (PEM), or else the system's."""
+    context = trusting_context(pem="".join(authorities or ()))
+    context.set_alpn_protocols(["h2"])
+    return context
+
+
+@write("Peering.Establish")
+async def establish(context: Context, args: PeeringEstablishRequest) -> None:
+    """Connect to the cluster that created a token."""
+    require_peering(context)
+    authorizer(context, args.token).require("peering", "write")
+    _validate_peering(args.peer_name, args.partition, args.meta)
+    token = parse_token(args.peering_token)
+    if token.server_name == peering_server_name(context.datacenter, context.ca.trust_domain):
+        raise RpcError(
+            f'cannot create a peering within the same cluster "{token.server_name}". Refer to the `exported-services` '
+            "documentation if you want to export between partitions without peering"
+        )
+    existing = context.fsm.store.peerings.find_by_name(args.peer_name)
+    if existing is not None and not existing.peer_id:
+        raise RpcError(f'this cluster has made a token for "{existing.name}"; delete that peering first')
+    row = Peering(
+        id=existing.id if existing is not None else context.uuid(),
+        name=args.peer_name,
+        meta=args.meta or (existing.meta if existing is not None else None),
+        state=PENDING,
+        peer_id=token.peer_id,
+        peer_ca_pems=token.ca or None,
+        peer_server_name=token.server_name,
+        peer_server_addresses=token.server_addresses,
+        remote=token.remote,
+    )
+    await propose(context, CommandType.PEERING, PeeringWrite(peering=row))
+    try:
+        secret = await _exchange_secret(context, token)
+    except RpcError:
+        # A bad token must not end a peering that works: a pending one is not dialled.
+        current = context.fsm.store.peerings.rows.get(row.id)
+        if existing is not None and existing.state != PENDING and current is not None and current.state != DELETING:
+            await propose(context, CommandType.PEERING, PeeringWrite(peering=existing))
+        raise
+    secrets = PeeringSecrets(peering_id=row.id, active=secret)
+    row = msgspec.structs.replace(row, state=ESTABLISHING)
+    await propose(context, CommandType.PEERING, PeeringWrite(peering=row, secrets=secrets))
+
+
+async def _exchange_secret(context: Context, token: PeeringToken) -> str:
+    """Exchange a token's secret for that of a stream. Raises RpcError with the errors of all addresses."""
+    tls = dialling_context(token.ca)
+    request = encode(ExchangeSecretRequest(peer_id=token.peer_id, establishment_secret=token.establishment_secret))
+    problems: list[str] = []
+    is_misrouted = False
+    for attempt in range(MAX_GATEWAY_ATTEMPTS):
+        if attempt >= MAX_ATTEMPTS and not is_misrouted:
+            break
+        if attempt:
+            await asyncio.sleep(PAUSE)
+        is_misrouted = False
+        for address in (*mesh_gateway_addresses(context, wan=False), *(token.server_addresses or ())):
+            try:
+                response = await client.call_unary(address, tls, token.server_name, EXCHANGE, request)
+                secret = decode(ExchangeSecretResponse, response).stream_secret
+                if secret:
+                    return secret
+                problems.append(f'failed to exchange peering secret through address "{address}": no secret came back')
+            except (CallError, ValueError) as error:
+                is_misrouted = is_misrouted or isinstance(error, client.WrongServer)
+                problems.append(f'failed to exchange peering secret through address "{address}": {error}')
+    noun = "error" if len(problems) == 1 else "errors"
+    raise RpcError(f"{len(problems)} {noun} occurred:\n" + "".join(f"\t* {problem}\n" for problem in problems) + "\n")
+
+
+@write("Peering.ExchangeSecret")
+@one_at_a_time
+async def exchange_secret(context: Context, args: ExchangeSecretRequest) -> ExchangeSecretResponse:
+    """Exchange a token's secret for one with which streams can be opened. The token is invalid afterwards."""
+    require_peering(context)
+    peerings = context.fsm.store.peerings
+    secrets, row = peerings.secrets.get(args.peer_id), peerings.rows.get(args.peer_id)
+    expected = secrets.establishment if secrets is not None else ""
+    is_valid = hmac.compare_digest(expected.encode(), args.establishment_secret.encode("utf-8", "replace"))
+    if row is None or secrets is None or not expected or not is_valid:
+        raise RpcError(WRONG_SECRET)
+    pending = context.uuid()
+    state = ESTABLISHING if row.state == PENDING else row.state
+    change = PeeringWrite(
+        peering=msgspec.structs.replace(row, state=state), secrets=msgspec.structs.replace(secrets, pending=pending)
+    )
+    await propose(context, CommandType.PEERING, change)
+    return ExchangeSecretResponse(stream_secret=pending)
+
+
+@write("Peering.Delete")
+@one_at_a_time
+async def delete(context: Context, args: PeeringDeleteRequest) -> None:
+    """Delete a peering; the leader removes its imports piece by piece. An unknown name is no error."""
+    require_peering(context)
+    authorizer(context, args.token).require("peering", "write")
+    store = context.fsm.store
+    row = store.peerings.find_by_name(args.name)
+    if row is not None and not store.catalog.for_peer(row.name).nodes:
+        await propose(context, CommandType.PEERING_DELETE, PeeringDelete(id=row.id))
+    elif row is not None and row.state != DELETING:
+        marked = msgspec.structs.replace(row, state=DELETING)
+        await propose(context, CommandType.PEERING, PeeringWrite(peering=marked))

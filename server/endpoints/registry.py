@@ -1,0 +1,28 @@
+"""The modules that register endpoints when they are imported."""
+
+from importlib import import_module
+
+_MODULES = {
+    "acl": ("auth_methods", "auto_config", "auto_encrypt", "login", "policies", "roles", "tokens"),
+    "discovery": ("catalog", "coordinate", "health", "internal", "prepared_query"),
+    "kv": ("history", "keys", "sessions", "txn"),
+    "mesh": (
+        "config_documents",
+        "config_entries",
+        "connect_ca",
+        "discovery_chain",
+        "federation_states",
+        "intentions",
+        "topology",
+        "virtual_ips",
+    ),
+    "operator": ("feature_gates", "keyring", "load", "recovery", "retention", "servers", "status", "takeover"),
+    "peering": ("exports", "peers"),
+}
+
+
+def load_endpoints() -> None:
+    """Register all endpoints with the query path."""
+    for package, modules in _MODULES.items():
+        for module in modules:
+            import_module(f"server.endpoints.{package}.{module}")

@@ -1,0 +1,476 @@
+"""The interface of the server to its endpoints, and the tables in which they are registered.
+
+Three kinds of endpoints:
+
+- a *read*: a plain function `(context, args, watch) -> reply` whose reply carries its `index`;
+- a *write*: a coroutine `(context, args) -> reply`, run on the leader, which validates and then proposes a command;
+- a *local* call: a coroutine `(context, args) -> reply` that any server handles.
+
+The query path (`reads.py`) adds consistency, blocking and metadata to reads. One that lists rows returns a `Selection`
+instead, of which the reply is built in one order for all: rights before everything else.
+"""
+
+import asyncio
+import functools
+import ssl
+from collections.abc import Awaitable, Callable, Collection, Iterable, MutableMapping, Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeVar, cast
+
+from gossip.consul import LOG_FORMAT
+from gossip.serf.key_queries import KeyReport
+from kv.session_ttl import SessionTimers
+from model.codec.wire import Wire, WireError
+from model.commands import CommandType, encode_command
+from model.errors import NO_LEADER, RpcError
+from model.store.tables import Watch
+from model.structs.acl import ACLAuthMethod
+from model.structs.auto_config import AutoConfigSettings
+from model.structs.coordinate import Coordinate, CoordinateVector
+from model.structs.peering import StreamStatus
+from rpc.grpc.server import Call, Handler, Method
+from rpc.grpc.status import CallError, Code
+from rpc.messages import NOT_FORWARDED, ForwardingInfo
+from server.acl.resolver import Resolver
+from server.autopilot.health import Autopilot
+from server.certificate_authority.authority import CertificateAuthority
+from server.fsm import Fsm
+from server.query.selection import Selection
+from server.raft.errors import LeadershipLost, ProposalTimeout
+from server.raft.node_config import Server
+from server.request_limits import RequestLimits
+
+if TYPE_CHECKING:
+    from server.acl.login.verifier import Verifier
+    from server.query.state_cache import StateCache
+
+
+class Limits(NamedTuple):
+    """Timeouts in seconds: of a blocking read without `wait`, of any blocking read, and of a call while there is
+    no leader; and the shortest TTL of a session.
+    """
+
+    default_query_time: float = 300.0
+    max_query_time: float = 600.0
+    hold_timeout: float = 7.0
+    min_session_ttl: float = 10.0
+
+
+class ServerMember(NamedTuple):
+    """A server of this datacenter as the gossip pool knows it.
+
+    `status` is the member's state in the pool: "alive", "failed", "left" …; `address` its `ip:port` for RPC.
+    """
+
+    id: str
+    name: str
+    address: str
+    status: str
+    version: str = ""
+    raft_version: int = 3
+    read_replica: bool = False
+    grpc_tls: str = ""
+    """`ip:port` of its gRPC with TLS, if it has that."""
+    log_format: int = LOG_FORMAT
+    """The newest format of the log that it knows; see `gossip.consul`."""
+    release: str = ""
+    """Its version of lictor; "" for Consul."""
+
+
+EXCHANGE = "/hashicorp.consul.internal.peerstream.PeerStreamService/ExchangeSecret"
+STREAM = "/hashicorp.consul.internal.peerstream.PeerStreamService/StreamResources"
+"""The calls that peers make."""
+
+
+class PeerPort:
+    """The methods and the certificate of the gRPC port for other clusters.
+
+    Clients that request `server_name` get the certificate of `tls`. Only the leader accepts streams.
+    """
+
+    def __init__(self) -> None:
+        self.server_name = ""
+        self.tls: ssl.SSLContext | None = None
+        self.methods: dict[str, Method] = {}
+
+    @property
+    def handlers(self) -> dict[str, Method]:
+        """The methods of the port; each is forwarded to its present handler."""
+        return {name: self._handler(name) for name in (EXCHANGE, STREAM)}
+
+    def _handler(self, name: str) -> Method:
+        def method(call: Call) -> Handler:
+            handler_method = self.methods.get(name)
+            if handler_method is None:
+                # This code tells clients to try another server at once.
+                raise CallError(Code.FAILED_PRECONDITION, "this server does not lead its cluster")
+            return handler_method(call)
+
+        return method
+
+
+class AutoEncryptOffer(NamedTuple):
+    """The data that client agents receive with a certificate: trusted roots (PEM), and whether to verify hostnames."""
+
+    roots: tuple[str, ...] = ()
+    verify_server_hostname: bool = False
+
+
+class AutoConfigOffer(NamedTuple):
+    """The configuration of client agents in exchange for a JWT: its verification, its required claims, and the
+    settings.
+
+    `roots` (PEM) sign for servers. `settings` returns those that are the same for all agents.
+    """
+
+    method: ACLAuthMethod
+    assertions: tuple[str, ...]
+    roots: tuple[str, ...]
+    settings: Callable[[], AutoConfigSettings]
+
+
+class Raft(Protocol):
+    """The part of `server.raft.driver.RaftNode` that endpoints use; see there for what its methods raise."""
+
+    def propose(self, command: bytes, timeout: float = 30.0) -> Awaitable[Any]:
+        """Replicate a command and return the result of applying it."""
+
+    async def read_barrier(self, timeout: float = 10.0) -> int:
+        """Confirm leadership and wait until all committed entries are applied."""
+
+    async def wait_until_applied(self, index: int) -> None:
+        """Wait until a committed entry is applied here."""
+
+    async def remove_server(self, server_id: str, timeout: float = 30.0) -> None:
+        """Remove a server from the configuration."""
+
+    async def add_server(self, server: Server, timeout: float = 30.0) -> None:
+        """Add a server, or change its address or its right to vote."""
+
+    async def recover(self) -> None:
+        """Continue as the only member; raises ConfigurationError when a leader is known or there is no state."""
+
+    async def take_over(self, silent: Iterable[str] = ()) -> None:
+        """Stand for election against the Consul server that leads; raises ConfigurationError if it was not elected."""
+
+    async def transfer_leadership(self, target: str | None = None, timeout: float = 10.0) -> None:
+        """Transfer leadership to another voter: `target`, or the one with the longest log."""
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether this server leads, as far as it knows."""
+
+    @property
+    def follows_consul(self) -> bool:
+        """Whether the members are those of a Consul leader."""
+
+    @property
+    def disk(self) -> str:
+        """The ID of the disk that stores this server's vote."""
+
+    @property
+    def ready_for_reads(self) -> bool:
+        """Whether this leader has applied everything that earlier leaders committed."""
+
+    @property
+    def has_caught_up(self) -> bool:
+        """Whether the state here is at least as new as the cluster's was when this server started."""
+
+    @property
+    def leader(self) -> Server | None:
+        """The leader, if one is known."""
+
+    @property
+    def servers(self) -> Sequence[Server]:
+        """All members."""
+
+    @property
+    def configuration_index(self) -> int:
+        """The log index of the last membership change."""
+
+    @property
+    def applied(self) -> tuple[int, int]:
+        """Index and term of the last applied entry."""
+
+    @property
+    def applied_index(self) -> int:
+        """The last applied index; 0 while there is no state."""
+
+    @property
+    def last_contact(self) -> float:
+        """Seconds since the last message of the leader; 0 on the leader."""
+
+    @property
+    def staleness(self) -> float:
+        """Seconds by which the state here may be older than the leader's; 0 on the leader."""
+
+    def stats(self) -> dict[str, str]:
+        """Return statistics of this server's log."""
+
+
+class Context(Protocol):
+    """The interface of a server to its endpoints, implemented by `server.server.Server`."""
+
+    @property
+    def fsm(self) -> Fsm:
+        """The owner of the state; `fsm.store` is another object after a snapshot was restored."""
+
+    @property
+    def raft(self) -> Raft:
+        """This server's Raft node."""
+
+    @property
+    def datacenter(self) -> str:
+        """The name of the local datacenter."""
+
+    @property
+    def primary_datacenter(self) -> str:
+        """The datacenter whose configuration entries and mesh authority apply everywhere; by default the local
+        one.
+        """
+
+    @property
+    def node_name(self) -> str:
+        """The name of the local node."""
+
+    @property
+    def limits(self) -> Limits:
+        """The timeouts of calls."""
+
+    @property
+    def connect_enabled(self) -> bool:
+        """Whether the mesh is enabled."""
+
+    @property
+    def peering_enabled(self) -> bool:
+        """Whether this cluster may have peers."""
+
+    @property
+    def peer_port(self) -> PeerPort:
+        """The gRPC port for peers."""
+
+    @property
+    def peer_streams(self) -> MutableMapping[str, StreamStatus]:
+        """The status of the streams with peers, by the IDs of the peerings; filled while this server leads."""
+
+    @property
+    def replies(self) -> "StateCache":
+        """The cache of replies, on which blocking reads wait."""
+
+    @property
+    def acl(self) -> Resolver:
+        """Resolves tokens to their rights."""
+
+    @property
+    def credentials(self) -> "Verifier":
+        """Verifies the credentials of logins."""
+
+    @property
+    def edits(self) -> asyncio.Lock:
+        """Held by `one_at_a_time`."""
+
+    @property
+    def document_edits(self) -> asyncio.Lock:
+        """Held while entries are compiled from documents: all of them together, so one change after the other."""
+
+    @property
+    def entry_edits(self) -> asyncio.Lock:
+        """Held while a change of the configuration entries is validated and written."""
+
+    @property
+    def session_timers(self) -> SessionTimers:
+        """The deadlines of sessions; filled while this server leads."""
+
+    @property
+    def autopilot(self) -> Autopilot:
+        """The health of the servers; filled while this server leads."""
+
+    @property
+    def coordinate_updates(self) -> MutableMapping[tuple[str, str], Coordinate]:
+        """Coordinates by (node in lower case, segment) that are queued for the next batch of the leader's loop."""
+
+    @property
+    def auto_encrypt(self) -> AutoEncryptOffer | None:
+        """The data for client agents without a certificate; None while that is disabled."""
+
+    @property
+    def auto_config(self) -> AutoConfigOffer | None:
+        """The configuration of client agents in exchange for a JWT; None while that is disabled."""
+
+    @property
+    def ca(self) -> CertificateAuthority:
+        """The certificate authority; it signs while this server leads."""
+
+    async def call(self, method: str, args: Wire) -> Any:
+        """Make a call as if it came from outside: it is handled here or forwarded. Raises RpcError."""
+
+    async def forward(self, method: str, args: Wire, address: str, passed: ForwardingInfo = NOT_FORWARDED) -> Any:
+        """Make a call on the server at `ip:port` and return its reply; `passed` is for a forwarded one.
+
+        Raises RpcError for an error reply, ConnectionError when the server cannot be reached or disconnects.
+        """
+
+    def uuid(self) -> str:
+        """Return a new random UUID."""
+
+    def random(self) -> float:
+        """Return a number from 0 up to 1."""
+
+    def now_nanoseconds(self) -> int:
+        """Return the time of day, in nanoseconds since the Unix epoch."""
+
+    def server_members(self) -> list[ServerMember]:
+        """Return the servers of this datacenter in the gossip pool."""
+
+    @property
+    def request_limits(self) -> RequestLimits:
+        """The rate limits of this server."""
+
+    def survivors(self) -> list[str]:
+        """Return `ip:port` of servers that have the state of a cluster, while this one is new and has not joined
+        it yet.
+        """
+
+    def force_leave(self, name: str, prune: bool = False, wan: bool = False) -> bool:
+        """Mark a failed member as left in the gossip pool; False when no member has that name."""
+
+    async def query(self, name: str, payload: bytes, members: Collection[str] | None = None) -> dict[str, bytes]:
+        """Send a query to all members of the datacenter's pool or to some; return the responses by member.
+
+        Raises GossipError when it is too large.
+        """
+
+    async def keys(self, operation: str, key: bytes, relay_factor: int, wan: bool) -> KeyReport:
+        """Query all members of the datacenter's pool (or of the WAN pool) for their gossip keys, or change them.
+
+        Raises GossipError for a key that is too large for a query.
+        """
+
+    @property
+    def in_wan_pool(self) -> bool:
+        """Whether this server is in the WAN pool."""
+
+    def datacenters(self) -> list[str]:
+        """Return all datacenters that are known, nearest first."""
+
+    def wan_coordinates(self) -> list[tuple[str, str, CoordinateVector]]:
+        """Return datacenter, node and coordinate of the servers of all datacenters, as far as they are known."""
+
+    def route(self, datacenter: str) -> list[str]:
+        """Return `ip:port` of the servers of another datacenter, in the order in which to try them; empty
+        without a path to it.
+        """
+
+    async def wait_until_reconciled(self) -> None:
+        """Wait for a short time until a new leader has written the members to the catalog."""
+
+    async def restart_leadership(self) -> None:
+        """Restart the leader's tasks after the state was replaced; returns once they run."""
+
+    async def fire_event(self, name: str, payload: bytes) -> None:
+        """Broadcast a user event (`payload` as Internal.EventFire carries it) to the gossip pool."""
+
+
+async def propose(context: Context, kind: CommandType, request: Wire) -> Any:
+    """Replicate a command and return the result of applying it. Raises RpcError."""
+    try:
+        encoded = encode_command(kind, request)
+    except WireError as error:  # Such as a number of more than 64 bits.
+        raise RpcError(f"failed to encode request: {error}") from None
+    return await context.raft.propose(encoded)
+
+
+async def confirm_leadership(context: Context) -> None:
+    """Wait until the state has all that was committed. Raises NotLeader, RpcError.
+
+    A write needs that if it answers from the state and proposes nothing: there may be another leader already.
+    """
+    try:
+        await context.raft.read_barrier(context.limits.hold_timeout)
+    except (LeadershipLost, ProposalTimeout):
+        raise RpcError(NO_LEADER) from None
+
+
+C = TypeVar("C", bound=Callable[..., Awaitable[Any]])
+
+
+def find_older_servers(context: Context, log_format: int) -> list[str]:
+    """Return the names of the servers that do not know `log_format`."""
+    return [
+        member.name
+        for member in context.server_members()
+        if member.status in ("alive", "failed") and member.log_format < log_format
+    ]
+
+
+def require_current_servers(context: Context, what: str, log_format: int) -> None:
+    """Raise RpcError while a server does not know `log_format`: it would drop `what` from the log, or stop there."""
+    if older := find_older_servers(context, log_format):
+        raise RpcError(f"{what} need newer servers: upgrade {', '.join(sorted(older))} first")
+
+
+def one_at_a_time(function: C) -> C:
+    """Serialize a write that is validated against rows which must not change before it is applied, and whose
+    command cannot check that itself. So what was just deleted does not come back.
+    """
+
+    @functools.wraps(function)
+    async def run_serially(context: Context, args: Any) -> Any:
+        async with context.edits:
+            await confirm_leadership(context)
+            return await function(context, args)
+
+    return cast(C, run_serially)
+
+
+ReadFunction = Callable[[Context, Any, Watch | None], Any]
+CallFunction = Callable[[Context, Any], Awaitable[Any]]
+READS: dict[str, ReadFunction] = {}
+WRITES: dict[str, CallFunction] = {}
+LOCAL: dict[str, CallFunction] = {}
+FOLLOW_UPS: dict[str, Callable[[Context, Any, Any], Awaitable[Any]]] = {}
+"""Steps after a read, before its reply is sent: `(context, args, reply) -> reply`."""
+
+R = TypeVar("R", bound=Callable[..., Any])
+
+
+def _register_in(
+    table: dict[str, Any], method: str, tables: Sequence[dict[str, Any]] = (READS, WRITES, LOCAL)
+) -> Callable[[R], R]:
+    def register(function: R) -> R:
+        if any(method in registered for registered in tables):
+            raise ValueError(f"{method} is registered twice")
+        table[method] = function
+        return function
+
+    return register
+
+
+def read(method: str) -> Callable[[R], R]:
+    """Register a read: `(context, args, watch) -> reply`, or a Selection, from which the reply is built here."""
+
+    def register(function: R) -> R:
+        def run(context: Context, args: Any, watch: Watch | None) -> Any:
+            result = function(context, args, watch)
+            return result.build_reply(context.fsm.store) if isinstance(result, Selection) else result
+
+        _register_in(READS, method)(run)
+        return function
+
+    return register
+
+
+def follow_up(method: str) -> Callable[[R], R]:
+    """Register a step after a read: `async (context, args, reply) -> reply`, because a read itself makes no
+    calls.
+    """
+    return _register_in(FOLLOW_UPS, method, (FOLLOW_UPS,))
+
+
+def write(method: str) -> Callable[[R], R]:
+    """Register a call that only the leader handles: `async (context, args) -> reply`."""
+    return _register_in(WRITES, method)
+
+
+def local(method: str) -> Callable[[R], R]:
+    """Register a call that any server handles: `async (context, args) -> reply`."""
+    return _register_in(LOCAL, method)

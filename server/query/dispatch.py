@@ -1,0 +1,274 @@
+"""Dispatch calls to endpoints: here, on the leader, or in another datacenter."""
+
+import time
+from collections.abc import Coroutine
+from typing import Any
+
+import msgspec
+
+from eventloop.offload import run_or_offload
+from eventloop.retries import pause_before_retry
+from model.codec.wire import Wire
+from model.errors import CONNECT_NOT_ENABLED, NO_LEADER, NO_PATH_TO_DATACENTER, UNKNOWN_METHOD, RpcError
+from model.load import USAGE
+from model.metrics import METRICS
+from model.structs.acl import ACLTokenDeleteRequest, ACLTokenSetRequest
+from model.structs.base import Query
+from model.targets import describe_target
+from rpc.caller import Finish
+from rpc.messages import NOT_FORWARDED, ForwardingInfo
+from server.query.context import FOLLOW_UPS, LOCAL, READS, WRITES, Context
+from server.query.reads import Deposed, Finished, can_serve_reads, run_read
+from server.raft.errors import LeadershipTransferInProgress, NotLeader, RaftError
+
+_WRITE_TIMES = {
+    method: METRICS.sample(name)
+    for method, name in (
+        ("ACL.AuthMethodDelete", "acl.authmethod.delete"),
+        ("ACL.AuthMethodSet", "acl.authmethod.upsert"),
+        ("ACL.BindingRuleDelete", "acl.bindingrule.delete"),
+        ("ACL.BindingRuleSet", "acl.bindingrule.upsert"),
+        ("ACL.Login", "acl.login"),
+        ("ACL.Logout", "acl.logout"),
+        ("ACL.OIDCCallback", "acl.login"),
+        ("Catalog.Register", "catalog.register"),
+        ("Catalog.Deregister", "catalog.deregister"),
+        ("ConfigEntry.Apply", "config_entry.apply"),
+        ("ConfigEntry.Delete", "config_entry.delete"),
+        ("Intention.Apply", "intention.apply"),
+        ("KVS.Apply", "kvs.apply"),
+        ("KVS.ApplyExpiring", "kvs.apply"),
+        ("PreparedQuery.Apply", "prepared-query.apply"),
+        ("Session.Apply", "session.apply"),
+        ("Session.Renew", "session.renew"),
+        ("Txn.Apply", "txn.apply"),
+    )
+}
+"""How long the leader takes for these, by method."""
+MAX_DATACENTERS = 2
+"""How often a call is passed on to another datacenter: to the one asked for, and from there to the primary one."""
+_MESH_PREFIXES = ("ConnectCA.", "Intention.", "DiscoveryChain.")
+"""Endpoints that refuse while `connect.enabled` is false."""
+
+
+def dispatch(
+    context: Context, method: str, args: Wire, *, passed: ForwardingInfo = NOT_FORWARDED, finish: Finish | None = None
+) -> Coroutine[Any, Any, Any]:
+    """Carry out a call here or on the leader and return its reply, of the type that `model.methods` names.
+
+    `passed` is how another server forwarded the call, which prevents forwarding loops. With `finish` that is applied to
+    the reply, off the event loop if it takes long, and its result is returned.
+    Raises RpcError with the text for the caller.
+    """
+    if finish is None:
+        return _dispatch(context, method, args, passed, None)
+    return _dispatch_and_finish(context, method, args, passed, finish)
+
+
+async def _dispatch_and_finish(
+    context: Context, method: str, args: Wire, passed: ForwardingInfo, finish: Finish
+) -> Any:
+    reply = await _dispatch(context, method, args, passed, finish)
+    if reply.__class__ is Finished:
+        return reply.value
+    return await run_or_offload(lambda: finish(reply))
+
+
+async def _dispatch(context: Context, method: str, args: Wire, passed: ForwardingInfo, finish: Finish | None) -> Any:
+    """Return the reply, or a Finished where this server read its state."""
+    usage = USAGE.get()
+    if usage is not None and not usage.is_settled:
+        token = getattr(args, "token", "")
+        usage.name(method, describe_target(args), token)
+        if context.request_limits.entries and passed == NOT_FORWARDED:
+            context.request_limits.count_request(
+                method, args, method not in WRITES, lambda: context.acl.find_accessor(token), usage.address
+            )
+    context.request_limits.count_call(method, method not in WRITES, context.raft.is_leader)
+    datacenter = getattr(args, "datacenter", "")
+    if datacenter and datacenter != context.datacenter and datacenter.lower() != context.datacenter.lower():
+        return await _forward_to_datacenter(context, datacenter, method, args, passed)
+    if method.startswith(_MESH_PREFIXES) and not context.connect_enabled:
+        raise RpcError(CONNECT_NOT_ENABLED)
+    if method in _PRIMARY_CONFIG_METHODS and context.primary_datacenter != context.datacenter:
+        primary = context.primary_datacenter
+        return await _forward_to_datacenter(
+            context, primary, method, msgspec.structs.replace(args, datacenter=primary), passed
+        )
+    if context.acl.remote_tokens is not None:
+        if _is_for_primary(context, method, args):
+            primary = context.acl.settings.primary_datacenter
+            args = msgspec.structs.replace(args, datacenter=primary)
+            return await _forward_to_datacenter(context, primary, method, args, passed)
+        await context.acl.prepare(getattr(args, "token", ""))
+    if context.acl.has_long_rules:
+        await context.acl.parse_long_rules(getattr(args, "token", ""))
+    function = READS.get(method)
+    if function is not None:
+        if not isinstance(args, Query):
+            raise RpcError(f"rpc: {method} takes the options of a query")
+        raft = context.raft
+        is_stale = args.allow_stale and not args.require_consistent
+        # Also without a leader: stale reads outlive the quorum.
+        if can_serve_reads(context) or (is_stale and await _is_current(context)):
+            try:
+                return await _execute_read(context, method, args, finish)
+            except NotLeader:  # Leadership was lost during a read barrier: the next leader answers.
+                return await _run_on_leader(context, method, args, passed, finish)
+            except RaftError as error:
+                raise _apply_error(error) from None
+        if is_stale and raft.leader is None and not passed.final and (survivors := context.survivors()):
+            return await _forward_stale_read(context, method, args, survivors, passed)
+        follower = context.replies.follower
+        if not passed.final and await follower.wait(method, args):
+            if (reply := await follower.read(method, args, finish)) is not None:
+                return reply
+            args = msgspec.structs.replace(args, min_query_index=0)
+        return await _run_on_leader(context, method, args, passed, finish)
+    local_call = LOCAL.get(method)
+    if local_call is not None:
+        return await local_call(context, args)
+    if method not in WRITES:
+        raise RpcError(_unknown_method_error(method))
+    return await _run_on_leader(context, method, args, passed)
+
+
+_PRIMARY_CONFIG_METHODS = frozenset(
+    (
+        *("ConfigEntry.Apply", "ConfigEntry.ApplyDocuments", "ConfigEntry.Delete", "ConfigEntry.ListDocuments"),
+        "Intention.Apply",
+    )
+)
+"""What only the primary datacenter carries out, or knows; `server.leader.configuration_replication` brings it back."""
+_PRIMARY_ACL_METHODS = frozenset(
+    ("ACL.BootstrapTokens", "ACL.PolicySet", "ACL.PolicyDelete", "ACL.RoleSet", "ACL.RoleDelete")
+)
+
+
+def _is_for_primary(context: Context, method: str, args: Wire) -> bool:
+    """Return whether a call changes what the primary datacenter owns: policies, roles, and all but local tokens."""
+    if isinstance(args, ACLTokenSetRequest) and method == "ACL.TokenSet":
+        return not args.acl_token.local
+    accessor = ""
+    if isinstance(args, ACLTokenSetRequest):  # A clone is local if the original is.
+        accessor = args.acl_token.accessor_id
+    elif isinstance(args, ACLTokenDeleteRequest):
+        accessor = args.token_id
+    if accessor:
+        token, _ = context.fsm.store.acl.token(accessor)
+        return token is None or not token.local
+    return method in _PRIMARY_ACL_METHODS
+
+
+async def _forward_to_datacenter(
+    context: Context, datacenter: str, method: str, args: Wire, passed: ForwardingInfo
+) -> Any:
+    """Forward a call to a server of another datacenter."""
+    if passed.final or passed.datacenters >= MAX_DATACENTERS:
+        raise RpcError(NO_PATH_TO_DATACENTER)
+    forwarding = ForwardingInfo(False, passed.datacenters + 1)
+    last_error: ConnectionError | None = None
+    for address in context.route(datacenter):
+        try:
+            return await context.forward(method, args, address, forwarding)
+        except RpcError as error:
+            raise RpcError(f"rpc error making call: {error.text}") from None
+        except ConnectionRefusedError as error:
+            last_error = error  # Nothing was sent: another server may be tried.
+        except ConnectionError as error:
+            raise RpcError(f"rpc error making call: {error}") from None
+    if last_error is not None:
+        raise RpcError(f"rpc error making call: {last_error}")
+    raise RpcError(NO_PATH_TO_DATACENTER)
+
+
+def _unknown_method_error(method: str) -> str:
+    service, _, name = method.partition(".")
+    if not name:
+        return f"rpc: service/method request ill-formed: {method}"
+    known = any(known.startswith(f"{service}.") for known in (*LOCAL, *READS, *WRITES))
+    return f"{UNKNOWN_METHOD}{'method' if known else 'service'} {method}"
+
+
+async def _is_current(context: Context) -> bool:
+    """Return whether this server may answer stale reads: not with its state from before a restart, if others know more.
+
+    Waits for a moment at most to find out whether there is a leader.
+    """
+    raft = context.raft
+    while not raft.has_caught_up:
+        if not raft.applied_index or raft.leader is not None:
+            return False
+        await pause_before_retry(0.02)
+    return True
+
+
+async def _forward_stale_read(
+    context: Context, method: str, args: Wire, addresses: list[str], passed: ForwardingInfo
+) -> Any:
+    """Forward a stale read to a server that has the state, while this one has none yet."""
+    for address in addresses:
+        try:
+            return await context.forward(method, args, address, passed._replace(final=True))
+        except RpcError as error:
+            if not error.contains(NO_LEADER):
+                raise RpcError(f"rpc error making call: {error.text}") from None
+        except ConnectionError:
+            continue
+    raise RpcError(NO_LEADER)
+
+
+async def _run_on_leader(
+    context: Context, method: str, args: Wire, passed: ForwardingInfo, finish: Finish | None = None
+) -> Any:
+    """Carry out a call on the leader, wherever it is; wait for a new one for a while when there is none."""
+    deadline = time.monotonic() + context.limits.hold_timeout
+    while True:
+        raft = context.raft
+        if can_serve_reads(context):
+            started = time.perf_counter()
+            try:
+                if (write := WRITES.get(method)) is not None:
+                    return await write(context, args)
+                return await _execute_read(context, method, args, finish)
+            except (NotLeader, LeadershipTransferInProgress):
+                pass  # Nothing was proposed.
+            except RaftError as error:
+                raise _apply_error(error) from None
+            finally:
+                if (times := _WRITE_TIMES.get(method)) is not None:
+                    times.add((time.perf_counter() - started) * 1000.0)
+        elif raft.is_leader:
+            pass  # It has not applied the entries of earlier leaders yet.
+        elif passed.final:
+            raise RpcError(NO_LEADER)  # The server that forwarded it retries with the next leader.
+        elif (leader := raft.leader) is not None and leader.address:
+            try:
+                return await context.forward(method, args, leader.address, passed._replace(final=True))
+            except RpcError as error:
+                if not error.contains(NO_LEADER):
+                    raise RpcError(f"rpc error making call: {error.text}") from None
+            except ConnectionRefusedError:
+                pass  # Nothing was sent: the next leader gets the call.
+            except ConnectionError as error:
+                if method not in READS:
+                    raise RpcError(f"rpc error making call: {error}") from None
+        if (time_left := deadline - time.monotonic()) <= 0:
+            raise RpcError(NO_LEADER)
+        await pause_before_retry(context.limits.hold_timeout / 64 * (0.5 + context.random()), time_left)
+
+
+async def _execute_read(context: Context, method: str, args: Wire, finish: Finish | None) -> Any:
+    """Run a read on this server, and the step that follows it."""
+    next_step = FOLLOW_UPS.get(method)
+    try:
+        if next_step is None:
+            return await run_read(context, method, args, finish)  # type: ignore[arg-type]
+        return await next_step(context, args, await run_read(context, method, args))  # type: ignore[arg-type]
+    except Deposed:
+        at_once = msgspec.structs.replace(args, min_query_index=0)
+        return await _run_on_leader(context, method, at_once, NOT_FORWARDED, finish)
+
+
+def _apply_error(error: RaftError) -> RpcError:
+    return RpcError(f"raft apply failed: {error}")

@@ -1,0 +1,159 @@
+"""Selects the rows of a reply: those that the token may read, and of these the ones that were requested.
+
+A read that lists rows returns a `Selection`, and the query path builds the reply, always in this order: rights,
+criteria (tags, node metadata …), filter expression, distance. If any criterion were applied before the rights, then
+the reply's length, order, time or `X-Consul-Results-Filtered-By-ACLs` would reveal the contents of hidden rows.
+"""
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any, NamedTuple, TypeVar
+
+from mesh.services.central_defaults import PROXY_KINDS, defaults_name, resolve_defaults, upstreams_of, with_defaults
+from model.budget import charge
+from model.codec.wire import Wire
+from model.errors import RpcError
+from model.filter import BAD_FILTER, FilterError, compile_filter
+from model.store.tables import Watch
+from model.structs.base import Meta
+from model.structs.catalog import NodeService
+from model.structs.catalog_rpc import QuerySource, ServiceSpecificRequest
+from model.structs.coordinate import estimate_round_trip
+from server.query.authorizer import Authorizer
+from server.state.catalog_tables import CatalogTables, Instance
+from server.state.store import Store
+
+W = TypeVar("W", bound=Wire)
+NO_SOURCE = QuerySource()
+
+
+class Selection(NamedTuple):
+    """The rows of a reply, and how to select them.
+
+    `can_read` returns whether the token may read a row, `is_requested` whether it meets the criteria; `convert` turns
+    rows into those of the reply, to which `expression` applies (structs of the type `kind`). `reply` builds the reply
+    of the selected rows; it also gets whether the token may have hidden any. `hides_name` means that the token may
+    not read the requested name at all: then that is reported without a look at the rows, or names could be guessed.
+    With `near` rows are sorted by the distance of `node_of` each.
+    """
+
+    authz: Authorizer
+    rows: Sequence[Any]
+    can_read: Callable[[Any], bool]
+    reply: Callable[[list[Any], bool], Meta]
+    is_requested: Callable[[Any], bool] | None = None
+    convert: Callable[[list[Any]], list[Any]] | None = None
+    kind: type[Wire] | None = None
+    expression: str = ""
+    near: QuerySource = NO_SOURCE
+    node_of: Callable[[Any], str] = str
+    hides_name: bool = False
+
+    def build_reply(self, store: Store) -> Meta:
+        """Build the reply. Raises RpcError for an invalid filter expression."""
+        charge(2 * len(self.rows))
+        rows = list(self.rows)
+        if not self.authz.allows_all:
+            rows = [row for row in rows if self.can_read(row)]
+        hidden = self.hides_name or len(rows) < len(self.rows)
+        if self.is_requested is not None:
+            rows = [row for row in rows if self.is_requested(row)]
+        if self.convert is not None:
+            rows = self.convert(rows)
+        if self.kind is not None:
+            rows = _apply_filter(self.expression, self.kind, rows)
+        if self.near.node and self.authz.node_read(self.near.node):
+            rows = sort_by_distance(store, self.near, rows, [self.node_of(row) for row in rows])
+        return self.reply(rows, hidden)
+
+
+def instance_read_check(authz: Authorizer) -> Callable[[Instance], bool]:
+    """Return a function that checks whether a token may read an instance: both its node and its service."""
+    return lambda row: authz.node_read(row.node) and authz.service_read(row.service.service)
+
+
+def _apply_filter(expression: str, cls: type[W], rows: list[W]) -> list[W]:
+    """Return the rows that match a filter expression. Raises RpcError for an invalid one."""
+    if not expression:
+        return rows
+    charge(len(rows) * len(expression) / 30)
+    try:
+        matches = compile_filter(expression, cls)
+        return [row for row in rows if matches(row)]
+    except FilterError as error:
+        raise RpcError(f"{BAD_FILTER}{str(error).removeprefix(BAD_FILTER)}") from None
+
+
+def matches_meta(meta: Mapping[str, str] | None, criteria: Mapping[str, str] | None) -> bool:
+    """Return whether metadata has all the given pairs."""
+    return not criteria or all((meta or {}).get(key) == value for key, value in criteria.items())
+
+
+def matches_tags(tags: Iterable[str] | None, criteria: Sequence[str]) -> bool:
+    """Return whether all the given tags are present, ignoring case."""
+    if not criteria:
+        return True
+    present = {tag.lower() for tag in tags or ()}
+    return all(tag.lower() in present for tag in criteria)
+
+
+def requested_tags(args: ServiceSpecificRequest) -> list[str]:
+    """Return the requested tags, in the form of new or of old clients."""
+    if not args.tag_filter:
+        return []
+    if args.service_tags:
+        return list(args.service_tags)
+    return [args.service_tag]
+
+
+def node_matches_meta(catalog: CatalogTables, name: str, meta: Mapping[str, str] | None) -> bool:
+    """Return whether a node has the given metadata."""
+    if not meta:
+        return True
+    node = catalog.nodes.get(name.lower())
+    return node is not None and matches_meta(node.meta, meta)
+
+
+def with_central_defaults(store: Store, service: NodeService, watch: Watch | None) -> NodeService:
+    """Return a proxy or gateway with the central defaults applied; any other service unchanged."""
+    if service.kind not in PROXY_KINDS:
+        return service
+    lookup = store.config_entries.lookup(watch)
+    return with_defaults(
+        service, resolve_defaults(lookup, defaults_name(service), upstreams_of(service), service.proxy.mode)
+    )
+
+
+def rows_with_central_defaults(store: Store, rows: list[Instance], watch: Watch | None) -> list[Instance]:
+    """Return instances with the central defaults applied."""
+    return [Instance(row.node, with_central_defaults(store, row.service, watch)) for row in rows]
+
+
+T = TypeVar("T")
+
+
+def sort_by_distance(store: Store, source: QuerySource, rows: list[T], nodes_of: Sequence[str]) -> list[T]:
+    """Sort rows by their distance to `source`; those of nodes without a coordinate come last. `nodes_of` has
+    each row's node.
+
+    Coordinates of different network segments cannot be compared; the first common one counts.
+    """
+    if not source.node:
+        return rows
+    source_coordinates = {row.segment: row.coord for row in store.coordinates.list_of_node(source.node)[0]}
+    if not source_coordinates:
+        return rows
+
+    def distance_to(node: str) -> float:
+        minimum = float("inf")
+        for row in store.coordinates.list_of_node(node)[0]:
+            source_coordinate = source_coordinates.get(row.segment)
+            if source_coordinate is not None and row.coord is not None:
+                minimum = min(minimum, estimate_round_trip(source_coordinate, row.coord))
+        return minimum
+
+    distances: dict[str, float] = {}
+    for name in nodes_of:
+        if name not in distances:
+            distances[name] = distance_to(name)
+    order = sorted(range(len(rows)), key=lambda position: distances[nodes_of[position]])
+    return [rows[position] for position in order]

@@ -1,0 +1,577 @@
+"""The server's cache of replies, and the waiting of all blocking reads.
+
+A *query* is a method with its arguments. Its reply is cached with the watch of the read that made it, and dropped by
+that watch: every command that touches what was read fires it, before the command's effect is visible. Three rules, all
+of them here, ensure that a cached reply is never wrong:
+
+- The watch has the rows that were read; the index values that were looked up are compared at each use.
+- It also has what can change the rights of the query's token. Replies to a token that expires are not cached.
+- Every use checks whether this server may serve reads at that moment.
+
+A blocking read waits on the query: it is an object of a few words, without a task or a timer of its own, and all
+waiters of a query share one watch and one read.
+"""
+
+import asyncio
+import contextlib
+import time
+from collections import deque
+from collections.abc import Callable, Iterable
+from typing import Any
+from weakref import WeakValueDictionary
+
+import msgspec
+
+from model.acl.topics import RIGHTS_TOPIC, token_topic
+from model.errors import RpcError
+from model.store.clock_cache import OVERHEAD, ClockCache
+from model.store.tables import ChangesDuringRead, IndexRead, Topic, Watch
+from model.structs.base import Meta, Query, index_of
+from rpc.replies import QUERIES, Encoder, T, WouldBlock, bare_query, key_of, size_of
+from server.query.barrier import SharedReadBarrier
+from server.query.context import FOLLOW_UPS, READS, Context
+from server.query.follower_reads import FollowerReads
+from server.query.reads import (
+    Unanswered,
+    can_serve_reads,
+    compute,
+    compute_now,
+    has_other_leader,
+    run_read_barrier,
+    seconds_to_wait,
+    was_restored_lately,
+    with_meta,
+)
+from server.query.waiters import Deadlines, ReadWaiter
+from server.raft.errors import RaftError
+
+MAX_BYTES = 96 << 20
+"""Bytes that all replies may take, about, with what was encoded of them."""
+FOREIGN_WAIT = 1_000_000_000
+"""Nanoseconds for which a read waits with an index that this cluster has not reached: its servers lost their disks."""
+SLICE = 0.001
+"""Seconds of waking after which others get a turn."""
+RETRY = 30.0
+"""Seconds after which a read is tried on the event loop again that took too long twice: the first time caches may be
+cold."""
+
+
+class StateReply(Watch):
+    """A reply, its encoded forms, and the watch that invalidates it."""
+
+    __slots__ = (
+        *("blocks", "encoded", "has_meta", "has_value", "index", "is_kept", "is_valid", "looked_up", "query", "size"),
+        *("used", "value", "verified"),
+    )
+
+    def __init__(self, query: "StateQuery", reply: Any, topics: Iterable[Topic]) -> None:
+        super().__init__()
+        self.query = query
+        if isinstance(reply, Meta) and not reply.index:
+            reply = msgspec.structs.replace(reply, index=1)  # Only refusals have none.
+        self.value = _unwrap(reply)
+        self.has_meta = isinstance(reply, Meta)
+        self.has_value = True
+        """False: it was read by a child process, and only encoded forms are here."""
+        self.index = index_of(reply, 1)
+        self.track(*topics)
+        self.blocks = bool(self.topics) and self.has_meta
+        """Whether the read looked at something that one can wait for."""
+        self.track(RIGHTS_TOPIC, token_topic(query.args.token))
+        self.encoded: dict[Any, Any] = {}
+        self.looked_up: list[IndexRead] | None = None
+        """Index values that the read looked up; None: that is not known."""
+        self.verified = -1
+        """`Indexes.changes` when they were compared last and were still the same."""
+        self.is_valid = False
+        """Whether the rows are still those that were read."""
+        self.is_kept = False
+        """Whether the value, or what was encoded of it, is still here."""
+        self.size = 0
+        self.used = False
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the value may be used again."""
+        return self.is_kept and self.has_value and self.has_current_index
+
+    @property
+    def has_current_index(self) -> bool:
+        """Whether the index is still right, too: a key that does not exist has that of the whole table."""
+        looked_up = self.looked_up
+        if not looked_up:
+            return looked_up is not None
+        changes = looked_up[0][0].changes
+        if self.verified != changes:
+            if any(indexes.get(*names) != value for indexes, names, value in looked_up):
+                return False
+            self.verified = changes
+        return True
+
+    def with_meta(self, as_leader: bool = False) -> Any:
+        """Return the value with the present metadata."""
+        query = self.query
+        return with_meta(query.cache.context, query.args, self.value, as_leader) if self.has_meta else self.value
+
+    def fire(self) -> None:
+        """Invalidate the reply. Called while a command is applied."""
+        if self.is_valid:
+            self.query.cache.invalidate(self)
+
+    def without_value(self) -> "StateReply":
+        """Return a reply that only watches for changes."""
+        reply = StateReply(self.query, None, self.topics)
+        reply.index, reply.blocks, reply.looked_up = self.index, self.blocks, self.looked_up
+        reply.has_value = False
+        return reply
+
+    def close(self) -> None:
+        """Free the value; waiters are still woken by changes."""
+        self.is_kept, self.value = False, None
+        self.encoded.clear()
+        self.query.cache.unwatch_idle(self.query)
+
+
+def _unwrap(reply: Any) -> Any:
+    return reply.reply if isinstance(reply, Unanswered) else reply
+
+
+class StateQuery:
+    """A frequent read of the state, its last reply, and the waiters for another one."""
+
+    __slots__ = ("__weakref__", "args", "cache", "key", "method", "reply", "retry_at", "waiters")
+
+    def __init__(self, cache: "StateCache", method: str, args: Query, key: bytes) -> None:
+        self.cache = cache
+        self.method = method
+        self.args = args
+        self.key = key
+        self.reply: StateReply | None = None
+        self.retry_at = 0.0
+        """When a reply that took too long is to be made on the event loop again; 0: none did."""
+        self.waiters: dict[ReadWaiter, None] = {}
+
+    @property
+    def is_answerable(self) -> bool:
+        """Whether this server may answer at this moment."""
+        return can_serve_reads(self.cache.context) and self.is_cacheable
+
+    @property
+    def is_cacheable(self) -> bool:
+        """Whether no call is needed: to count it, or because another datacenter has to resolve its token."""
+        context, args = self.cache.context, self.args
+        return not context.request_limits.must_count_read(self.method, args) and context.acl.is_local(args.token)
+
+    @property
+    def is_put_off(self) -> bool:
+        """Whether the reply recently took too long for the event loop."""
+        return self.retry_at > 0 and time.monotonic() < self.retry_at
+
+    def put_off(self) -> None:
+        """Note that the reply took too long."""
+        self.retry_at = time.monotonic() + (RETRY if self.retry_at else 0.0)
+
+    def read(self) -> StateReply:
+        """Return the present reply, read from this turn's state if it is not cached. Raises RpcError, WouldBlock."""
+        reply = self.reply
+        if reply is not None and reply.is_current:
+            reply.used = True
+            return reply
+        return self.cache.renew(self)
+
+    def encode(self, encoder: Encoder[T], as_leader: bool = False) -> T:
+        """Return the present reply as encoded by `encoder`, once for each encoder. Raises RpcError, WouldBlock."""
+        encoded = self.find_encoded(encoder)
+        return encoded if encoded is not None else self.cache.encode(self.read(), encoder, as_leader)
+
+    def find_encoded(self, encoder: Encoder[T]) -> T | None:
+        """Return what is cached of the present reply as encoded by `encoder`."""
+        reply = self.reply
+        if reply is None or not reply.has_current_index:
+            return None
+        reply.used = True
+        return reply.encoded.get(encoder)
+
+    async def encode_long(self, encoder: Encoder[T]) -> T:
+        """Like `encode`, for what takes longer than a turn of the event loop. Raises RpcError."""
+        return await self.cache.encode_long(self, encoder)
+
+    def wait(self, index: int, max_query_time: int, wake: Callable[[], None]) -> "ReadWaiter | None":
+        """Call `wake` when there is a reply with a later index, or after `max_query_time` nanoseconds.
+
+        Returns None when there is one already. Raises RpcError, WouldBlock.
+        """
+        reply = self.reply
+        if reply is None or not reply.has_current_index:
+            reply = self.read()
+        if reply.index > index or not reply.blocks:
+            return None
+        if reply.index < index:
+            max_query_time = self.cache.limit_wait(index, max_query_time)
+        QUERIES.add()
+        return self.cache.hold(reply, index, max_query_time, wake)
+
+
+class StateCache:
+    """The cached replies of one server."""
+
+    def __init__(self, context: Context, max_bytes: int = MAX_BYTES) -> None:
+        self.context = context
+        self.barrier = SharedReadBarrier(self._confirm_leadership)
+        self.follower = FollowerReads(self)
+        self.kept: ClockCache[StateReply] = ClockCache(max_bytes)
+        self.reads = 0
+        """How often the state was read for a reply."""
+        self._queries: WeakValueDictionary[bytes, StateQuery] = WeakValueDictionary()
+        self._encoding: dict[Encoder[Any], asyncio.Task[Any]] = {}
+        """The replies that child processes are encoding."""
+        self._invalidated: list[StateReply] = []
+        self._wake_queue: deque[ReadWaiter] = deque()
+        self.is_waking = False
+        self._deadlines = Deadlines()
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_at = 0.0
+        self._loop: asyncio.AbstractEventLoop | None = None
+
+    async def _confirm_leadership(self) -> bool:
+        try:
+            await run_read_barrier(self.context)
+        except (RaftError, RpcError):
+            return False
+        return True
+
+    # Queries
+
+    def query(self, method: str, args: Query) -> StateQuery | None:
+        """Return the query of a call; None for one that has to be made each time.
+
+        The step after a read may make calls, and takes more than one turn of the event loop.
+        """
+        local_datacenter = self.context.datacenter
+        is_local = (
+            getattr(args, "datacenter", local_datacenter) or local_datacenter
+        ).lower() == local_datacenter.lower()
+        if method not in READS or method in FOLLOW_UPS or args.require_consistent or not is_local:
+            return None
+        bare = bare_query(args)
+        return self._query(method, bare, key_of(method, bare))
+
+    def _query(self, method: str, bare: Query, key: bytes) -> StateQuery:
+        query = self._queries.get(key)
+        if query is None:
+            query = self._queries[key] = StateQuery(self, method, bare, key)
+        return query
+
+    def find(self, method: str, args: Query) -> StateReply | None:
+        """Return the reply that is cached for a call."""
+        query = self._queries.get(key_of(method, bare_query(args)))
+        return query.reply if query is not None else None
+
+    def is_current(self, max_stale: float) -> bool:
+        """Return whether this server leads, or had contact with the leader within `max_stale` seconds."""
+        raft = self.context.raft
+        return (raft.has_caught_up and raft.staleness <= max_stale) or can_serve_reads(self.context)
+
+    async def read(self, method: str, args: Query) -> StateReply | None:
+        """Return the reply to a frequent call, however long that takes; None: make the call. Raises RpcError."""
+        acl, query = self.context.acl, self.query(method, args)
+        if query is None:
+            return None
+        if query.reply is not None and query.reply.is_kept and query.reply.has_value:
+            query.reply.used = True
+            return query.reply
+        if not self.kept.is_worth_it(query.key) or not acl.is_local(args.token) or not acl.never_expires(args.token):
+            return None
+        if acl.has_long_rules:
+            await acl.parse_long_rules(args.token)
+        QUERIES.add()
+        return await self._read(query, with_value=True)
+
+    async def wait(
+        self, method: str, args: Query, index_is_foreign: bool, on_hold: Callable[[ReadWaiter], None] | None = None
+    ) -> StateReply:
+        """Wait until a blocking read is to return, and return its last reply. Raises RpcError."""
+        bare = bare_query(args)
+        query, index = self._query(method, bare, key_of(method, bare)), args.min_query_index
+        reply = await self._read(query)
+        if reply.blocks and (reply.index == index or (reply.index < index and not index_is_foreign)):
+            woken = asyncio.Event()
+            waiter = self.hold(reply, index, args.max_query_time, woken.set)
+            if on_hold is not None:
+                on_hold(waiter)
+            try:
+                await woken.wait()
+            finally:
+                waiter.cancel()
+        return query.reply or reply
+
+    # Reading
+
+    def renew(self, query: StateQuery) -> StateReply:
+        """Read a reply from the state in this turn of the event loop. Raises RpcError, WouldBlock."""
+        if query.is_put_off:
+            raise WouldBlock
+        try:
+            value, topics, looked_up = compute_now(lambda: self._read_state(query))
+        except WouldBlock:
+            query.put_off()
+            raise
+        reply = StateReply(query, value, topics)
+        reply.looked_up = looked_up
+        self._store_reply(reply)
+        return reply
+
+    async def _read(self, query: StateQuery, with_value: bool = False) -> StateReply:
+        """Return the present reply; a long one is read by a child process, and usually has no value."""
+        with contextlib.suppress(WouldBlock):
+            return query.read()
+        reply, value = await self._read_long(query, _unwrap if with_value else lambda _: None)
+        if with_value:
+            reply.value, reply.has_value = value, True
+            if reply.blocks:
+                self._store_reply(reply)
+        return reply
+
+    async def _read_long(self, query: StateQuery, convert: Callable[[Any], T]) -> tuple[StateReply, T]:
+        """Return a reply without a value, and what `convert` makes of its value, both computed by a child process.
+
+        If the reply is outdated already, one cannot wait for the next.
+        """
+        store = self.context.fsm.store
+
+        def read_state() -> tuple[T, Meta | None, frozenset[Topic], list[tuple[int, tuple[str, ...], int]]]:
+            value, topics, looked_up = self._read_state(query)
+            meta = Meta(index=value.index) if isinstance(value, Meta) else None
+            return convert(value), meta, topics, [(indexes.number, names, found) for indexes, names, found in looked_up]
+
+        changes = ChangesDuringRead(store.watches)
+        try:
+            changes.begin()
+            converted, meta, topics, looked_up = await compute(read_state)
+        finally:
+            changes.end()
+        reply = StateReply(query, meta, topics)
+        reply.has_value = False
+        numbers = store.journal.indexes
+        if all(number in numbers for number, _, _ in looked_up):
+            reply.looked_up = [(numbers[number], names, found) for number, names, found in looked_up]
+        if changes.affects(reply):
+            reply.blocks = False
+        return reply, converted
+
+    def _read_state(self, query: StateQuery) -> tuple[Any, frozenset[Topic], list[IndexRead]]:
+        """Return the value of a reply, and on what in the state it depends."""
+        context, watch = self.context, Watch()
+        journal = context.fsm.store.journal
+        looked_up: list[IndexRead] = []
+        journal.index_reads = looked_up
+        try:
+            value = READS[query.method](context, query.args, watch)
+        finally:
+            journal.index_reads = None
+        return value, frozenset(watch.topics), list(dict.fromkeys(looked_up))
+
+    def _store_reply(self, reply: StateReply) -> None:
+        """Cache a reply that was read just now, if it may be used again."""
+        query = reply.query
+        self.reads += 1
+        never_expires = self.context.acl.never_expires(query.args.token)
+        reply.is_kept = never_expires and self.kept.put(query.key, reply, size_of(reply.value))
+        if query.reply is not None:
+            self._unwatch(query.reply)
+        if reply.is_kept:
+            self._watch(reply)
+            return
+        self.kept.drop(query.key)
+        if query.waiters:
+            self._watch(reply.without_value())
+
+    def encode(self, reply: StateReply, encoder: Encoder[T], as_leader: bool) -> T:
+        """Encode a reply, and cache the result with it. Raises WouldBlock, also for what waited at a former leader."""
+        if reply.query.is_put_off or (not as_leader and has_other_leader(self.context)):
+            raise WouldBlock
+        try:
+            encoded, size = compute_now(lambda: encoder.encode(reply.with_meta(as_leader)))
+        except WouldBlock:
+            reply.query.put_off()
+            raise
+        if as_leader or can_serve_reads(self.context):
+            self._store_encoded(reply, encoder, encoded, size)
+        return encoded
+
+    async def encode_long(self, query: StateQuery, encoder: Encoder[T]) -> T:
+        """Encode the present reply in a child process, once for all who ask meanwhile. Raises RpcError."""
+        QUERIES.add()
+        running = self._encoding.get(encoder)
+        if running is not None:
+            await asyncio.wait([running])
+            encoded = query.find_encoded(encoder)
+            if encoded is not None:
+                return encoded
+            running = self._encoding.get(encoder)  # Unlike the first, it sees all changes that this caller knows of.
+        if running is None:
+            running = self._encoding[encoder] = asyncio.create_task(self._encode_long(query, encoder))
+            running.add_done_callback(lambda _: self._encoding.pop(encoder))
+        return await asyncio.shield(running)
+
+    async def _encode_long(self, query: StateQuery, encoder: Encoder[T]) -> T:
+        context = self.context
+        if context.acl.has_long_rules:
+            await context.acl.parse_long_rules(query.args.token)
+        reply, (encoded, size) = await self._read_long(
+            query, lambda value: encoder.encode(with_meta(context, query.args, value))
+        )
+        if reply.blocks:
+            present = query.reply
+            if present is None or not present.is_kept or not present.has_current_index:
+                self._store_reply(reply)
+                present = reply
+            if can_serve_reads(context):
+                self._store_encoded(present, encoder, encoded, size)
+        return encoded
+
+    def _store_encoded(self, reply: StateReply, encoder: Encoder[T], encoded: T, size: int) -> None:
+        """Cache an encoded reply, which must have the metadata of a leader's: no other stays right."""
+        if reply.is_kept and self.kept.has_room_for(reply.query.key, size):
+            reply.encoded[encoder] = encoded
+            self.kept.grow(reply, size + OVERHEAD)
+
+    # Changes
+
+    def _watch(self, reply: StateReply) -> None:
+        reply.is_valid = True
+        reply.query.reply = reply
+        self.context.fsm.store.watches.add(reply)
+
+    def _unwatch(self, reply: StateReply) -> None:
+        if reply.is_valid:
+            reply.is_valid = False
+            self.context.fsm.store.watches.discard(reply)
+        if reply.query.reply is reply:
+            reply.query.reply = None
+
+    def unwatch_idle(self, query: StateQuery) -> None:
+        """Stop the watch of a query that has no waiters and no cached reply."""
+        if query.reply is not None and not query.waiters and not query.reply.is_kept:
+            self._unwatch(query.reply)
+
+    def invalidate(self, reply: StateReply) -> None:
+        """Drop a reply after a change of what was read, and wake its waiters."""
+        reply.is_valid = False  # The watches are being gone through, so it leaves them later.
+        reply.query.reply = None
+        if reply.is_kept:
+            self.kept.drop(reply.query.key)
+        self._invalidated.append(reply)
+        self._schedule_wake()
+
+    # Waiters
+
+    def limit_wait(self, index: int, max_query_time: int) -> int:
+        """Return how long a read may wait that has a higher index than its reply, in nanoseconds.
+
+        Raises WouldBlock for one that may be from before a restore: the call finds that out.
+        """
+        context = self.context
+        if was_restored_lately(context):
+            raise WouldBlock
+        if index <= context.raft.applied_index + context.fsm.index_offset:
+            return max_query_time
+        return min(max_query_time or FOREIGN_WAIT, FOREIGN_WAIT)
+
+    def hold(self, reply: StateReply, index: int, max_query_time: int, wake: Callable[[], None]) -> ReadWaiter:
+        """Call `wake` when there is another reply than this one, which was read or was valid in this turn."""
+        loop = self._loop
+        if loop is None:
+            loop = self._loop = asyncio.get_running_loop()  # Each `get_running_loop` is a system call.
+        store = self.context.fsm.store
+        waiter = ReadWaiter(reply.query, index, wake, store)
+        self._attach(waiter, reply)
+        store.watches.waiting_reads += 1
+        self._deadlines.add(waiter, loop.time() + seconds_to_wait(self.context, max_query_time))
+        self._set_timer(loop)
+        return waiter
+
+    def _attach(self, waiter: ReadWaiter, reply: StateReply) -> None:
+        """Let a waiter be woken when a reply is no longer valid."""
+        query = reply.query
+        if query.reply is None:
+            self._watch(reply.without_value())
+        query.waiters[waiter] = None
+
+    def forget(self, waiter: ReadWaiter) -> None:
+        """Remove a waiter that was cancelled."""
+        self.context.fsm.store.watches.waiting_reads -= 1
+        self._deadlines.discard(waiter)
+        query = waiter.query
+        query.waiters.pop(waiter, None)
+        if query.reply is not None and not query.reply.is_kept:
+            self.unwatch_idle(query)
+
+    def _set_timer(self, loop: asyncio.AbstractEventLoop) -> None:
+        next_deadline = self._deadlines.next()
+        if next_deadline is None or (self._timer is not None and self._timer_at <= next_deadline):
+            return
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer_at = next_deadline
+        self._timer = loop.call_at(next_deadline, self._on_timer)
+
+    def _on_timer(self) -> None:
+        loop = asyncio.get_running_loop()
+        self._timer = None
+        self._end_waits(self._deadlines.due(loop.time()))
+        self._set_timer(loop)
+
+    def release_waiters(self) -> None:
+        """End the waits that are in the leader's place."""
+        self._end_waits([waiter for waiter in self._deadlines if waiter.needs_leader])
+
+    def _end_waits(self, waiters: list[ReadWaiter]) -> None:
+        for waiter in waiters:
+            waiter.is_due = True
+            if waiter in waiter.query.waiters:  # Otherwise it is in the queue already.
+                del waiter.query.waiters[waiter]
+                self._wake_queue.append(waiter)
+        if waiters:
+            self._schedule_wake()
+
+    def _schedule_wake(self) -> None:
+        if not self.is_waking:
+            self.is_waking = True
+            asyncio.get_running_loop().call_soon(self._wake)
+
+    def _wake(self) -> None:
+        """Wake waiters whose query has changed or whose deadline has passed, a few at a time."""
+        self.is_waking = False
+        for reply in self._invalidated:
+            self.context.fsm.store.watches.discard(reply)
+            self._wake_queue.extend(reply.query.waiters)
+            reply.query.waiters.clear()
+        self._invalidated.clear()
+        woken, is_leading = self._wake_queue, can_serve_reads(self.context)
+        slice_end = time.perf_counter() + SLICE
+        while woken:
+            waiter = woken.popleft()
+            wake = waiter.wake
+            if wake is not None and not self._keeps_waiting(waiter):
+                if not is_leading and not waiter.needs_leader and waiter.query.reply is not None:
+                    waiter.query.reply.encoded.clear()  # Its metadata says that this server leads.
+                waiter.cancel()
+                wake()
+            if time.perf_counter() > slice_end:
+                break
+        if woken:
+            self._schedule_wake()
+
+    def _keeps_waiting(self, waiter: ReadWaiter) -> bool:
+        """Return whether a waiter keeps waiting, because the change does not raise its index."""
+        if waiter.is_due or waiter.store is not self.context.fsm.store:
+            return False
+        try:
+            reply = waiter.query.read()
+        except Exception:
+            return False  # It gets the same error when it reads again.
+        if reply.index > waiter.index or not reply.blocks:
+            return False
+        self._attach(waiter, reply)
+        return True

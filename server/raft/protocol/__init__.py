@@ -1,0 +1,1 @@
+"""The Raft protocol, sans-IO: no socket, disk, clock or randomness. `core.Raft` is the state machine."""

@@ -1,0 +1,82 @@
+"""What a Pod's proxy waits for before it becomes an Envoy."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any, cast
+
+import pytest
+
+from agent.cli.commands.kubernetes import pod_proxy
+from agent.cli.commands.kubernetes.pod_login import PodIdentity, PodLogin, ServerPool
+from agent.cli.errors import ApiError
+
+POD = PodIdentity("shop", "web-1", "u1", "n1-virtual")
+
+
+class Forgetful:
+    """They forget the first token."""
+
+    def __init__(self) -> None:
+        self.logins: list[str] = []
+
+    def request(self, method: str, path: str, token: str = "", body: Any = None, **query: Any) -> Any:
+        """Log in, or find the proxy."""
+        if path == "/v1/acl/login":
+            self.logins.append(body["BearerToken"])
+            return {"SecretID": f"token {len(self.logins)}"}
+        if token == "token 1":
+            raise ApiError("Unexpected response code: 403 (ACL not found)", 403)
+        return {"Services": [{"ID": "web-1-web-sidecar-proxy"}]}
+
+
+class Granting:
+    """They let a Pod be its second service only after its first login."""
+
+    def __init__(self) -> None:
+        self.tokens = {"early": ["web"], "late": ["admin", "web"]}
+        self.ended: list[str] = []
+
+    def request(self, method: str, path: str, token: str = "", body: Any = None, **query: Any) -> Any:
+        """Log in or out, or find the proxy."""
+        if path == "/v1/acl/logout":
+            self.ended.append(token)
+            return None
+        if path == "/v1/acl/login":
+            secret = next(iter(self.tokens))
+            return {"SecretID": secret, "ServiceIdentities": [{"ServiceName": one} for one in self.tokens.pop(secret)]}
+        return {"Services": [{"ID": "web-1-admin-sidecar-proxy", "Proxy": {"DestinationServiceName": "admin"}}]}
+
+
+def test_a_token_from_before_the_pod_was_its_service_is_renewed() -> None:
+    servers = Granting()
+    login = PodLogin(cast(ServerPool, servers), POD, "kubernetes", lambda: "credential", "admin", 1)
+    assert login.attempt() is not None and login.attempt() is not None
+    assert (login.token, servers.ended) == ("late", ["early"])
+
+
+class Open:
+    """They have no access control."""
+
+    def request(self, method: str, path: str, token: str = "", body: Any = None, **query: Any) -> Any:
+        """Refuse a login, or find the gateway."""
+        if path == "/v1/acl/login":
+            raise ApiError("Unexpected response code: 401 (ACL support disabled)", 401)
+        return {"Services": [{"ID": "gateway-1", "Kind": "mesh-gateway"}]}
+
+
+def test_a_gateway_needs_no_token_where_there_are_none() -> None:
+    login = PodLogin(cast(ServerPool, Open()), POD, "kubernetes", lambda: "credential")
+    assert login.attempt() is not None and not login.token
+
+
+def test_it_waits_for_its_credential_and_logs_in_again_when_its_token_is_gone(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    file, servers = tmp_path / "token", Forgetful()
+    monkeypatch.setattr(pod_proxy.time, "sleep", lambda seconds: file.write_text("credential\n"))
+    login = PodLogin(cast(ServerPool, servers), POD, "kubernetes", lambda: pod_proxy.read_file(str(file)))
+    proxy = pod_proxy._wait_for_registration(login)
+    assert (login.token, proxy["ID"], servers.logins) == ("token 2", "web-1-web-sidecar-proxy", ["credential"] * 2)
+    said = capsys.readouterr().err
+    assert f"service account may log in: Error reading {file}: " in said

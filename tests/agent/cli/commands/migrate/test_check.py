@@ -1,0 +1,131 @@
+"""`migrate check`: what it finds in Consul's answers and files, and what its exit code says."""
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from agent.cli.commands.migrate import findings as migration_findings
+from agent.cli.commands.migrate.findings import DIFFERS, MUST, UNKNOWN, Finding
+from server.raft.hashicorp.log_entries import LogEntry
+from tests.support.consul.data_directory import NODE, members, put, write_server
+from tests.support.process import dev_agent
+
+
+def agent_self(version: str = "1.16.4", **settings: Any) -> dict[str, Any]:
+    return {"Config": {"Version": version}, "DebugConfig": {"AutoConfig": {"Enabled": False}, **settings}}
+
+
+def found(findings: Any) -> list[tuple[str, str]]:
+    return [(one.level, one.subject) for one in findings]
+
+
+@pytest.mark.parametrize(
+    ("answer", "expected"),
+    [
+        (agent_self(), []),
+        (agent_self("1.10.0"), []),
+        (agent_self("1.9.17"), [(MUST, "version")]),
+        (agent_self("1.17.0"), [(MUST, "version")]),
+        (agent_self("2.0.0"), [(MUST, "version")]),
+        (agent_self(VersionMetadata="ent"), [(MUST, "version")]),
+        (agent_self(SegmentName="alpha"), [(MUST, "segment")]),
+        (agent_self(ConnectMeshGatewayWANFederationEnabled=True), []),
+        ({"Config": {"Version": "1.16.4"}}, [(UNKNOWN, "configuration")]),
+    ],
+)
+def test_what_an_agent_says_of_itself(answer: dict[str, Any], expected: list[tuple[str, str]]) -> None:
+    assert found(migration_findings.check_agent(answer)) == expected
+
+
+def test_what_the_state_has() -> None:
+    assert found(migration_findings.check_ca({"Provider": "consul"})) == []
+    assert found(migration_findings.check_ca({"Provider": "vault", "Config": {"AuthMethod": None}})) == []
+    assert found(migration_findings.check_ca({"Provider": "aws-pca"})) == [(MUST, "connect.ca_provider")]
+    in_aws = {"Provider": "vault", "Config": {"auth_method": {"type": "aws"}}}
+    assert found(migration_findings.check_ca(in_aws)) == [(MUST, "connect.ca_config.auth_method")]
+    assert found(
+        migration_findings.check_auth_methods([{"Name": "a", "Type": "jwt"}, {"Name": "b", "Type": "saml"}])
+    ) == [(MUST, "auth method b")]
+    assert found(migration_findings.check_health_checks([{"CheckID": "u", "Type": "udp"}])) == [(DIFFERS, "check u")]
+    assert found(migration_findings.check_policy({"Name": "p", "Rules": '{"key": {"a": {"policy": "read"},}}'})) == []
+    assert found(migration_findings.check_policy({"Name": "p", "Rules": '{"key": {"a"'})) == [(MUST, "policy p")]
+    servers = [
+        {"Name": name, "Status": 1, "Tags": {"role": "consul", "build": f"{build}:", "raft_vsn": raft}}
+        for name, build, raft in (("a", "1.16.4", "3"), ("b", "1.15.0", "2"))
+    ]
+    assert found(migration_findings.check_members(servers)) == [(DIFFERS, "servers"), (MUST, "raft_protocol")]
+
+
+def test_entries_that_lictor_would_refuse_are_named_with_the_reason() -> None:
+    assert not list(
+        migration_findings.check_entry(
+            {"Kind": "service-defaults", "Name": "web", "Protocol": "http", "CreateIndex": 7}
+        )
+    )
+    [refused] = migration_findings.check_entry({"Kind": "sameness-group", "Name": "all", "Members": []})
+    assert refused.subject == "sameness-group/all"
+    assert "invalid config entry kind" in refused.text
+
+
+def test_the_exit_code_says_whether_the_way_is_free() -> None:
+    assert migration_findings.exit_code([]) == migration_findings.exit_code([Finding(DIFFERS, "", "")]) == 0
+    assert migration_findings.exit_code([Finding(UNKNOWN, "", "")]) == 1
+    assert migration_findings.exit_code([Finding(UNKNOWN, "", ""), Finding(MUST, "", "")]) == 2
+
+
+@pytest.mark.system
+def test_a_running_agent_and_files_are_looked_at(tmp_path: Path) -> None:
+    data = tmp_path / "consul"
+    write_server(data, [LogEntry(1, 1, 5, members({NODE: "10.0.0.1:8300"})), put(2, 1, "a", b"1")])
+    file = tmp_path / "aws.hcl"
+    file.write_text('data_dir = "/x"\nbind_addr = "127.0.0.1"\nconnect { ca_provider = "aws-pca" }\n')
+    with dev_agent(tmp_path / "agent") as agent:
+        free = agent.cli("migrate", "check", f"-data-dir={data}")
+        assert (free.returncode, free.stderr) == (0, "")
+        assert "Raft index 2 in term 1, 2 log entries" in free.stdout
+        assert free.stdout.endswith("Nothing needs a change.\n")
+        agent.json("PUT", "/v1/config", {"Kind": "service-defaults", "Name": "web", "Protocol": "http"})
+        barred = agent.cli("migrate", "check", "-format=json", str(file))
+        said = json.loads(barred.stdout)
+        assert barred.returncode == 2
+        assert not said["Ready"]
+        assert "moved already" in said["Consul"].pop("Program")
+        assert said["Consul"] == {"Version": "1.16.4", "Datacenter": "dc1", "Servers": 1}
+        assert [(one["Level"], one["Subject"]) for one in said["Findings"]] == [(MUST, "configuration files")]
+        assert "ca_provider" in said["Findings"][0]["Text"]
+    away = agent.cli("migrate", "check")
+    assert away.returncode == 1
+    assert "connection refused" in away.stderr
+    file.write_text('data_dir = "/x"\nbind_addr = "127.0.0.1"\nsegments = []\n')
+    only_files = agent.cli("migrate", "check", str(file))
+    assert only_files.returncode == 2
+    assert "segments: is set" in only_files.stdout and "connection refused" in only_files.stdout
+    damaged = data / "raft" / "raft.db"
+    damaged.write_bytes(b"\0" * 99_999)
+    offline = agent.cli("migrate", "check", "-offline", f"-data-dir={data}")
+    assert offline.returncode == 2
+    assert "is not a BoltDB file" in offline.stdout
+
+
+@pytest.mark.system
+def test_policies_that_cannot_be_read_are_named(tmp_path: Path) -> None:
+    acl = {"enabled": True, "tokens": {"initial_management": "root"}}
+    with dev_agent(tmp_path / "agent", acl=acl) as agent:
+        done = agent.cli("migrate", "check", "-token=root")
+        assert done.returncode == 0, done.stdout
+        assert "/v1/acl/polic" in agent.cli("migrate", "check", "-token=").stdout  # Nobody may look.
+
+
+@pytest.mark.system
+def test_a_running_lictor_is_checked_for_the_return_to_consul(tmp_path: Path) -> None:
+    entry = {"Kind": "mesh", "HTTP": {"Incoming": {"RequestNormalization": {"MergeSlashes": True}}}}
+    with dev_agent(tmp_path) as agent:
+        new = agent.cli("migrate", "check", "-back")
+        assert new.returncode == 0 and "feature gate restrict-proxy-code: Consul accepts Lua" in new.stdout
+        agent.json("PUT", "/v1/config", entry)
+        for flags, code in (((), 0), (("-back",), 2)):
+            done = agent.cli("migrate", "check", *flags)
+            assert done.returncode == code
+            assert "Change before you return to Consul\n  mesh/mesh: Consul drops HTTP.Incoming\n" in done.stdout

@@ -1,0 +1,169 @@
+"""What `lictor check` finds, and what it advises."""
+
+from typing import Any
+
+import pytest
+
+from agent.diagnostics.checkup import DAY, Certificate, Facts, Result, describe_offset, hide_members, is_well, judge
+from agent.diagnostics.preinstall import HostFacts, KubernetesFacts, judge_host, judge_kubernetes
+from agent.diagnostics.snapshot_agents import ALIVE_CHECK, SAVING_CHECK, read_snapshot_agents
+from gossip.core import Status
+from model.structs.catalog import CheckServiceNode, HealthCheck
+from tests.agent.diagnostics.test_unavailability import CLIENT, server
+
+WELL: dict[str, Any] = {
+    "node": "s1",
+    "release": "0.2.0",
+    "is_server": True,
+    "members": [server(1), server(2), server(3), CLIENT],
+    "now": 1e9,
+    "clock_offsets": {"s2": 0.3, "s3": -0.2},
+    "probed": 3,
+    "dns_name": "s1.node.consul",
+    "dns_error": "",
+    "dns_port": 8600,
+    "data_dir": "/data",
+    "free_disk": 50 << 30,
+    "certificates": [Certificate("a.pem", 1e9 + 100 * DAY)],
+    "sidecars": 2,
+    "is_encrypted": True,
+    "releases": {"s1": "0.2.0", "s2": "0.2.0"},
+}
+
+
+def test_a_healthy_cluster_has_one_good_line_for_each_subject() -> None:
+    findings = judge(Facts(**WELL))
+    assert {finding.result for finding in findings} == {Result.OK}
+    assert not any(finding.advice for finding in findings)
+    subjects = ["agent", "leader", "servers", "clocks", "ports", "DNS", "disk", "certificates"]
+    assert [finding.subject for finding in findings] == [*subjects, "sidecars", "gossip", "versions"]
+
+
+@pytest.mark.parametrize(
+    ("facts", "result", "text", "advice"),
+    [
+        ({"unavailability": "waiting for 2 more servers"}, "fault", "has no leader", "waiting for 2 more servers"),
+        ({"unavailability": None}, "fault", "no server responded in time", "logs"),
+        ({"members": [CLIENT]}, "fault", "no server is known", "retry_join"),
+        (
+            {"members": [server(1), server(2), server(3, status=Status.FAILED)]},
+            "warning",
+            "2 of 3 servers alive",
+            "Start s3 again. If one is gone for good: lictor force-leave",
+        ),
+        ({"members": [server(1, 2), server(2, 2)]}, "warning", "the cluster stops when one fails", "third server"),
+        (
+            {"clock_offsets": {"s2": -7 * DAY, "s3": -7 * DAY}},
+            "fault",
+            "this host's clock is 7 days ahead",
+            "Set the clock",
+        ),
+        ({"clock_offsets": {"s2": 0.1, "s3": 120.0, "s4": 0}}, "fault", "the clock of s3 is 2 minutes ahead", "chrony"),
+        ({"unreachable": {"c": "i/o timeout"}}, "fault", "c cannot be reached: i/o timeout", "8301"),
+        ({"health_score": 5}, "warning", "packets (UDP) get no response", "UDP"),
+        ({"dns_error": "no such host"}, "warning", "cannot resolve .consul names", "127.0.0.1:8600"),
+        ({"dns_error": "no such host", "dns_port": -1}, "warning", "cannot resolve .consul names", "ports.dns"),
+        ({"free_disk": 100 << 20}, "fault", "100 MB are free in /data", "Free some space"),
+        ({"free_disk": 1 << 30}, "warning", "1.0 GB are free in /data", "Free some space"),
+        ({"certificates": [Certificate("a.pem", 1e9 - 1)]}, "fault", "a.pem has expired", "lictor reload"),
+        (
+            {"certificates": [Certificate("a.pem", 1e9 + 3 * DAY)]},
+            "warning",
+            "a.pem expires in 3 days",
+            "lictor tls cert create",
+        ),
+        ({"certificates": [Certificate("a.pem", 0, "no such file")]}, "fault", "a.pem: no such file", "Replace"),
+        ({"idle_sidecars": ["web"]}, "fault", "no proxy runs for web", "lictor connect envoy -sidecar-for=web"),
+        ({"is_encrypted": False}, "warning", "gossip is not encrypted", "lictor keygen"),
+        (
+            {"releases": {"a": "0.1.0", "b": "0.2.0", "c": ""}},
+            "warning",
+            "Consul or an early lictor: c; lictor 0.1.0: a; lictor 0.2.0: b",
+            "Finish the upgrade",
+        ),
+    ],
+)
+def test_what_is_wrong_is_named_with_its_cure(facts: dict[str, Any], result: str, text: str, advice: str) -> None:
+    findings = judge(Facts(**{**WELL, **facts}))
+    problem = next(finding for finding in findings if text in finding.text)
+    assert problem.result == result and advice in problem.advice
+    assert is_well(findings) is (result == "warning")
+
+
+def test_offsets_in_words() -> None:
+    assert [describe_offset(seconds) for seconds in (0.4, 61, -7200, 86400 * 3.1)] == [
+        "0 seconds ahead",
+        "1 minute ahead",
+        "2 hours behind",
+        "3 days ahead",
+    ]
+
+
+def test_a_host_before_the_installation() -> None:
+    good = HostFacts(
+        "web1", "10.0.0.1", free_disk=50 << 30, disk="/var/lib", free_memory=1 << 30, reachable=["10.0.0.2"]
+    )
+    assert {finding.result for finding in judge_host(good)} == {Result.OK}
+    bad = HostFacts(
+        "localhost",
+        "",
+        "Multiple private IPv4 addresses found (10.0.0.1, 172.17.0.1)",
+        {"http": 8500},
+        1 << 30,
+        "/var/lib",
+        1 << 20,
+        {"10.0.0.3": "no route to host"},
+    )
+    findings = list(judge_host(bad))
+    assert [finding.result for finding in findings] == ["fault", "fault", "fault", "warning", "warning", "fault"]
+    assert all(finding.advice for finding in findings)
+
+
+def test_a_kubernetes_cluster_before_the_installation() -> None:
+    assert {finding.result for finding in judge_kubernetes(KubernetesFacts((1, 30), (1, 28), 3))} == {Result.OK}
+    findings = list(judge_kubernetes(KubernetesFacts((1, 9), (1, 28), 1, ["Namespace"])))
+    assert [finding.result for finding in findings] == ["fault", "warning", "fault"]
+    assert "1.28 or newer" in findings[0].text and "Namespace" in findings[2].text
+
+
+def _snapshot_agent(node: str, saving: str = "", alive: str = "passing", gossip: str = "passing") -> CheckServiceNode:
+    checks = [
+        HealthCheck(node=node, check_id="serfHealth", status=gossip),
+        HealthCheck(node=node, name=ALIVE_CHECK, service_name="backup", status=alive),
+        HealthCheck(node=node, name=SAVING_CHECK, service_name="backup", status=saving, output="status 403"),
+    ]
+    return CheckServiceNode(checks=checks if saving else checks[:2])
+
+
+@pytest.mark.parametrize(
+    ("instances", "result", "text"),
+    [
+        ([_snapshot_agent("a", "critical"), _snapshot_agent("b", "passing")], "ok", "backup saves them on b"),
+        ([_snapshot_agent("a"), _snapshot_agent("b", "critical")], "fault", "cannot save them on b: status 403"),
+        ([_snapshot_agent("a", "passing", gossip="critical"), _snapshot_agent("b")], "warning", "no agent of backup"),
+        ([_snapshot_agent("a", "critical", alive="critical")], "fault", "no agent of backup is running"),
+    ],
+)
+def test_snapshots_need_one_agent_that_saves_them(instances: list[CheckServiceNode], result: str, text: str) -> None:
+    findings = judge(Facts(**WELL, snapshot_agents=read_snapshot_agents(instances)))
+    (finding,) = [finding for finding in findings if finding.subject == "snapshots"]
+    assert finding.result == result and text in finding.text
+
+
+def test_an_unexpected_service_with_the_checks_of_a_snapshot_agent_only_warns() -> None:
+    agents = [agent._replace(is_expected=False) for agent in read_snapshot_agents([_snapshot_agent("b", "critical")])]
+    [finding] = [finding for finding in judge(Facts(**WELL, snapshot_agents=agents)) if finding.subject == "snapshots"]
+    assert finding.result is Result.WARNING and "-snapshot-service" in finding.advice
+
+
+def test_hidden_members_are_checked_without_their_names() -> None:
+    trouble = {
+        "members": [server(1), server(2), server(3, status=Status.FAILED)],
+        "clock_offsets": {"s2": 100.0, "s1": 0.0},
+        "unreachable": {"s2": "its port for calls (10.0.0.2:8300) does not respond"},
+        "releases": {"s1": "0.2.0", "s2": "0.1.0"},
+    }
+    facts = Facts(**WELL | trouble)
+    shown, hidden = judge(facts), judge(hide_members(facts, lambda name: False))
+    assert [finding[:2] for finding in hidden] == [finding[:2] for finding in shown]
+    assert all(word in str(shown) and word not in str(hidden) for word in ("s2", "s3", "10.0.0.2"))

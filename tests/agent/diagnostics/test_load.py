@@ -1,0 +1,38 @@
+"""What `lictor top` makes of the servers' reports."""
+
+from agent.diagnostics.load import summarize
+from model.structs.operator import LoadReport, LoadRow
+
+
+def row(caller: str, target: str, requests: int, cpu: float, **more: int) -> LoadRow:
+    return LoadRow(caller, caller, cpu, method="KVS.Get", requests=requests, target=target, size=100 * requests, **more)
+
+
+REPORTS = {
+    "n1": LoadReport(6.0, [row("a", "key=x/", 100, 2.0), row("b", "key=x/", 50, 1.0)], 10.0),
+    "n2": LoadReport(2.0, [row("a", "key=x/", 50, 1.0, forwarded=50), row("a", "key=y/", 5, 0.5)], 5.0),
+    "n3": "does not respond",
+}
+
+
+def test_shares_are_of_all_servers_that_respond() -> None:
+    load = summarize(REPORTS)
+    assert load["Servers"][2] == {"Name": "n3", "Error": "does not respond"}
+    assert (load["CPU"], load["RequestsPerSecond"], load["BytesPerSecond"]) == (1.0, 16.0, 2600)
+    callers = {(item["Caller"], item["Target"]): item for item in load["Callers"]}
+    assert [*callers] == [("a", "key=x/"), ("b", "key=x/"), ("a", "key=y/")]
+    assert callers["a", "key=x/"]["CPUShare"] == 0.4
+    assert callers["a", "key=x/"]["RequestsPerSecond"] == 10.0, "a forwarded request counts where it came from"
+
+
+def test_columns_can_be_left_out() -> None:
+    load = summarize(REPORTS, ["caller"])
+    assert [(item["Caller"], item["Method"], item["Target"]) for item in load["Callers"]] == [
+        ("a", "*", "*"),
+        ("b", "*", "*"),
+    ]
+    assert load["Callers"][0]["CPUShare"] == 0.5
+
+
+def test_without_any_report() -> None:
+    assert summarize({"n1": "has failed"})["Callers"] == []

@@ -1,0 +1,65 @@
+"""The line that says why the cluster does not respond."""
+
+import pytest
+
+from agent.diagnostics.unavailability import Outlook, explain_unavailability
+from gossip.consul import client_tags, server_tags
+from gossip.core import Member, Status
+
+
+def server(number: int, expect: int = 3, status: Status = Status.ALIVE, port: int = 8301) -> Member:
+    tags = server_tags(f"id{number}", "dc1", "1.16.4", 8300, 8302, False, expect)
+    return Member(f"s{number}", f"10.0.0.{number}", port, tags, status)
+
+
+CLIENT = Member("c", "10.0.0.9", 8301, client_tags("id9", "dc1", "1.16.4"), Status.ALIVE)
+
+
+@pytest.mark.parametrize(
+    ("outlook", "text"),
+    [
+        (
+            Outlook([server(1), CLIENT]),
+            "waiting for 2 more servers: 1 of 3 is here (s1). Start the others with -retry-join=10.0.0.1",
+        ),
+        (
+            Outlook([server(1, port=9000), server(2)], join_failure="10.0.0.3:8301: no route to host"),
+            "waiting for 1 more server: 2 of 3 are here (s1, s2). Start the other with -retry-join=10.0.0.1:9000. "
+            "It cannot join 10.0.0.3:8301: no route to host",
+        ),
+        (
+            Outlook([server(1), server(2, status=Status.FAILED), server(3, status=Status.FAILED)], may_name=False),
+            "2 of 3 servers do not respond (10.0.0.2:8300, 10.0.0.3:8300): start them again with their data",
+        ),
+        (
+            Outlook([server(1), server(2), server(3, 5), server(4), server(5)]),
+            "the servers do not agree on bootstrap_expect (s1: 3, s2: 3, s3: 5, s4: 3, s5: 3): give all of them "
+            "the same number",
+        ),
+        (
+            Outlook([server(1, 0)]),
+            "no server may begin a cluster: start the first one with -bootstrap-expect=1, or join an existing cluster",
+        ),
+        (
+            Outlook([server(1)], namesake="10.0.0.2:8301"),
+            "another agent has this one's name (10.0.0.2:8301): give each a name of its own, with -node=NAME",
+        ),
+        (
+            Outlook([CLIENT], True, "10.0.0.1:8301: connection refused"),
+            "this agent cannot join the cluster: 10.0.0.1:8301: connection refused",
+        ),
+        (Outlook([CLIENT], True), "this agent is still joining the cluster"),
+        (Outlook([CLIENT, server(1, status=Status.FAILED)]), "no server responds any more (s1)"),
+        (
+            Outlook([CLIENT]),
+            "this agent is a client and knows no server: name one with -retry-join=ADDRESS, or make this one a server",
+        ),
+    ],
+)
+def test_every_reason_has_its_cure(outlook: Outlook, text: str) -> None:
+    assert explain_unavailability(outlook) == text
+
+
+def test_servers_that_are_all_here_elect() -> None:
+    text = explain_unavailability(Outlook([server(1), server(2), server(3)]))
+    assert text.startswith("the servers are about to elect a leader")

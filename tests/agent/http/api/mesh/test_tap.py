@@ -1,0 +1,51 @@
+"""/v1/agent/connect/tap/: how a stream of requests ends. What is in it: `tests/system/mesh/live/test_tap.py`."""
+
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from agent.http.api.mesh import tap as module
+from agent.http.routing import HttpError
+from agent.proxies.taps import Taps
+from model.errors import PERMISSION_DENIED, RpcError
+
+
+async def test_who_loses_the_right_is_told_so(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "LOOK", 0.01)
+    rights = [True, True, False]
+
+    async def require(*_: str) -> None:
+        if not rights.pop(0):
+            raise RpcError(PERMISSION_DENIED)
+
+    sent: list[bytes] = []
+
+    async def write(data: bytes) -> None:
+        sent.append(data)
+
+    known = SimpleNamespace(service="web", routes=[SimpleNamespace(authorization=True)])
+    stream = SimpleNamespace(snapshots={"web-sidecar-proxy": known})
+    taps = Taps(lambda service: None)
+    envoys = SimpleNamespace(streams_of_service=lambda service: [stream], taps=taps)
+    request: Any = SimpleNamespace(
+        rest="web", agent=SimpleNamespace(envoys=envoys), require=require, param=lambda name: ""
+    )
+    answer = await module.tap(request)
+    assert answer.stream is not None
+    await answer.stream(write)
+    assert b"".join(sent) == b'{"Error":"Permission denied"}\n'
+    assert taps.filters_of("web") == ()
+
+
+async def test_a_gateway_is_not_taken_for_one_that_speaks_tcp() -> None:
+    async def require(*_: str) -> None:
+        pass
+
+    known = SimpleNamespace(service="edge", kind="api-gateway", routes=[SimpleNamespace(authorization=None)])
+    envoys = SimpleNamespace(streams_of_service=lambda service: [SimpleNamespace(snapshots={"edge": known})])
+    request: Any = SimpleNamespace(
+        rest="edge", agent=SimpleNamespace(envoys=envoys), require=require, param=lambda name: ""
+    )
+    with pytest.raises(HttpError, match="is a gateway"):
+        await module.tap(request)

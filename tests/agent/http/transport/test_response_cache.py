@@ -1,0 +1,564 @@
+"""Kept answers: never other than fresh ones, whatever is written; and blocking reads that wait on them."""
+
+import asyncio
+import gzip
+import io
+import itertools
+import tracemalloc
+from collections.abc import Callable
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import patch
+
+import msgspec
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from multidict import CIMultiDict
+
+from agent.config.settings import AclConfig, Config
+from agent.http.server import HttpServer
+from agent.http.transport import response_cache as module
+from agent.http.transport.fast_path import Incoming
+from agent.security.tokens import AgentTokens
+from model.acl.topics import RIGHTS_TOPIC
+from model.metrics import METRICS
+from model.structs.kv import DirEntry
+from rpc.replies import QUERIES, WouldBlock
+from server.query import state_cache
+from server.query.state_cache import MAX_BYTES, StateCache
+from server.raft.errors import NotLeader
+from tests.server.endpoints.fake import FakeServer
+from tests.server.endpoints.random_writes import NAMES, NODES, SERVICES, WRITE, write
+
+
+class Line:
+    """The connection of a client that has received `answers`."""
+
+    def __init__(self) -> None:
+        self.remote = "127.0.0.1"
+        self.task: Any = None
+        self.answers: list[bytes] = []
+        self.delivered = asyncio.Event()
+
+    def deliver(self, opening: bytes, rest: bytes) -> None:
+        start, _, _ = opening.partition(b"\r\n")
+        self.answers.append(start + b"\r\n" + rest)
+        self.delivered.set()
+
+    def go_on(self) -> None:
+        assert self.task is None
+
+
+class Delegate:
+    """The face of a server that handlers see, around the fake one."""
+
+    def __init__(self, server: FakeServer) -> None:
+        self.server = server
+
+    async def call(self, method: str, args: Any, finish: Any = None) -> Any:
+        from server.query.dispatch import dispatch
+
+        return await dispatch(self.server, method, args, finish=finish)
+
+
+class World:
+    """A server of one with an HTTP server over it that opens no port."""
+
+    def __init__(self, max_bytes: int = MAX_BYTES) -> None:
+        self.server = FakeServer()
+        self.replies = self.server.replies = StateCache(self.server, max_bytes)
+        self.agent: Any = SimpleNamespace(
+            config=Config("node1"), delegate=Delegate(self.server), tokens=AgentTokens(AclConfig(), None)
+        )
+        self.http = HttpServer(self.agent, self.replies)
+        self.responses = self.http.responses
+
+    def head(self, target: str, headers: dict[str, str] | None = None) -> bytes:
+        lines = [f"GET {target} HTTP/1.1", "Host: x", *(f"{name}: {value}" for name, value in (headers or {}).items())]
+        return "\r\n".join(lines).encode() + b"\r\n\r\n"
+
+    def ask(self, target: str, headers: dict[str, str] | None = None) -> Line | None:
+        """Ask until the head is known; None when the answer is not one that is kept."""
+        line, head = Line(), self.head(target, headers)
+        return line if self.responses.respond(line, head) or self.responses.respond(line, head) else None
+
+    async def fresh(self, target: str, headers: dict[str, str] | None = None) -> bytes:
+        """The same answer, made by the handlers."""
+        incoming = Incoming("GET", target, CIMultiDict({"Host": "x", **(headers or {})}), "", module._no_body)
+        response = module.encode_response(await self.http.respond(incoming))
+        line = Line()
+        line.deliver(module.opening(response.status), response.rest)
+        return line.answers[0]
+
+
+TARGETS = (
+    *(f"/v1/kv/{name}{query}" for name in NAMES for query in ("", "?recurse", "?keys", "?keys&separator=/", "?raw")),
+    "/v1/kv/?recurse",
+    "/v1/kv/?keys",
+    "/v1/kv/a?stale&pretty",
+    *("/v1/catalog/nodes", "/v1/catalog/nodes?near=n1", "/v1/catalog/nodes?node-meta=rack:1"),
+    *("/v1/catalog/nodes?filter=Meta.rack==1", "/v1/catalog/services", "/v1/catalog/services?node-meta=rack:1"),
+    '/v1/catalog/services?filter=ServiceTags%20contains%20"x"',
+    *(f"/v1/catalog/node/{name}" for name in (*NODES, "11111111-1111-1111-1111-111111111111")),
+    *(f"/v1/catalog/node-services/{name}?merge-central-config" for name in NODES),
+    *(f"/v1/health/node/{name}" for name in NODES),
+    *("/v1/exported-services", "/v1/imported-services", "/v1/operator/features"),
+    *("/v1/health/state/any", "/v1/health/state/passing", "/v1/health/state/any?node-meta=rack:1"),
+    *(
+        f"/v1/{kind}/{name}{query}"
+        for name in SERVICES
+        for kind in ("catalog/service", "catalog/connect", "health/service", "health/connect", "health/ingress")
+        for query in ("", "?tag=x", "?near=n1", "?node-meta=rack:1", "?merge-central-config")
+    ),
+    *(f"/v1/health/checks/{name}" for name in SERVICES),
+    *(f"/v1/health/service/{name}?passing" for name in SERVICES),
+    '/v1/health/service/web?filter=Node.Meta.rack=="1"',
+)
+
+
+def responses(world: World) -> int:
+    """How many responses are kept."""
+    return sum(len(reply.encoded) for reply in world.replies.kept.entries.values())
+
+
+@settings(max_examples=60, deadline=None)
+@given(st.lists(WRITE, min_size=1, max_size=25))
+def test_a_kept_answer_is_the_fresh_one_after_any_writes(writes: list[tuple[Any, ...]]) -> None:
+    async def run() -> None:
+        world = World()
+        for target in TARGETS:
+            assert world.ask(target) is not None, target
+        for one in writes:
+            await write(world.server, *one)
+            for target in TARGETS:
+                line = world.ask(target)
+                assert line is not None
+                assert line.answers == [await world.fresh(target)], (target, one)
+        assert world.replies.kept.bytes == sum(reply.size for reply in world.replies.kept.entries.values())
+
+    asyncio.run(run())
+
+
+def refuse(question: Callable[[], Any]) -> Any:
+    raise WouldBlock
+
+
+@settings(max_examples=8, deadline=None)
+@given(st.lists(WRITE, min_size=1, max_size=12))
+def test_so_is_one_that_takes_too_long_for_the_loop(writes: list[tuple[Any, ...]]) -> None:
+    async def run() -> None:
+        world = World()
+        for one in writes:
+            await write(world.server, *one)
+            for target in TARGETS:
+                line = world.ask(target)
+                assert line is not None
+                await until(world, lambda line=line: bool(line.answers))  # type: ignore[misc]
+                assert line.answers == [await world.fresh(target)], (target, one)
+
+    with patch.object(state_cache, "compute_now", refuse):
+        asyncio.run(run())
+
+
+@settings(max_examples=40, deadline=None)
+@given(st.lists(WRITE, min_size=1, max_size=12))
+def test_who_waits_is_woken_when_the_index_passes_and_only_then(writes: list[tuple[Any, ...]]) -> None:
+    async def run() -> None:
+        world = World()
+        for one in writes[: len(writes) // 2]:
+            await write(world.server, *one)
+        waiting: dict[str, tuple[Line, int, bytes]] = {}
+        for target in TARGETS:
+            answer = await world.fresh(target)
+            index = index_of(answer)
+            line = world.ask(f"{target}{'&' if '?' in target else '?'}index={index}&wait=60s")
+            assert line is not None
+            assert line.answers == []
+            waiting[target] = line, index, body_of(answer)
+        assert world.server.store.watches.waiting_reads == len(TARGETS)
+        for one in writes[len(writes) // 2 :]:
+            await write(world.server, *one)
+        while world.replies.is_waking:
+            await asyncio.sleep(0)
+        for target, (line, index, body) in waiting.items():
+            if line.answers:
+                assert index_of(line.answers[0]) > index, target
+            elif "near=" not in target and "/1111" not in target:
+                # Coordinates that change the order wake nobody, nor does a node that loses its ID: no index tells.
+                assert body_of(await world.fresh(target)) == body, target
+            if line.task is not None:
+                line.task.cancel()
+        assert world.server.store.watches.waiting_reads == 0
+
+    asyncio.run(run())
+
+
+def index_of(answer: bytes) -> int:
+    return int(answer.partition(b"X-Consul-Index: ")[2].split(b"\r\n")[0])
+
+
+def body_of(answer: bytes) -> bytes:
+    return answer.partition(b"\r\n\r\n")[2]
+
+
+async def put(world: World, key: str, value: bytes) -> None:
+    await world.server.call("KVS.Apply", op="set", dir_ent=DirEntry(key=key, value=value))
+
+
+async def until(world: World, condition: Callable[[], bool]) -> None:
+    async with asyncio.timeout(60):
+        while not condition():
+            await asyncio.sleep(0.001)
+
+
+async def test_many_who_wait_for_one_key_share_one_answer() -> None:
+    world = World()
+    await put(world, "a", b"1")
+    index = index_of(await world.fresh("/v1/kv/a"))
+    lines = [world.ask(f"/v1/kv/a?index={index}&wait={number + 30}s") for number in range(100)]
+    assert all(line is not None and line.task is not None for line in lines)
+    made = world.replies.reads
+    await put(world, "b", b"1")
+    await put(world, "a", b"2")
+    await until(world, lambda: not world.server.store.watches.waiting_reads)
+    assert world.replies.reads == made + 1
+    answers = [line.answers for line in lines if line is not None]
+    assert answers == [[await world.fresh("/v1/kv/a")]] * 100
+    assert all(line is not None and line.task is None for line in lines)
+
+
+async def test_a_wait_ends_in_time_with_the_present_answer_and_never_early() -> None:
+    world = World()
+    await put(world, "a", b"1")
+    index = index_of(await world.fresh("/v1/kv/a"))
+    loop = asyncio.get_running_loop()
+    begin = loop.time()
+    line = world.ask(f"/v1/kv/a?index={index}&wait=80ms")
+    assert line is not None and not line.answers
+    await until(world, lambda: bool(line.answers))
+    assert loop.time() - begin >= 0.08
+    assert line.answers == [await world.fresh("/v1/kv/a")] and world.server.store.watches.waiting_reads == 0
+
+
+async def test_an_index_of_the_past_is_answered_at_once_and_one_of_the_future_after_a_moment(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(state_cache, "FOREIGN_WAIT", 50_000_000)
+    world = World()
+    await put(world, "a", b"1")
+    index = index_of(await world.fresh("/v1/kv/a"))
+    for past in (1, index - 1):
+        line = world.ask(f"/v1/kv/a?index={past}")
+        assert line is not None and line.answers == [await world.fresh(f"/v1/kv/a?index={past}")]
+    line = world.ask(f"/v1/kv/a?index={index + 1000}&wait=60s")
+    assert line is not None and not line.answers
+    await until(world, lambda: bool(line.answers))
+    assert line.answers == [await world.fresh("/v1/kv/a")]
+
+
+PACKED = {"Accept-Encoding": "gzip"}
+
+
+async def long_response(monkeypatch: pytest.MonkeyPatch) -> tuple[World, list[int]]:
+    """A server whose key `a` takes too long to compress, and the number of children that each response took."""
+    world, children = World(), []
+    monkeypatch.setattr(module, "GZIP_COST", 100.0)
+    compute = state_cache.compute
+
+    async def counting(question: Callable[[], Any]) -> Any:
+        children.append(1)
+        return await compute(question)
+
+    monkeypatch.setattr(state_cache, "compute", counting)
+    await put(world, "a", b"x" * 2000)
+    return world, children
+
+
+async def test_a_response_that_has_grown_too_long_for_the_loop_still_comes(monkeypatch: pytest.MonkeyPatch) -> None:
+    world, _ = await long_response(monkeypatch)
+    await put(world, "a", b"1")
+    index = index_of(await world.fresh("/v1/kv/a"))
+    line = world.ask(f"/v1/kv/a?index={index}&wait=60s", PACKED)
+    assert line is not None and not line.answers
+    await put(world, "a", b"x" * 3000)
+    await until(world, lambda: bool(line.answers))
+    assert line.answers == [await world.fresh("/v1/kv/a", PACKED)] and line.task is None
+
+
+async def test_a_long_response_is_made_once_for_all_who_ask_until_something_changes(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world, children = await long_response(monkeypatch)
+    lines = [world.ask("/v1/kv/a", PACKED) for _ in range(50)]
+    await until(world, lambda: all(line is not None and line.answers for line in lines))
+    assert len(children) == 1
+    after = world.ask("/v1/kv/a", PACKED)
+    assert after is not None and after.answers == [await world.fresh("/v1/kv/a", PACKED)]
+    await put(world, "a", b"y" * 2000)
+    changed = world.ask("/v1/kv/a", PACKED)
+    assert changed is not None and not changed.answers
+    await until(world, lambda: bool(changed.answers))
+    assert changed.answers == [await world.fresh("/v1/kv/a", PACKED)] != after.answers and len(children) == 2
+
+
+async def test_who_asks_after_a_write_sees_it_while_an_older_response_is_being_made(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world, children = await long_response(monkeypatch)
+    early = world.ask("/v1/kv/a", PACKED)
+    while not children:
+        await asyncio.sleep(0)
+    await asyncio.sleep(0)  # The child has its state.
+    await put(world, "a", b"y" * 2000)
+    late = [world.ask("/v1/kv/a", PACKED) for _ in range(5)]
+    await until(world, lambda: all(line is not None and line.answers for line in (early, *late)))
+    new = await world.fresh("/v1/kv/a", PACKED)
+    assert [line.answers for line in late if line is not None] == [[new]] * 5 and len(children) == 2
+
+
+async def test_a_restored_state_answers_who_waits_with_whatever_index_it_has() -> None:
+    world = World()
+    target = io.BytesIO()
+    world.server.fsm.snapshot()(target)
+    for value in (b"1", b"2", b"3"):
+        await put(world, "a", value)
+    index = index_of(await world.fresh("/v1/kv/a"))
+    line = world.ask(f"/v1/kv/a?index={index}&wait=60s")
+    assert line is not None and not line.answers
+    world.server.fsm.restore(io.BytesIO(target.getvalue()))
+    await until(world, lambda: bool(line.answers))
+    assert line.answers[0].startswith(b"HTTP/1.1 404") and world.server.store.watches.waiting_reads == 0
+
+
+async def test_who_has_an_index_from_before_a_restore_is_answered_at_once() -> None:
+    world = World()
+    target = io.BytesIO()
+    await put(world, "a", b"1")
+    world.server.fsm.snapshot()(target)
+    await put(world, "a", b"2")
+    index = index_of(await world.fresh("/v1/kv/a"))
+    world.server.fsm.restore(io.BytesIO(target.getvalue()))
+    line = Line()
+    if not world.responses.respond(line, world.head(f"/v1/kv/a?index={index}&wait=60s")):
+        line.answers.append(await asyncio.wait_for(world.fresh(f"/v1/kv/a?index={index}&wait=60s"), 30))
+    assert line.answers and index_of(line.answers[0]) < index
+
+
+async def test_without_leadership_nothing_that_is_kept_is_used() -> None:
+    world = World()
+    await put(world, "a", b"1")
+    assert world.ask("/v1/kv/a") is not None
+    for attribute in ("is_leader", "ready_for_reads"):
+        setattr(world.server.raft, attribute, False)
+        assert world.ask("/v1/kv/a") is None
+        setattr(world.server.raft, attribute, True)
+    line = world.ask("/v1/kv/a")
+    assert line is not None and line.answers == [await world.fresh("/v1/kv/a")]
+
+
+async def test_consistent_reads_share_a_proof_of_leadership_that_began_after_them(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world, proofs = World(), list[asyncio.Future[int]]()
+
+    def read_barrier(timeout: float) -> asyncio.Future[int]:
+        proofs.append(asyncio.Future())
+        return proofs[-1]
+
+    await put(world, "a", b"1")
+    monkeypatch.setattr(world.server.raft, "read_barrier", read_barrier)
+    early, gone, other = (world.ask("/v1/kv/a?consistent") for _ in range(3))
+    await until(world, lambda: bool(proofs))
+    late = world.ask("/v1/kv/a?consistent")
+    assert early and gone and other and late and not early.answers
+    gone.task.cancel()
+    await put(world, "a", b"2")
+    proofs[0].set_result(0)
+    await until(world, lambda: len(proofs) == 2)
+    assert early.answers == other.answers == [await world.fresh("/v1/kv/a")]
+    assert not gone.answers and not late.answers
+
+    proofs[1].set_exception(NotLeader())
+    await until(world, lambda: len(proofs) == 3)  # It has become a call like any other.
+    assert not late.answers
+    proofs[2].set_result(0)
+    await until(world, lambda: bool(late.answers))
+    assert late.answers == early.answers
+
+
+async def test_who_waits_through_a_loss_of_leadership_is_told_so() -> None:
+    world = World()
+    await put(world, "a", b"1")
+    index = index_of(await world.fresh("/v1/kv/a"))
+    line = world.ask(f"/v1/kv/a?index={index}&wait=60s")
+    assert line is not None
+    raft = world.server.raft
+    raft.is_leader, raft.known_leader, raft.last_contact = False, None, 1.5
+    world.server.fsm.apply(50, 1, raft.commands[0][1].replace(b"\xa11", b"\xa12"))
+    await until(world, lambda: bool(line.answers))
+    assert b"X-Consul-KnownLeader: false\r\nX-Consul-LastContact: 1500\r\n" in line.answers[0]
+    raft.is_leader, raft.last_contact = True, 0.0
+    again = world.ask("/v1/kv/a")
+    assert again is not None and again.answers == [await world.fresh("/v1/kv/a")]
+    assert b"X-Consul-KnownLeader: true" in again.answers[0]
+
+
+@pytest.mark.parametrize(
+    "target",
+    [
+        "/v1/kv/a?consistent&index=1",
+        "/v1/kv/a?dc=elsewhere",
+        "/v1/health/service/web?cached",
+        "/v1/kv/a?index=x",
+        "/v1/kv/a?%69ndex=7",
+        "/v1/kv/a?index=7&index=8",
+        "/v1/kv/a?index=99999999999999999999",
+        "/v1/kv/a?stale&consistent",
+        "/v1/kv/a?ns=x",
+        "/v1/kv/",
+        "/v1/kv//a",
+        "/v1/agent/self",
+        "/v1/health/service/web?passing=maybe",
+        "/v1/health/service/web?filter=nonsense",
+        "/ui/",
+    ],
+)
+async def test_what_must_be_asked_anew_or_refused_is_left_alone(target: str) -> None:
+    world = World()
+    await put(world, "a", b"1")
+    assert world.ask(target) is None
+    assert world.server.store.watches.waiting_reads == 0 and not responses(world)
+
+
+async def test_answers_are_shared_only_by_requests_that_are_the_same_to_a_handler() -> None:
+    world = World()
+    await put(world, "a", b"x" * 2000)
+    variants: list[tuple[str, dict[str, str]]] = [
+        ("/v1/kv/a", {}),
+        ("/v1/kv/a", {"X-Consul-Token": "one"}),
+        ("/v1/kv/a", {"x-consul-token": "two"}),
+        ("/v1/kv/a", {"Authorization": "Bearer one"}),
+        ("/v1/kv/a?token=one", {}),
+        ("/v1/kv/a?pretty", {}),
+        ("/v1/kv/a?raw", {}),
+        ("/v1/kv/a?stale", {}),
+        ("/v1/kv/a", {"Accept-Encoding": "gzip"}),
+    ]
+    for target, headers in variants:
+        made = responses(world)
+        line = world.ask(target, headers)
+        assert line is not None and line.answers == [await world.fresh(target, headers)]
+        assert responses(world) == made + 1
+        world.ask(target, {**headers, "User-Agent": "another", "X-Request-Id": "7"})
+        assert responses(world) == made + 1, "what no handler sees must not matter"
+    packed = world.ask("/v1/kv/a", {"Accept-Encoding": "gzip"})
+    plain = world.ask("/v1/kv/a")
+    assert packed is not None and plain is not None
+    assert gzip.decompress(body_of(packed.answers[0])) == body_of(plain.answers[0])
+
+
+async def test_a_change_of_who_may_read_drops_every_answer() -> None:
+    world = World()
+    await put(world, "a", b"1")
+    world.ask("/v1/kv/a")
+    made = world.replies.reads
+    world.server.store.watches.fire({RIGHTS_TOPIC})
+    world.ask("/v1/kv/a")
+    assert world.replies.reads == made + 1
+
+
+async def test_a_reloaded_configuration_drops_every_answer() -> None:
+    world = World()
+    await put(world, "a", b"1")
+    assert world.ask("/v1/kv/a") is not None
+    world.agent.config = msgspec.structs.replace(world.agent.config)
+    assert world.responses.respond(Line(), world.head("/v1/kv/a")) is False
+    assert world.ask("/v1/kv/a") is not None
+
+
+async def test_kept_answers_are_bounded_and_the_ones_in_use_stay() -> None:
+    world = World(max_bytes=50_000)
+    for number in range(40):
+        await put(world, f"k{number}", b"x" * 3000)
+    for number in range(40):
+        world.ask("/v1/kv/k0?raw")
+        world.ask(f"/v1/kv/k{number}?raw")
+        assert world.replies.kept.bytes <= 50_000
+    made = world.replies.reads
+    world.ask("/v1/kv/k0?raw")
+    assert world.replies.reads == made
+    await put(world, "large", b"x" * 60_000)
+    line = world.ask("/v1/kv/large?raw")
+    assert line is not None and line.answers == [await world.fresh("/v1/kv/large?raw")]
+    assert len(world.server.store.watches._by_topic) < 60
+
+
+async def test_what_is_known_of_heads_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "MAX_HEADS", 20_000)
+    world = World()
+    for number in range(200):
+        world.ask(f"/v1/kv/k{number}")
+        assert world.responses._head_bytes <= 20_000
+    assert world.ask("/v1/kv/" + "x" * 3000) is None
+
+
+async def test_a_client_that_leaves_is_forgotten() -> None:
+    world = World()
+    await put(world, "a", b"1")
+    index = index_of(await world.fresh("/v1/kv/a"))
+    for number in itertools.count():
+        line = world.ask(f"/v1/kv/a?index={index}&wait=60s")
+        assert line is not None
+        line.task.cancel()
+        if number == 50:
+            break
+    assert world.server.store.watches.waiting_reads == 0
+    assert sum(len(waiters) for waiters in world.replies._deadlines._by_tick.values()) == 0
+    gone = world.ask(f"/v1/kv/a?index={index}&wait=60s")
+    assert gone is not None
+    await put(world, "a", b"2")
+    gone.task.cancel()  # Between the change and its turn to be woken.
+    while world.replies.is_waking:
+        await asyncio.sleep(0)
+    assert not gone.answers and world.server.store.watches.waiting_reads == 0
+
+
+async def test_every_read_is_counted_and_timed_however_it_is_answered() -> None:
+    world = World()
+    await put(world, "a", b"1")
+    index = index_of(await world.fresh("/v1/kv/a"))
+    times = METRICS.sample("api.http", method="GET", path="v1_kv__")
+    queries, timed = QUERIES.count, times.count
+    for _ in range(3):
+        assert world.ask("/v1/kv/a") is not None
+    line = world.ask(f"/v1/kv/a?index={index}&wait=60s")
+    assert line is not None and (QUERIES.count, times.count) == (queries + 4, timed + 3)
+    await put(world, "a", b"2")
+    await until(world, lambda: bool(line.answers))
+    assert (QUERIES.count, times.count) == (queries + 4, timed + 4)
+
+
+async def test_tens_of_thousands_wait_without_tasks_or_timers_and_others_get_turns_while_they_wake() -> None:
+    world = World()
+    await put(world, "a", b"1")
+    index = index_of(await world.fresh("/v1/kv/a"))
+    lines = [Line() for _ in range(20_000)]
+    head = world.head(f"/v1/kv/a?index={index}&wait=60s")
+    assert world.responses.respond(Line(), head)
+    tracemalloc.start()
+    for line in lines:
+        assert world.responses.respond(line, head)
+    each = tracemalloc.get_traced_memory()[0] / len(lines)
+    tracemalloc.stop()
+    assert each < 500, "bytes for each that waits"
+    assert len(asyncio.all_tasks()) == 1 and len(world.replies._deadlines._ticks) < 6000
+    made = world.replies.reads
+    await put(world, "a", b"2")
+    turns = 0
+    while world.server.store.watches.waiting_reads:
+        await asyncio.sleep(0)
+        turns += 1
+    assert turns > 5 and world.replies.reads == made + 1
+    assert all(len(line.answers) == 1 and line.task is None for line in lines)
+    assert not world.replies._deadlines.due(float("inf"))

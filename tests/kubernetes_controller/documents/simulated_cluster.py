@@ -1,0 +1,146 @@
+"""A Kubernetes cluster in memory, whose documents the real controller and compiler turn into entries."""
+
+from typing import Any, cast
+
+import msgspec
+import yaml
+
+from kubernetes_controller.client.informer import Informer
+from kubernetes_controller.client.objects import Metadata, Pod, Resource, Service
+from kubernetes_controller.documents.sync import ConfigEntrySync
+from kubernetes_controller.documents.watches import Documents
+from kubernetes_controller.pods.annotations import STATUS
+from kubernetes_controller.pods.identities import Grant, ServiceOwners
+from kubernetes_controller.services.mesh_services import MeshServices
+from mesh.documents.submissions import parse_submission
+from model.go.json import to_json
+from tests.mesh.documents.fake_cluster import Written
+
+_GROUPS = {
+    "security.istio.io": ("AuthorizationPolicy", "PeerAuthentication", "RequestAuthentication"),
+    "networking.istio.io": ("VirtualService", "DestinationRule", "ServiceEntry"),
+    "access.smi-spec.io": ("TrafficTarget",),
+    "split.smi-spec.io": ("TrafficSplit",),
+    "gateway.networking.k8s.io": ("HTTPRoute",),
+}
+
+
+class SimulatedCluster:
+    """Stands in for the API server and the servers; `servers` has the entries. Objects are named `namespace/name`."""
+
+    def __init__(self, default_allow: bool = True) -> None:
+        self.servers = Written(default_allow)
+        self.conditions: dict[str, dict[str, Any]] = {}
+        self.events: dict[str, str] = {}
+        fake = cast(Any, self)
+        self._services = Informer(fake, "", Service)
+        self._documents = Documents(fake)
+        self._documents._definitions.synced.set()
+        self._owners = ServiceOwners(fake, "kubernetes", fake, fake, "lictor")
+        self._sync = ConfigEntrySync(
+            self._documents,
+            fake,
+            fake,
+            self._services,
+            self._owners.owner_of,
+            "here",
+            MeshServices(lambda: None),
+            "lictor",
+            grants=self._owners.grants,
+        )
+        self._count = 0
+
+    def _metadata(self, path: str, **fields: Any) -> dict[str, Any]:
+        self._count += 1
+        namespace, name = path.split("/")
+        numbers = {"creationTimestamp": f"{self._count:09}", "resourceVersion": str(self._count)}
+        return {"namespace": namespace, "name": name, "generation": self._count, **numbers, **fields}
+
+    def add_service(self, path: str, *ports: int) -> None:
+        """Add a Service for the Pods whose label `app` is its name."""
+        listed = [{"name": f"p{port}", "port": port} for port in ports or (8080,)]
+        spec = {"selector": {"app": path.split("/")[1]}, "ports": listed}
+        service = msgspec.convert({"metadata": self._metadata(path), "spec": spec}, Service)
+        self._services._store(service.metadata.key, service)
+
+    def add_pod(self, path: str, account: str = "", **labels: str) -> None:
+        """Add a Pod of a service; another `account` than that of the service's name is bound to it."""
+        namespace, name = path.split("/")
+        metadata = self._metadata(
+            f"{path}-{self._count}", labels={"app": name, **labels}, annotations={STATUS: "injected"}
+        )
+        pod = msgspec.convert({"metadata": metadata, "spec": {"serviceAccountName": account or name}}, Pod)
+        self._sync._templates.update(None, pod)
+        self._owners._granted.add(Grant(namespace, account or name, name))
+        self._owners._owners.setdefault(name, set()).add(namespace)
+
+    def apply(self, kind: str, path: str, spec: Any, **annotations: str) -> None:
+        """Add or replace a document, whose spec may be YAML."""
+        group = next((group for group, kinds in _GROUPS.items() if kind in kinds), "consul.hashicorp.com")
+        content = {
+            "apiVersion": f"{group}/v1",
+            "kind": kind,
+            "spec": yaml.safe_load(spec) if isinstance(spec, str) else spec,
+        }
+        resource = msgspec.convert({**content, "metadata": self._metadata(path, annotations=annotations)}, Resource)
+        informer = self._documents._kinds.setdefault(
+            f"/apis/{group}/v1/{kind}", Informer(cast(Any, self), "", Resource)
+        )
+        informer.synced.set()
+        informer._store(resource.metadata.key, resource)
+
+    async def sync(self) -> None:
+        """Let the controller work until nothing changes."""
+        for _ in range(5):
+            self._sync._changed.clear()
+            await self._sync._sync(True)
+            if not self._sync._changed.is_set():
+                return
+        raise AssertionError("the entries keep changing")
+
+    # The API server
+
+    async def merge(self, target: str, body: dict[str, Any]) -> None:
+        *_, namespace, _, name, _ = target.split("/")
+        self.conditions[f"{namespace}/{name}"] = body["status"]["conditions"][0]
+
+    async def warn(self, kind: str, version: str, about: Metadata, reason: str, text: str) -> None:
+        self.events["/".join(about.key)] = text
+
+    # The servers
+
+    async def get_items(self, path: str) -> list[bytes]:
+        if path == "/v1/config/":
+            entries = self.servers.entries.items()
+            return [msgspec.json.encode({"Kind": kind, **to_json(entry)}) for (kind, _), entry in entries]
+        rows = [
+            {
+                **dict(zip(("Source", "Group", "Kind", "Namespace", "Name"), (item[0], *item[1]), strict=True)),
+                "Entries": ["/".join(key) for key, record in self.servers.records.items() if item in record.documents],
+            }
+            for item in self.servers.documents
+        ]
+        return list(map(msgspec.json.encode, rows))
+
+    async def put(self, path: str, body: Any) -> Any:
+        if path != "/v1/config-documents":
+            return {"Found": True}
+        parsed = parse_submission(bytes(body))
+        outcome = self.servers.submit(parsed.submission)
+        positioned = [
+            *parsed.problems,
+            *((parsed.positions.get(cast(Any, x.document), -1), x) for x in outcome.problems),
+        ]
+        return {
+            "Changes": [{"Kind": item.key[0], "Name": item.key[1], "After": item.after} for item in outcome.changes],
+            "Problems": [
+                {
+                    "Position": position,
+                    "Field": item.field,
+                    "Reason": item.reason,
+                    "Refused": item.refused,
+                    "Code": item.code,
+                }
+                for position, item in positioned
+            ],
+        }

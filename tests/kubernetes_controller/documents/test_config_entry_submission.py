@@ -1,0 +1,209 @@
+"""When documents are handed to the servers, and what happens when these do not take them."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator
+from typing import Any, cast
+
+import msgspec
+import pytest
+
+from kubernetes_controller.client.api import KubernetesApi, WatchEvent
+from kubernetes_controller.client.events import EventRecorder
+from kubernetes_controller.client.informer import Informer
+from kubernetes_controller.client.objects import Metadata, Resource, Service, ServiceSpec
+from kubernetes_controller.cluster import ClusterApi, ClusterError
+from kubernetes_controller.documents import sync
+from kubernetes_controller.documents.definitions import Definition, DefinitionSpec, Names, Version
+from kubernetes_controller.documents.sync import ConfigEntrySync
+from kubernetes_controller.documents.watches import Documents
+from kubernetes_controller.services.mesh_services import MeshServices
+
+DEFINITIONS = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
+POLICIES = "/apis/security.istio.io/%s/authorizationpolicies"
+
+
+def definition(version: str) -> Definition:
+    names = Names("AuthorizationPolicy", "authorizationpolicies")
+    metadata = Metadata(name="authorizationpolicies.security.istio.io", resource_version=version)
+    return Definition(metadata, DefinitionSpec("security.istio.io", names, [Version(version, storage=True)]))
+
+
+def policy(name: str) -> Resource:
+    metadata = Metadata(name=name, namespace="default", resource_version=name)
+    return Resource(
+        api_version="security.istio.io/v1",
+        kind="AuthorizationPolicy",
+        metadata=metadata,
+        spec={"selector": {"matchLabels": {"app": "web"}}},
+    )
+
+
+class Kubernetes:
+    """Tells watches of what a test puts into them."""
+
+    def __init__(self) -> None:
+        self.changes: dict[str, asyncio.Queue[WatchEvent[Any]]] = {}
+
+    def tell(self, path: str, kind: str, value: Any = None) -> None:
+        self.changes.setdefault(path, asyncio.Queue()).put_nowait(WatchEvent(kind, value))
+
+    def list(self, path: str, *values: Any) -> None:
+        self.tell(path, "LISTING")
+        for one in values:
+            self.tell(path, "ADDED", one)
+        self.tell(path, "SYNCED")
+
+    async def merge(self, path: str, body: Any) -> None:
+        """Take a status."""
+
+    async def create(self, path: str, body: Any) -> None:
+        """Take an event."""
+
+    async def watch(self, path: str, kind: type[Any], **options: str) -> AsyncIterator[WatchEvent[Any]]:
+        queue = self.changes.setdefault(path, asyncio.Queue())
+        while True:
+            yield await queue.get()
+
+
+class Servers:
+    """Take documents, or fail as often as a test says."""
+
+    def __init__(self) -> None:
+        self.taken: asyncio.Queue[list[str]] = asyncio.Queue()
+        self.selected: list[str] = []
+        self.failures: list[Any] = []
+        self.asked = asyncio.Event()
+        self.may_answer = asyncio.Event()
+        self.may_answer.set()
+
+    async def get_items(self, path: str) -> Any:
+        self.asked.set()
+        await self.may_answer.wait()
+        return []
+
+    async def put(self, path: str, body: Any, **query: str) -> Any:
+        if self.failures:
+            failure = self.failures.pop()
+            if isinstance(failure, Exception):
+                raise failure
+            return failure
+        documents = msgspec.json.decode(msgspec.json.encode(body))["Documents"]
+        self.selected = [
+            service
+            for one in documents
+            for question, answer in one["Names"].items()
+            if question.startswith('["selected"')
+            for service in answer
+        ]
+        self.taken.put_nowait([one["Document"]["metadata"]["name"] for one in documents])
+        return {"Changes": [], "Problems": []}
+
+    async def next(self) -> list[str]:
+        async with asyncio.timeout(60):
+            return await self.taken.get()
+
+
+@contextlib.asynccontextmanager
+async def running(kubernetes: Kubernetes, servers: Servers) -> AsyncIterator[Informer[Service]]:
+    """The entries' task, with one policy that is known already; gives the Services."""
+    api = cast(KubernetesApi, kubernetes)
+    services, meshed = Informer(api, "/api/v1/services", Service), MeshServices(lambda: None)
+    services.synced.set()
+    meshed.synced.set()
+    kubernetes.list(DEFINITIONS, definition("v1beta1"))
+    kubernetes.list(POLICIES % "v1beta1", policy("a"))
+    cluster = cast(ClusterApi, servers)
+    documents = Documents(api)
+    entries = ConfigEntrySync(documents, cluster, EventRecorder(api), services, lambda *_: "", "here", meshed, "")
+    task = asyncio.gather(documents.run(), entries.run())
+    try:
+        yield services
+        assert not task.done(), "it goes on whatever the servers say"
+    finally:
+        task.cancel()
+        await asyncio.gather(task, return_exceptions=True)
+
+
+REFUSAL = {"Written": False, "Problems": [{"Position": -1, "Reason": "the documents contradict one another"}]}
+
+
+@pytest.mark.parametrize("failure", [ClusterError(500, "No cluster leader"), REFUSAL])
+async def test_a_document_that_the_servers_did_not_take_is_handed_over_again(
+    failure: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sync, "RETRY_INTERVAL", 0.01)
+    monkeypatch.setattr(sync, "RESYNC_INTERVAL", 3600.0)
+    kubernetes, servers = Kubernetes(), Servers()
+    async with running(kubernetes, servers):
+        assert await servers.next() == ["a"]
+        servers.failures.append(failure)
+        kubernetes.tell(POLICIES % "v1beta1", "ADDED", policy("b"))
+        assert await servers.next() == ["a", "b"]
+
+
+async def test_no_document_is_taken_for_gone_while_its_kind_gets_another_version() -> None:
+    kubernetes, servers = Kubernetes(), Servers()
+    async with running(kubernetes, servers):
+        assert await servers.next() == ["a"]
+        servers.asked.clear()
+        servers.may_answer.clear()
+        kubernetes.tell(POLICIES % "v1beta1", "ADDED", policy("b"))
+        async with asyncio.timeout(60):
+            await servers.asked.wait()
+        kubernetes.tell(DEFINITIONS, "MODIFIED", definition("v1"))
+        async with asyncio.timeout(60):
+            while POLICIES % "v1" not in kubernetes.changes:
+                await asyncio.sleep(0.01)
+        servers.may_answer.set()
+        await asyncio.sleep(0.1)
+        kubernetes.list(POLICIES % "v1", policy("a"), policy("b"))
+        assert await servers.next() == ["a", "b"]
+
+
+async def test_kinds_without_effect_are_named_and_hold_up_nothing() -> None:
+    """Such as Telemetry, which a controller may have no right to read, after an upgrade without its manifests."""
+    kubernetes, servers = Kubernetes(), Servers()
+    names = DefinitionSpec("telemetry.istio.io", Names("Telemetry", "telemetries"), [Version("v1", storage=True)])
+    async with running(kubernetes, servers):
+        assert await servers.next() == ["a"]
+        kubernetes.tell(DEFINITIONS, "ADDED", Definition(Metadata(name="telemetries", resource_version="1"), names))
+        kubernetes.tell(POLICIES % "v1beta1", "ADDED", policy("b"))
+        assert await servers.next() == ["a", "b"]
+        logs = Resource(Metadata("logs", "default", resource_version="1"), "Telemetry", "telemetry.istio.io/v1")
+        kubernetes.tell("/apis/telemetry.istio.io/v1/telemetries", "ADDED", logs)
+        assert sorted(await servers.next()) == ["a", "b", "logs"]
+
+
+async def test_a_policy_stays_while_its_service_is_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
+    kubernetes, servers = Kubernetes(), Servers()
+    web = Service(Metadata("web", "default", resource_version="1"), ServiceSpec(selector={"app": "web"}))
+    async with running(kubernetes, servers) as services:
+        services._store(web.metadata.key, web)
+        assert await servers.next() == ["a"]
+        assert servers.selected == ["web"]
+        services._store(web.metadata.key, None)
+        kubernetes.tell(POLICIES % "v1beta1", "ADDED", policy("b"))
+        assert await servers.next() == ["a", "b"]
+        assert servers.selected == ["web", "web"]
+        monkeypatch.setattr(sync, "DELETED_GRACE_PERIOD", 0.0)
+        kubernetes.tell(POLICIES % "v1beta1", "ADDED", policy("c"))
+        assert await servers.next() == ["a", "b", "c"]
+        assert servers.selected == []
+
+
+async def test_addresses_are_assigned_once_and_taken_back() -> None:
+    sent = []
+
+    class Assigning:
+        async def put(self, path: str, body: Any) -> Any:
+            sent.append(body["ManualVIPs"])
+            return {"Found": True}
+
+    unused: Any = None
+    entries = ConfigEntrySync(unused, cast(ClusterApi, Assigning()), unused, unused, unused, "", unused, "")
+    for addresses in ({"web": "10.96.0.9"}, {"web": "10.96.0.9"}, {"web": "10.96.0.8"}, {}, {}):
+        await entries._assign_addresses(addresses)
+    assert sent == [["10.96.0.9"], ["10.96.0.8"], []]

@@ -1,0 +1,147 @@
+"""A cluster's documents, synced once by the real controller to servers and an API server that are stand-ins."""
+
+import asyncio
+import base64
+import time
+from typing import Any, cast
+
+import msgspec
+import yaml
+
+from kubernetes_controller.client.informer import Informer
+from kubernetes_controller.client.objects import Metadata, Resource, Service
+from kubernetes_controller.documents.sync import ConfigEntrySync
+from kubernetes_controller.documents.watches import Documents
+from kubernetes_controller.gateways.gateways import GatewayController
+from kubernetes_controller.gateways.objects import CONTROLLER, ConfigMap, Secret
+from kubernetes_controller.services.mesh_services import MeshServices
+from mesh.documents.state import StoredDocument, Submission
+from mesh.documents.translation import read_reference
+from mesh.identity.agent_ca import create_authority
+from model.go.json import to_json
+from tests.kubernetes_controller.gateways.test_gateways import INJECTION, Api
+from tests.kubernetes_controller.services.test_mesh_services import proxy
+from tests.mesh.documents.fake_cluster import Written
+
+PAIR = create_authority(time.time(), 9)
+VERSIONS = {
+    **dict.fromkeys(("Service", "Secret", "ConfigMap"), "v1"),
+    **dict.fromkeys(
+        ("GatewayPolicy", "RouteAuthFilter", "JWTProvider", "ServiceDefaults"), "consul.hashicorp.com/v1alpha1"
+    ),
+    "VirtualService": "networking.istio.io/v1",
+    "PeerAuthentication": "security.istio.io/v1",
+}
+
+
+def document(kind: str, name: str, spec: str = "{}", version: str = "") -> dict[str, Any]:
+    """A document, by default of the Gateway API and in the namespace `shop`. Certificates have valid data."""
+    namespace, _, name = name.rpartition("/")
+    pair = {"tls.crt": PAIR.certificate, "tls.key": PAIR.key}
+    data = {
+        "ConfigMap": {"ca.crt": PAIR.certificate},
+        "Secret": {key: base64.b64encode(text.encode()).decode() for key, text in pair.items()},
+    }
+    return {
+        "apiVersion": version or VERSIONS.get(kind, "gateway.networking.k8s.io/v1"),
+        "kind": kind,
+        "metadata": {"name": name, "namespace": namespace or "shop"},
+        "spec": yaml.safe_load(spec),
+        "data": data.get(kind, {}),
+    }
+
+
+class Synced:
+    """Has the entries, statuses and events after a sync. Services with a selector are in the mesh, unless they are
+    named in `parts`; their ports with other targets than the first are named ones. It has the servers of the
+    cluster that it comes `after`.
+    """
+
+    def __init__(self, *documents: dict[str, Any], parts: tuple[str, ...] = (), after: "Synced | None" = None) -> None:
+        self.api = Api()
+        self.events: dict[str, str] = {}
+        self._written: Written = after._written if after is not None else Written()
+        api = cast(Any, self.api)
+        services, meshed = Informer(api, "", Service), MeshServices(lambda: None)
+        gateways = GatewayController(api, INJECTION, services, lambda name: {}, meshed, lambda: None)
+        resources = Informer(api, "", Resource)
+        stores: dict[str, tuple[Informer[Any], Any]] = {
+            "Service": (services, Service),
+            "Secret": (gateways.certificates.secrets, Secret),
+            "ConfigMap": (gateways.certificates.config_maps, ConfigMap),
+        }
+        gateway_class = document("GatewayClass", "ours", f"controllerName: {CONTROLLER}")
+        for number, one in enumerate((gateway_class, *documents)):
+            one = {**one, "metadata": {**one["metadata"], "creationTimestamp": f"2030-01-01T00:00:{number:02}Z"}}
+            informer, kind = stores.get(one["kind"], (resources, Resource))
+            found = msgspec.convert(one, kind)
+            informer._store(found.metadata.key if kind is not Resource else (one["kind"], str(number)), found)
+        for service in (one for one in services if one.spec.selector and one.metadata.name not in parts):
+            first = service.spec.ports[0].target_port
+            ports = [{"Name": one.name, "Default": one.target_port == first} for one in service.spec.ports]
+            meshed.update(service.metadata.key, proxy(service.metadata.name, ports=ports))
+        gateways.backends.on_ports_change.append(lambda key: self._register(gateways, services, key))
+        known = Documents(api)
+        known._kinds["/apis/consul.hashicorp.com/v1alpha1/any"] = consul = Informer(api, "", Resource)
+        known._kinds["/apis/others/v1/any"] = others = Informer(api, "", Resource)
+        for number, one in enumerate(resources):
+            (consul if one.api_version.startswith("consul.") else others)._store(("", str(number)), one)
+        for informer in (known._definitions, consul, others):
+            informer.synced.set()
+
+        def owner_of(service: str, namespace: str) -> str:
+            owners = [one.metadata.namespace for one in services if meshed.name(one.metadata.key) == service]
+            return next((owner for owner in owners if owner != namespace), "")
+
+        fake = cast(Any, self)
+        sync = ConfigEntrySync(known, fake, fake, services, owner_of, "here", meshed, "lictor", gateways)
+        asyncio.run(sync._sync(True))
+
+    def _register(self, gateways: GatewayController, services: Informer[Service], key: tuple[str, str]) -> None:
+        if (service := services.get(key)) is not None:
+            gateways.backends.compose_registrations(service, [], lambda key: None)
+        asyncio.get_running_loop().call_soon(gateways.backends.mark_registered, key)
+
+    def entry(self, kind: str, name: str) -> Any:
+        """An entry; None if there is no such."""
+        return self._written.entries.get((kind, name))
+
+    def reasons(self, name: str) -> dict[str, str]:
+        """The reasons of a document's conditions, or of those for its first parent."""
+        status = self.api.statuses[name]
+        (about, *_) = status.get("parents") or status.get("ancestors") or [status]
+        return {one["type"]: one["reason"] for one in about["conditions"]}
+
+    async def get_items(self, path: str) -> Any:
+        """List the entries, as the servers do."""
+        entries = self._written.entries.values() if path == "/v1/config/" else ()
+        return [msgspec.json.encode(to_json(one)) for one in entries]
+
+    async def put(self, path: str, body: Any) -> Any:
+        """Take the documents, as the servers do."""
+        if path != "/v1/config-documents":
+            return {"Found": True}
+        sent = msgspec.json.decode(body)["Documents"]
+        references = [read_reference(one["Document"]) for one in sent]
+        documents = {
+            reference: StoredDocument(one["Document"], one["Names"])
+            for reference, one in zip(references, sent, strict=True)
+            if reference is not None
+        }
+        outcome = self._written.submit(Submission("kubernetes/here", documents=documents, prune=True, partly=True))
+        problems = [
+            {
+                "Position": references.index(one.document[1]),
+                "Field": one.field,
+                "Reason": one.reason,
+                "Refused": one.refused,
+                "Code": one.code,
+            }
+            for one in outcome.problems
+            if one.document is not None
+        ]
+        return {"Changes": [], "Problems": problems}
+
+    async def warn(self, kind: str, version: str, about: Metadata, reason: str, text: str) -> None:
+        """Keep an event."""
+        self.events[about.name] = text

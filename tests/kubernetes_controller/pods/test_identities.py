@@ -1,0 +1,197 @@
+"""Which namespace has which service, whoever else creates accounts of that name."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any, cast
+
+from kubernetes_controller.client.api import KubernetesApi, KubernetesError
+from kubernetes_controller.client.informer import Informer
+from kubernetes_controller.client.objects import Metadata, Namespace, Pod, PodSpec, ServiceAccount
+from kubernetes_controller.cluster import ClusterApi
+from kubernetes_controller.pods.identities import Grant, ServiceOwners, binding_rule, parse_grant
+from model.structs.acl import ACLBindingRule
+from server.acl.login.binding import compute_bindings
+from server.acl.login.identity import Identity, KubernetesFields
+from server.acl.login.identity import ServiceAccount as Fields
+
+
+class Servers:
+    """Their binding rules."""
+
+    def __init__(self, *rules: dict[str, Any]) -> None:
+        self.rules = {str(number): {**rule, "ID": str(number)} for number, rule in enumerate(rules)}
+        self.tokens: dict[str, str] = {}
+        """By ID the service that each is."""
+
+    async def put(self, path: str, body: dict[str, Any]) -> dict[str, Any]:
+        """Make a rule."""
+        made = self.rules[body["BindName"]] = {**body, "ID": body["BindName"]}
+        return made
+
+    async def get(self, path: str, **query: str) -> list[dict[str, Any]]:
+        """All rules, or all tokens."""
+        if path == "/v1/acl/tokens":
+            return [
+                {"AccessorID": key, "ServiceIdentities": [{"ServiceName": one}]} for key, one in self.tokens.items()
+            ]
+        return list(self.rules.values())
+
+    async def call(self, method: str, path: str) -> None:
+        """Delete one."""
+        assert method == "DELETE"
+        del (self.tokens if "/token/" in path else self.rules)[path.rpartition("/")[2]]
+
+
+class ApiServer:
+    """It has objects that nobody has heard of yet."""
+
+    def __init__(self, *names: str) -> None:
+        self.names = names
+
+    async def get(self, path: str) -> None:
+        """An object."""
+        if path.rpartition("/")[2] not in self.names:
+            raise KubernetesError(404, "NotFound", "there is none")
+
+
+def free() -> ServiceOwners:
+    """As it is without access control."""
+    return made(cast(Any, None), method="")
+
+
+def made(
+    servers: Servers,
+    *namespaces: str,
+    method: str = "kubernetes",
+    accounts: tuple[str, ...] = (),
+    unheard: tuple[str, ...] = (),
+) -> ServiceOwners:
+    """What a controller knows of the servers; `accounts` are those of the namespace `shop`."""
+    watched = Informer(cast(KubernetesApi, ApiServer(*unheard)), "", Namespace)
+    known = Informer(cast(KubernetesApi, None), "", ServiceAccount)
+    for name in accounts:
+        known._store(("shop", name), ServiceAccount(Metadata(name, "shop")))
+    for name in namespaces:
+        watched._store(("", name), Namespace(Metadata(name)))
+    return ServiceOwners(cast(ClusterApi, servers), method, watched, known, "lictor")
+
+
+def pod(namespace: str, account: str = "web") -> Pod:
+    return Pod(Metadata("web-1", namespace), PodSpec("n1", account))
+
+
+def test_a_service_belongs_to_the_namespace_that_had_it_first() -> None:
+    async def run() -> None:
+        servers = Servers()
+        identities = made(servers, "shop", "evil")
+        assert identities.claim_problem(pod("shop"), "web") == ""
+        assert identities.claim_problem(pod("evil"), "web") == "that is a service of the namespace 'shop'"
+        assert "its service account is 'evil'" in identities.claim_problem(pod("shop", "evil"), "web")
+        await identities.write_grants()
+        # Whoever leads next knows it from the servers, also while none of these Pods runs.
+        identities = made(servers, "shop", "evil")
+        await identities.refresh()
+        assert identities.claim_problem(pod("evil"), "web")
+        assert [identities.owner_of("web", one) for one in ("evil", "shop", "lictor")] == ["shop", "", ""]
+        servers.tokens = {"kept by somebody": "web", "other": "api"}
+        await made(servers, "evil", unheard=("shop",)).refresh()
+        assert servers.rules and len(servers.tokens) == 2
+        identities = made(servers, "evil")
+        await identities.refresh()
+        assert not servers.rules and not identities.claim_problem(pod("evil"), "web")
+        assert servers.tokens == {"other": "api"}
+
+    asyncio.run(run())
+
+
+def test_the_servers_give_no_account_of_another_namespace_the_service() -> None:
+    rule = binding_rule("kubernetes", Grant("shop", "web", "web"))
+    written = ACLBindingRule(bind_type=rule["BindType"], bind_name=rule["BindName"], selector=rule["Selector"])
+
+    def given(namespace: str, name: str) -> list[str]:
+        fields = KubernetesFields(service_account=Fields(namespace, name, "uid"))
+        return [one.name for one in compute_bindings([written], Identity(fields, {}))]
+
+    assert (given("shop", "web"), given("evil", "web"), given("shop", "api")) == (["web"], [], [])
+
+
+def test_operators_may_give_a_service_to_several_namespaces() -> None:
+    async def run() -> None:
+        by_hand = {
+            "AuthMethod": "kubernetes",
+            "BindType": "service",
+            "BindName": "web",
+            "Selector": "serviceaccount.namespace==staging and serviceaccount.name==web",
+        }
+        identities = made(Servers(binding_rule("kubernetes", Grant("shop", "web", "web")), by_hand), "shop", "staging")
+        await identities.refresh()
+        assert not identities.claim_problem(pod("shop"), "web") and not identities.claim_problem(pod("staging"), "web")
+        assert identities.claim_problem(pod("evil"), "web")
+
+    asyncio.run(run())
+
+
+def test_a_grant_is_about_one_account() -> None:
+    assert parse_grant({**binding_rule("x", Grant("a", "b", "c")), "ID": "1"}) == Grant("a", "b", "c")
+    about = {"BindType": "service", "BindName": "web"}
+    assert parse_grant({**about, "Selector": ""}) is None
+    assert parse_grant({**about, "Selector": "serviceaccount.name==web"}) is None
+    assert parse_grant({**binding_rule("x", Grant("a", "b", "c")), "BindType": "role"}) is None
+
+
+def test_a_pod_may_be_several_services_whose_accounts_are_in_its_namespace() -> None:
+    async def run() -> None:
+        servers = Servers()
+        identities = made(servers, "shop", accounts=("admin",))
+        names = {"admin": 9000, "other": 9001}
+        assert not identities.claim_problem(pod("shop"), "web", names) and not identities.claim_problem(
+            pod("shop"), "admin", names
+        )
+        assert "no service account 'other'" in identities.claim_problem(pod("shop"), "other", names)
+        assert "its service account is" in identities.claim_problem(pod("shop"), "admin")
+        await identities.write_grants()
+        selector = 'serviceaccount.namespace == "shop" and serviceaccount.name == "web"'
+        assert {rule["BindName"]: rule["Selector"] for rule in servers.rules.values()} == {
+            "web": selector,
+            "admin": selector,
+        }
+
+    asyncio.run(run())
+
+
+def test_nobody_takes_a_name_that_stands_for_others() -> None:
+    names = made(Servers(), "shop", "evil")
+    assert names.claim_problem(pod("shop"), "web") == ""
+    assert "those of proxies" in names.claim_problem(pod("evil", "web-sidecar-proxy"), "web-sidecar-proxy")
+    assert "namespace 'lictor'" in names.claim_problem(pod("evil", "consul"), "consul")
+    said_of = ("Web", "web-sidecar-proxy", "consul", "*", "free")
+    assert [names.owner_of(one, "evil") for one in said_of] == ["shop", "shop", "lictor", "lictor", ""]
+
+
+def test_of_two_clusters_that_give_a_name_away_at_once_the_first_one_counts() -> None:
+    async def run() -> None:
+        servers = Servers()
+        names = made(servers, "shop")
+        assert names.claim_problem(pod("shop"), "web") == ""
+        await names.write_grants()
+        assert not await names.refresh()
+        servers.rules["web"]["CreateIndex"] = 9
+        servers.rules["there"] = {
+            **binding_rule("there", Grant("other", "web", "web")),
+            "ID": "there",
+            "CreateIndex": 8,
+        }
+        assert await names.refresh()
+        assert servers.rules.keys() == {"there"} and "namespace 'other'" in names.claim_problem(pod("shop"), "web")
+
+    asyncio.run(run())
+
+
+def test_what_an_operator_grants_stays_also_before_there_is_the_namespace() -> None:
+    async def run() -> None:
+        servers = Servers({**binding_rule("kubernetes", Grant("staging", "web", "web")), "Description": "by hand"})
+        await made(servers, "shop").refresh()
+        assert servers.rules
+
+    asyncio.run(run())

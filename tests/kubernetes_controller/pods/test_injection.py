@@ -1,0 +1,204 @@
+"""What becomes of a Pod that gets a proxy."""
+
+from __future__ import annotations
+
+import copy
+import json
+from types import SimpleNamespace
+from typing import Any, cast
+
+import msgspec
+import pytest
+
+from agent.cli.commands.kubernetes import pod_proxy
+from agent.cli.flags import Flags
+from kubernetes_controller.pods.annotations import PREFIX, Defaults
+from kubernetes_controller.pods.injection import JOIN, SIDECAR, WAIT, Injection, inject, json_patch
+from kubernetes_controller.pods.offline_injection import InjectError, inject_documents
+
+INJECTION = Injection(image="lictor:1", servers="10.0.0.1,10.0.0.2", auth_method="kubernetes")
+
+
+def pod(**annotations: str) -> dict[str, Any]:
+    notes = {PREFIX + name.replace("_", "-"): value for name, value in annotations.items()}
+    container = {
+        "name": "web",
+        "image": "web",
+        "ports": [{"name": "http", "containerPort": 8080}],
+        "readinessProbe": {"httpGet": {"path": "/ready?now", "port": "http"}},
+        "unknownField": 1,
+    }
+    return {
+        "metadata": {"annotations": notes},
+        "spec": {"containers": [container], "initContainers": [{"name": "first"}]},
+    }
+
+
+def changed(injection: Injection = INJECTION, **annotations: str) -> dict[str, Any]:
+    found = inject(pod(connect_inject="true", **annotations), injection)
+    assert found is not None
+    return found
+
+
+@pytest.mark.parametrize("notes", [{}, {"connect_inject": "false"}, {"connect_inject": "perhaps"}])
+def test_a_pod_that_does_not_ask_stays_as_it_is(notes: dict[str, str]) -> None:
+    assert inject(pod(**notes), INJECTION) is None
+
+
+def test_a_pod_has_its_proxy_once() -> None:
+    assert inject(changed(), INJECTION) is None
+
+
+def test_the_proxy_is_there_before_everything_else_and_nothing_else_is_lost() -> None:
+    spec = changed()["spec"]
+    proxy, wait, first = spec["initContainers"]
+    assert (proxy["name"], proxy["restartPolicy"], first["name"]) == (SIDECAR, "Always", "first")
+    assert (wait["name"], wait["args"]) == (WAIT, ["kubernetes", "await-proxy", "-number=0"])
+    assert "lifecycle" not in proxy  # A hook would keep the kubelet from reporting the Pod's address.
+    assert "-servers=10.0.0.1,10.0.0.2" in proxy["args"] and "-auth-method=kubernetes" in proxy["args"]
+    assert spec["containers"][0]["unknownField"] == 1
+    assert spec["containers"][0]["readinessProbe"]["httpGet"]["port"] == "http"
+
+
+def test_a_pod_with_the_proxy_of_its_node_gets_no_container_that_stays() -> None:
+    shared = msgspec.structs.replace(INJECTION, defaults=Defaults(proxies="node"), minor=28)
+    found = changed(shared, connect_service_upstreams="db:5000", enable_metrics="true")
+    join, first = found["spec"]["initContainers"]
+    assert (join["name"], first["name"], join.get("restartPolicy")) == (JOIN, "first", None)
+    assert join["args"] == ["kubernetes", "join-node", "-auth-method=kubernetes"]
+    (container,) = found["spec"]["containers"]
+    assert container["env"][0] == {"name": "DB_CONNECT_SERVICE_HOST", "value": "127.0.0.1"}
+    assert "prometheus.io/scrape" not in found["metadata"]["annotations"]
+
+
+def test_upstreams_are_variables_where_their_names_can_be() -> None:
+    spec = changed(connect_service_upstreams="my-db:5000,2048:5001,prepared_query:a b:5002")["spec"]
+    assert spec["containers"][0]["env"] == [
+        {"name": "MY_DB_CONNECT_SERVICE_HOST", "value": "127.0.0.1"},
+        {"name": "MY_DB_CONNECT_SERVICE_PORT", "value": "5000"},
+    ]
+
+
+def test_older_clusters_get_what_they_know() -> None:
+    spec = changed(Injection(image="lictor", servers="a", minor=28))["spec"]
+    assert [one["name"] for one in spec["containers"]] == ["web", SIDECAR]
+    assert all("preStop" not in one.get("lifecycle", {}) for one in spec["containers"])
+
+
+def test_probes_go_around_a_transparent_proxy_and_nothing_else_does() -> None:
+    found = changed(transparent_proxy="true")
+    redirect = found["spec"]["initContainers"][0]
+    port = found["spec"]["containers"][0]["readinessProbe"]["httpGet"]["port"]
+    assert f"-exclude-inbound-port={port}" in redirect["args"] and "-exclude-inbound-port=8080" not in redirect["args"]
+    assert (
+        f'"ListenerPort":{port},"LocalPathPort":8080,"Path":"/ready"'
+        in found["metadata"]["annotations"]["lictor.io/exposed-paths"]
+    )
+
+
+def test_probes_by_grpc_and_of_native_sidecars_go_around_it_too() -> None:
+    asked = pod(connect_inject="true", transparent_proxy="true")
+    asked["spec"]["containers"][0]["livenessProbe"] = {"grpc": {"port": 8080}}
+    cache = {"name": "cache", "restartPolicy": "Always", "startupProbe": {"httpGet": {"port": 9000}}}
+    asked["spec"]["initContainers"] = [{"name": "once", "startupProbe": {"httpGet": {"port": 1}}}, cache]
+    found = inject(asked, INJECTION)
+    assert found is not None
+    exposed = {
+        one["ListenerPort"]: one for one in json.loads(found["metadata"]["annotations"]["lictor.io/exposed-paths"])
+    }
+    grpc = exposed[found["spec"]["containers"][0]["livenessProbe"]["grpc"]["port"]]
+    assert (grpc["LocalPathPort"], grpc["Protocol"]) == (8080, "http2")
+    containers = {one["name"]: one for one in found["spec"]["initContainers"]}
+    assert exposed[containers["cache"]["startupProbe"]["httpGet"]["port"]]["LocalPathPort"] == 9000
+    assert containers["once"]["startupProbe"]["httpGet"]["port"] == 1
+
+
+@pytest.mark.parametrize(("grace", "pause"), [(None, 5), (3, 2), (1, None), (0, None)])
+def test_a_pod_serves_on_for_a_moment_when_it_ends_if_it_has_one(grace: int | None, pause: int | None) -> None:
+    asked = pod(connect_inject="true")
+    if grace is not None:
+        asked["spec"]["terminationGracePeriodSeconds"] = grace
+    found = inject(asked, INJECTION)
+    assert found is not None
+    lifecycle = found["spec"]["containers"][0].get("lifecycle", {})
+    assert lifecycle.get("preStop", {}).get("sleep", {}).get("seconds") == pause
+
+
+def test_each_service_of_a_pod_has_a_proxy() -> None:
+    notes = {"connect_service": "web,admin", "connect_service_port": "http,9000", "enable_metrics": "true"}
+    spec = changed(**notes, enable_metrics_merging="true", service_metrics_path="/own", transparent_proxy="true")[
+        "spec"
+    ]
+    web, admin, wait, _ = spec["initContainers"]
+    assert {"-service=web", "-number=0", "-service-metrics=8080/own"} <= set(web["args"])
+    assert {"-service=admin", "-number=1"} <= set(admin["args"]) and admin["name"] == f"{SIDECAR}-1"
+    assert wait["args"][-1] == "-number=1"
+
+
+def test_a_patch_makes_one_of_the_other() -> None:
+    before = pod(connect_inject="true")
+    after, built = changed(), copy.deepcopy(before)
+    for step in json_patch(before, after):
+        _, part, name = step["path"].split("/")
+        assert (step["op"] == "add") == (name not in built[part])
+        built[part][name] = step["value"]
+    assert built == after
+
+
+def test_documents_offline() -> None:
+    text = """
+kind: Deployment
+metadata: {name: web}
+spec:
+  template:
+    metadata: {annotations: {consul.hashicorp.com/connect-service-port: nobody}}
+    spec: {containers: [{name: web, image: web}]}
+---
+kind: List
+items: [{kind: CronJob, spec: {jobTemplate: {spec: {template: {spec: {containers: []}}}}}}, {kind: Service}]
+"""
+    everybody = Injection(image="lictor", servers="a", defaults=Defaults(inject=True))
+    found, notes = inject_documents([text], everybody)
+    assert [one["kind"] for one in found] == ["Deployment", "CronJob", "Service"]
+    assert found[0]["spec"]["template"]["spec"]["initContainers"][0]["name"] == SIDECAR
+    assert found[1]["spec"]["jobTemplate"]["spec"]["template"]["spec"]["initContainers"][0]["name"] == SIDECAR
+    assert len(notes) == 1 and notes[0].startswith("Deployment web: ") and "connect-service-port" in notes[0]
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["a: [", "- 1", "just text", "kind: Deployment", "kind: Pod\nspec: 5", "kind: Deployment\nspec: {template: 7}"],
+)
+def test_what_cannot_be_read_is_named(text: str) -> None:
+    with pytest.raises(InjectError):
+        inject_documents([text], Injection(image="lictor", servers="a", defaults=Defaults(inject=True)))
+
+
+@pytest.mark.parametrize("minor", [28, 34])
+def test_each_proxy_of_a_pod_has_a_readiness_probe(minor: int) -> None:
+    injection = msgspec.structs.replace(INJECTION, minor=minor)
+    spec = changed(injection, connect_service="web,admin", connect_service_port="8080,9090")["spec"]
+    proxies = [item for item in (*spec["initContainers"], *spec["containers"]) if item["name"].startswith(SIDECAR)]
+    assert [item["readinessProbe"]["httpGet"]["port"] for item in proxies] == [21000, 21001]
+
+
+@pytest.mark.parametrize("proxies", ["pod", "node"])
+def test_every_added_container_has_the_resources_that_a_quota_requires(proxies: str) -> None:
+    injection = msgspec.structs.replace(INJECTION, defaults=Defaults(proxies=proxies))
+    spec = changed(injection, transparent_proxy="true", sidecar_proxy_cpu_limit="100m")["spec"]
+    added = [item for item in spec["initContainers"] if item["name"] != "first"]
+    assert len(added) > 1
+    assert all(item["resources"] == {"limits": {"cpu": "100m"}} for item in added)
+
+
+def test_containers_wait_for_their_proxy_without_a_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    seconds = 0
+
+    def sleep(duration: float) -> None:
+        nonlocal seconds
+        seconds += 60
+
+    monkeypatch.setattr(pod_proxy, "time", SimpleNamespace(sleep=sleep, monotonic=lambda: seconds))
+    monkeypatch.setattr(pod_proxy, "_is_ready", lambda address: address == "[::1]:21000" and seconds >= 3600)
+    assert pod_proxy.await_proxy(cast(Flags, {"number": 0})) == 0
+    assert seconds == 3600

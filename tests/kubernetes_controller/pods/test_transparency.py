@@ -1,0 +1,70 @@
+"""Transparent proxies as the default, which keeps no Pod from running."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+import pytest
+
+from kubernetes_controller.client.objects import Metadata, Pod
+from kubernetes_controller.pods.annotations import STATUS, TRANSPARENT_STATUS, Defaults
+from kubernetes_controller.pods.injection import REDIRECTION, inject
+from kubernetes_controller.pods.transparency import BY_DEFAULT, TRANSPARENT, describe_exception, suits_installation
+from tests.kubernetes_controller.pods.test_injection import INJECTION, pod
+
+NEW = msgspec.structs.replace(INJECTION, prefers_transparent=True)
+RESTRICTED = {"pod-security.kubernetes.io/enforce": "restricted"}
+
+
+def outcome(document: dict[str, Any], labels: dict[str, str] | None = None, injection: Any = NEW) -> tuple[bool, str]:
+    """Return whether a Pod is redirected, and its warning."""
+    injected = inject(document, injection, labels)
+    assert injected is not None
+    annotations = injected["metadata"]["annotations"]
+    is_redirected = injected["spec"]["initContainers"][0]["name"] == REDIRECTION
+    assert is_redirected == (annotations.get(TRANSPARENT_STATUS) == "enabled")
+    return is_redirected, describe_exception(annotations)
+
+
+def test_it_is_the_default_of_new_installations_unless_something_says_no() -> None:
+    assert outcome(pod(connect_inject="true")) == (True, "")
+    assert outcome(pod(connect_inject="true"), injection=INJECTION) == (False, "")
+    assert outcome(pod(connect_inject="true", transparent_proxy="false")) == (False, "")
+    assert outcome(pod(connect_inject="true"), {**RESTRICTED, TRANSPARENT: "false"}) == (False, "")
+
+
+def test_a_pod_that_would_be_refused_is_told_and_one_that_insists_is_redirected() -> None:
+    is_redirected, warning = outcome(pod(connect_inject="true"), RESTRICTED)
+    assert not is_redirected and "Pod Security Standard restricted" in warning
+    assert outcome(pod(connect_inject="true", transparent_proxy="true"), RESTRICTED) == (True, "")
+    always = msgspec.structs.replace(INJECTION, defaults=Defaults(transparent=True))
+    assert outcome(pod(connect_inject="true"), RESTRICTED, always) == (True, "")
+
+
+def test_a_pod_that_would_not_run_is_told() -> None:
+    several = pod(connect_inject="true", connect_service="a,b", connect_service_port="1,2")
+    assert "several services" in outcome(several)[1]
+    for excluded, expected in (("", False), ("8080", True)):
+        probed = pod(connect_inject="true", transparent_proxy_exclude_inbound_ports=excluded)
+        probed["spec"]["containers"][0]["readinessProbe"]["httpGet"]["scheme"] = "HTTPS"
+        is_redirected, warning = outcome(probed)
+        assert is_redirected == expected == ("the port 8080" not in warning)
+
+
+PLAIN, REDIRECTED = {STATUS: "injected"}, {STATUS: "injected", TRANSPARENT_STATUS: "enabled"}
+
+
+@pytest.mark.parametrize(
+    ("present", "expected"),
+    [
+        ([{}], True),
+        ([REDIRECTED], True),
+        ([REDIRECTED, PLAIN], False),
+        ([PLAIN, {**REDIRECTED, BY_DEFAULT: "true"}], True),
+    ],
+)
+def test_installing_again_changes_nothing_for_pods_that_are_there(
+    present: list[dict[str, str]], expected: bool
+) -> None:
+    assert suits_installation(Pod(Metadata(annotations=annotations)) for annotations in present) == expected

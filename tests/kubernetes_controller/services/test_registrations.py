@@ -1,0 +1,298 @@
+"""What the catalog is told of Pods and Services."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, cast
+
+import msgspec
+import pytest
+
+from kubernetes_controller.client.objects import (
+    Conditions,
+    Endpoint,
+    EndpointSlice,
+    Metadata,
+    Pod,
+    PodSpec,
+    PodStatus,
+    Service,
+    ServicePort,
+    ServiceSpec,
+)
+from kubernetes_controller.pods.annotations import PREFIX, STATUS, parse_annotations
+from kubernetes_controller.pods.identities import ServiceOwners
+from kubernetes_controller.services.registrations import (
+    STATEFUL_POD,
+    Options,
+    Problem,
+    Registrations,
+    compose_registrations,
+    node_registrations,
+    pod_address,
+)
+from mesh.proxy_code import UNPRIVILEGED
+from tests.kubernetes_controller.pods.test_identities import free
+from tests.kubernetes_controller.pods.test_identities import made as identities
+
+SLICE: dict[str, Any] = {
+    "metadata": {"name": "web-1", "namespace": "shop"},
+    "ports": [{"name": "http", "port": 8080}],
+    "endpoints": [
+        {
+            "addresses": ["10.0.0.5"],
+            "conditions": {"ready": True},
+            "targetRef": {"kind": "Pod", "namespace": "shop", "name": "web-1"},
+            "zone": "eu-1a",
+        }
+    ],
+}
+
+
+def made(
+    options: Options = Options(),
+    names: ServiceOwners | None = None,
+    ready: bool = True,
+    kind: str = "",
+    ports: Sequence[dict[str, Any]] = (),
+    labels: dict[str, str] | None = None,
+    cluster_ip: str = "10.96.1.1",
+    **annotations: str,
+) -> tuple[Registrations, list[Problem]]:
+    """What a Service `web` with one Pod makes. Annotations are the Pod's, or the Service's if `kind` is given; `ports`
+    are further ones of the Service."""
+    notes = {PREFIX + name.replace("_", "-"): value for name, value in annotations.items()}
+    pod = msgspec.convert(
+        {
+            "metadata": {
+                "name": "web-1",
+                "namespace": "shop",
+                "uid": "u1",
+                "labels": labels or {},
+                "annotations": {} if kind else {STATUS: "injected", **notes},
+            },
+            "spec": {
+                "nodeName": "n1",
+                "serviceAccountName": "web",
+                "containers": [{"name": "web", "ports": [{"name": "http", "containerPort": 8080}]}],
+            },
+            "status": {"hostIP": "10.0.0.1", "podIP": "10.0.0.5"},
+        },
+        Pod,
+    )
+    service = msgspec.convert(
+        {
+            "metadata": {"name": "web", "namespace": "shop", "annotations": notes if kind else {}},
+            "spec": {
+                "type": kind or "ClusterIP",
+                "clusterIP": cluster_ip,
+                "ports": [{"name": "http", "port": 80, "targetPort": "http", "nodePort": 30080}, *ports],
+            },
+            "status": {"loadBalancer": {"ingress": [{"ip": "203.0.113.7"}]}},
+        },
+        Service,
+    )
+    part = msgspec.convert(SLICE, EndpointSlice)
+    part = msgspec.structs.replace(
+        part,
+        endpoints=[
+            msgspec.structs.replace(one, conditions=msgspec.structs.replace(one.conditions, ready=ready))
+            for one in part.endpoints or ()
+        ],
+    )
+    return compose_registrations(
+        service, [part], {("shop", "web-1"): pod}.get, parse_annotations, options, names or free()
+    )
+
+
+def test_a_pod_is_a_service_and_its_proxy_as_consul_k8s_has_them() -> None:
+    found, problems = made(service_tags="v1", service_meta_version="1", connect_service_upstreams="db:5000")
+    assert not problems
+    itself, proxy = found["n1-virtual", "web-1-web"], found["n1-virtual", "web-1-web-sidecar-proxy"]
+    assert itself["Service"] == {
+        "ID": "web-1-web",
+        "Service": "web",
+        "Address": "10.0.0.5",
+        "Port": 8080,
+        "Tags": ["v1"],
+        "TaggedAddresses": {"virtual": {"Address": "10.96.1.1", "Port": 80}},
+        "Meta": {
+            "pod-name": "web-1",
+            "pod-uid": "u1",
+            "k8s-service-name": "web",
+            "k8s-namespace": "shop",
+            "managed-by": "consul-k8s-endpoints-controller",
+            "synthetic-node": "true",
+            "version": "1",
+        },
+        "Locality": {"Zone": "eu-1a"},
+    }
+    assert itself["Check"] == {
+        "CheckID": "shop/web-1-web",
+        "Name": "Kubernetes Readiness Check",
+        "Type": "kubernetes-readiness",
+        "Status": "passing",
+        "ServiceID": "web-1-web",
+        "Output": "Kubernetes health checks passing",
+    }
+    assert (proxy["Service"]["Kind"], proxy["Service"]["Port"]) == ("connect-proxy", 20000)
+    assert proxy["Service"]["Proxy"]["LocalServicePort"] == 8080
+    assert proxy["Service"]["Proxy"]["Upstreams"][0]["DestinationName"] == "db"
+
+
+def test_a_pod_that_names_no_port_has_that_of_its_service() -> None:
+    pod = Pod(
+        Metadata("web-1", "shop", annotations={STATUS: "injected"}), PodSpec("n1", "web"), PodStatus("", "10.0.0.1")
+    )
+    service = Service(Metadata("web", "shop"), ServiceSpec(ports=[ServicePort("http", 80, 8080)]))
+    part = msgspec.convert(SLICE, EndpointSlice)
+    found, _ = compose_registrations(service, [part], lambda key: pod, parse_annotations, Options(), free())
+    assert {one["Service"]["Port"] for one in found.values()} == {20000, 8080}
+
+
+def test_a_pod_that_is_not_ready_is_critical() -> None:
+    found, _ = made(ready=False)
+    assert {one["Check"]["Status"] for one in found.values()} == {"critical"}
+
+
+def test_a_pod_that_ends_is_what_kubernetes_says_of_it() -> None:
+    """With `publishNotReadyAddresses` it stays ready."""
+    pod = Pod(Metadata("web-1", "shop", deletion_timestamp="2026-01-01T00:00:00Z"), PodSpec("n1", "web"))
+    for ready, status in ((True, "passing"), (False, "critical")):
+        found = node_registrations(pod, Endpoint(["10.0.0.5"], Conditions(ready)), {"ID": "web-1"})
+        assert {one["Check"]["Status"] for one in found.values()} == {status}
+
+
+def taken() -> ServiceOwners:
+    """`api` is a service of the namespace `other`."""
+    found = identities(cast(Any, None))
+    assert not found.claim_problem(Pod(Metadata("api-1", "other"), PodSpec("n1", "api")), "api")
+    return found
+
+
+def test_nobody_is_a_service_by_an_annotation() -> None:
+    found, problems = made(names=taken(), connect_service="api")
+    assert not found and "its service account is 'web'" in problems[0].text
+    found, problems = made(names=free(), connect_service="api")
+    assert ("n1-virtual", "web-1-api") in found and not problems
+
+
+def test_a_pod_is_the_service_of_each_kubernetes_service_that_it_names() -> None:
+    notes = {"connect_service": "api,web", "connect_service_port": "9000,http", "connect_service_upstreams": "db:5000"}
+    found, problems = made(**notes)
+    assert not problems and ("n1-virtual", "web-1-web") in found
+    proxy = found["n1-virtual", "web-1-web-sidecar-proxy"]["Service"]
+    assert (proxy["Port"], proxy["Proxy"]["LocalServicePort"], proxy["Proxy"]["Upstreams"]) == (20001, 8080, [])
+
+
+def test_nobody_takes_the_place_of_another_namespaces_service_in_dns() -> None:
+    found, problems = made(Options(sync=True), taken(), kind="ClusterIP", service_name="api")
+    assert not found and "a service of the namespace 'other'" in problems[0].text
+
+
+@pytest.mark.parametrize("annotations", [{}, {"transparent_proxy_status": "enabled"}])
+def test_transparent_callers_know_the_service_address_whatever_the_called_proxy_is(annotations: dict[str, str]) -> None:
+    found, _ = made(**annotations)
+    for one in ("web-1-web", "web-1-web-sidecar-proxy"):
+        service = found["n1-virtual", one]["Service"]
+        assert service["TaggedAddresses"] == {"virtual": {"Address": "10.96.1.1", "Port": 80}}
+
+
+@pytest.mark.parametrize(
+    ("labels", "cluster_ip", "direct"),
+    [({}, "10.96.1.1", False), ({}, "None", True), ({STATEFUL_POD: "web-1"}, "10.96.1.1", True)],
+)
+def test_pods_with_names_of_their_own_are_called_by_them(labels: dict[str, str], cluster_ip: str, direct: bool) -> None:
+    def is_direct(**annotations: str) -> bool:
+        found, _ = made(labels=labels, cluster_ip=cluster_ip, **annotations)
+        proxy = found["n1-virtual", "web-1-web-sidecar-proxy"]["Service"]["Proxy"]
+        return bool(proxy.get("TransparentProxy", {}).get("DialedDirectly", False))
+
+    assert is_direct(transparent_proxy_status="enabled") == direct
+    assert not is_direct(), "its own port takes plain connections, not those of the mesh"
+
+
+def named(ports: Sequence[dict[str, Any]], **annotations: str) -> list[tuple[str, int]]:
+    """The names and numbers of the Pod's ports in the catalog, the default one first."""
+    found, problems = made(ports=ports, **annotations)
+    itself, proxy = found["n1-virtual", "web-1-web"]["Service"], found["n1-virtual", "web-1-web-sidecar-proxy"]
+    told = itself.get("Ports", [])
+    assert not problems and proxy["Service"]["Proxy"].get("LocalServicePorts", []) == told
+    assert [one["Default"] for one in told] == [True, *[False] * (len(told) - 1)][: len(told)]
+    return [(one["Name"], one["Port"]) for one in told]
+
+
+def test_a_pod_has_the_ports_of_its_service() -> None:
+    metrics = {"name": "metrics", "port": 90, "targetPort": 9090}
+    assert named([]) == []
+    assert named([metrics]) == [("http", 8080), ("metrics", 9090)]
+    others = [
+        {"name": "again", "port": 81, "targetPort": 8080},
+        {"name": "dns", "port": 53, "protocol": "UDP"},
+        {"name": "later", "port": 82, "targetPort": "only-in-other-versions"},
+    ]
+    assert named(others) == []
+    assert named([metrics], connect_service_port="http") == [], "an annotation says which ones there are"
+    assert named([metrics], connect_service_port="9090,http,7000") == [
+        ("metrics", 9090),
+        ("http", 8080),
+        ("7000", 7000),
+    ]
+
+
+def test_callers_reach_ports_by_their_numbers_at_the_service() -> None:
+    metrics = {"name": "metrics", "port": 90, "targetPort": 9090}
+    found, _ = made(ports=[metrics], transparent_proxy_status="enabled")
+    assert found["n1-virtual", "web-1-web"]["Service"]["TaggedAddresses"] == {
+        "virtual": {"Address": "10.96.1.1", "Port": 80},
+        "virtual:metrics": {"Address": "10.96.1.1", "Port": 90},
+    }
+
+
+def places(options: Options, kind: str, **notes: str) -> list[tuple[str, str, int]]:
+    found, _ = made(options, kind=kind, **notes)
+    assert all(node == "k8s-sync" for node, _ in found)
+    return [(one["Service"]["Service"], one["Service"]["Address"], one["Service"]["Port"]) for one in found.values()]
+
+
+def test_services_outside_the_mesh_are_told_of_where_others_reach_them() -> None:
+    on = Options(sync=True)
+    assert places(on, "ClusterIP") == [("web", "10.0.0.5", 8080)]
+    assert places(on, "NodePort") == [("web", "10.0.0.1", 30080)]
+    assert places(on, "LoadBalancer") == [("web", "203.0.113.7", 80)]
+    assert places(on, "ClusterIP", service_sync="false") == []
+    assert places(Options(), "ClusterIP") == []
+    assert places(Options(prefix="k-"), "ClusterIP", service_sync="true") == [("k-web", "10.0.0.5", 8080)]
+    assert places(on, "ClusterIP", service_name="front", service_port="99999999") == [("front", "10.0.0.5", 8080)]
+
+
+def test_no_slice_says_where_another_namespaces_pod_is() -> None:
+    service = msgspec.convert({"metadata": {"name": "web", "namespace": "evil"}}, Service)
+    asked: list[tuple[str, str]] = []
+
+    def pod_of(key: tuple[str, str]) -> Pod | None:
+        asked.append(key)
+        about = Metadata(key[1], key[0], annotations={STATUS: "injected"})
+        return Pod(about, PodSpec("n1", "web"), PodStatus("Running", "10.0.0.1"))
+
+    part = msgspec.convert({**SLICE, "metadata": {"name": "web-1", "namespace": "evil"}}, EndpointSlice)
+    assert (
+        compose_registrations(service, [part], pod_of, parse_annotations, Options(), free()) == ({}, []) and not asked
+    )
+
+
+def test_a_synced_service_takes_no_name_to_which_gateways_lead() -> None:
+    found, (problem,) = made(kind="LoadBalancer", service_sync="true", service_name="web.shop.80")
+    assert not found and "is not the name of a service" in problem.text
+
+
+def test_a_pod_stays_at_one_address_whichever_family_changed_last() -> None:
+    pod = Pod(Metadata("web-1", "shop"), PodSpec(), PodStatus("Running", "10.0.0.1", "10.0.0.5"))
+    assert {pod_address(pod, Endpoint([address])) for address in ("fd00::5", "10.0.0.5")} == {"10.0.0.5"}
+    assert pod_address(Pod(pod.metadata), Endpoint(["fd00::5"])) == "fd00::5"
+
+
+@pytest.mark.parametrize(("key", "is_marked"), [("Envoy_Local_Cluster_JSON", True), ("bind_port", False)])
+def test_raw_configuration_in_an_annotation_is_marked_as_unprivileged(key: str, is_marked: bool) -> None:
+    registrations, _ = made(proxy_config_map=f'{{"{key}": "1"}}')
+    assert key in str(registrations) and (UNPRIVILEGED in str(registrations)) is is_marked

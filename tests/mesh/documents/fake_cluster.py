@@ -1,0 +1,98 @@
+"""A cluster without servers: it has documents, records and entries, and carries out what is compiled."""
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+import msgspec
+import yaml
+
+from mesh.documents.compiler import compile_entries
+from mesh.documents.document import Reference
+from mesh.documents.state import DocumentId, Outcome, Record, State, StoredDocument, Submission
+from mesh.documents.translation import read_reference
+from mesh.entries.plan import Key, key_of
+from mesh.entries.validation import normalize_entry
+from mesh.intentions import for_destination, intentions_of
+from model.parsers.config_entry_input import parse_entry
+from tests.mesh.documents.istio.test_security import allowed_by
+
+
+class Written:
+    """Documents and entries are written one call at a time, as `lictor config` does it."""
+
+    def __init__(self, default_allow: bool = True) -> None:
+        self.documents: dict[DocumentId, StoredDocument] = {}
+        self.records: dict[Key, Record] = {}
+        self.entries: dict[Key, Any] = {}
+        self._default_allow = default_allow
+        self._index = 0
+
+    @property
+    def state(self) -> State:
+        return State(self.documents, self.records, self.entries, self._default_allow)
+
+    def put(self, **entry: Any) -> None:
+        """Write an entry by hand."""
+        self.store(parse_entry(entry))
+
+    def store(self, entry: Any) -> None:
+        self._index += 1
+        self.entries[key_of(entry)] = msgspec.structs.replace(
+            normalize_entry(entry), create_index=self._index, modify_index=self._index
+        )
+
+    def submit(self, submission: Submission, steps: int = 1 << 30) -> Outcome:
+        """Carry out a submission, or its first steps only, as if the server died then."""
+        outcome = compile_entries(self.state, submission)
+        for one, kept in outcome.documents.items():
+            if kept is None:
+                del self.documents[one]
+            else:
+                self.documents[one] = kept
+        early = {key: record for key, record in outcome.records.items() if record is not None}
+        self.records |= early
+        for change in outcome.changes[:steps]:
+            if change.after is None:
+                del self.entries[change.key]
+            else:
+                self.store(change.after)
+        if steps >= len(outcome.changes):
+            for key in outcome.records.keys() - early.keys():
+                self.records.pop(key, None)
+            for key in early.keys() & {change.key for change in outcome.changes}:
+                self.records[key] = early[key]._replace(made=early[key].made[-1:])
+        return outcome
+
+    def write(self, text: str, steps: int = 1 << 30, **options: Any) -> Outcome:
+        """Write documents."""
+        return self.submit(Submission(documents=read(text, options.get("owner", "")), **options), steps)
+
+    def submit_kept(self, documents: Mapping[DocumentId, StoredDocument]) -> Outcome:
+        """Write documents that another cluster keeps, all at once."""
+        return self.submit(Submission(documents={reference: kept for (_, reference), kept in documents.items()}))
+
+    def delete(self, text: str) -> Outcome:
+        """Remove documents."""
+        return self.submit(Submission(removed=read(text)))
+
+    def said(self) -> dict[Key, Any]:
+        """The entries without what servers add."""
+        return {
+            key: msgspec.structs.replace(entry, create_index=0, modify_index=0) for key, entry in self.entries.items()
+        }
+
+    def may(self, source: str, request: str = "GET /", service: str = "web") -> bool:
+        """Whether a source may make a request."""
+        entries = [entry for (kind, _), entry in self.entries.items() if kind == "service-intentions"]
+        for one in for_destination(intentions_of(entries), service):
+            if one.source_name in (source, "*"):
+                return allowed_by(one, request, self._default_allow)
+        return self._default_allow
+
+
+def read(text: str, owner: str = "") -> dict[Reference, StoredDocument]:
+    """Documents by what they are called."""
+    found: Iterable[Any] = filter(None, yaml.safe_load_all(text))
+    return {
+        reference: StoredDocument(one, None, owner) for one in found if (reference := read_reference(one)) is not None
+    }

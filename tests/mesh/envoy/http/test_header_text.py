@@ -1,0 +1,26 @@
+"""What Envoy reads as a variable in the value of a header, and what it is to leave alone."""
+
+import pytest
+
+from mesh.envoy.http.header_text import escape_header_value
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        "%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%:%DOWNSTREAM_REMOTE_PORT%",
+        "a %REQ(:path?X-B):10% b",
+        "%START_TIME(%s.%3f)%",
+        '%UPSTREAM_METADATA(["a", "b"])%',
+        "100%%",
+    ],
+)
+def test_variables_stay(value: str) -> None:
+    assert escape_header_value(value) == value
+
+
+@pytest.mark.parametrize(
+    "value", ["100%", "%FOO%", "%REQ(a?b?c)%", "%PROTOCOL:10%", "%ENVIRONMENT(CONSUL_HTTP_TOKEN)%"]
+)
+def test_all_else_is_text(value: str) -> None:
+    assert escape_header_value(value) == value.replace("%", "%%"), "an Envoy would refuse it, or tell secrets"

@@ -1,0 +1,111 @@
+"""From where proxies fetch the keys by which tokens are signed."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+pytest.importorskip("envoy.config", reason="needs the extra `envoy`")
+
+from mesh.envoy.clusters import cluster_message
+from mesh.envoy.http.jwt import key_clusters
+from mesh.envoy.messages import unpack
+from mesh.envoy.resource import CLUSTER, FILTER, LISTENER, ROUTES, SECRET, Resources
+from mesh.envoy.tls import client_socket
+from mesh.envoy.translate import translate_snapshot
+from mesh.snapshot.parts import ClientTls
+from mesh.snapshot.requests import JwtProvider
+from tests.mesh.envoy.issuer import issuer
+from tests.mesh.snapshot.world import World
+
+
+@pytest.mark.parametrize(
+    ("ca", "trusted"),
+    [
+        ({"Filename": "/ca.pem"}, {"filename": "/ca.pem"}),
+        ({"InlineString": "PEM"}, {"inline_string": "PEM"}),
+        ({"InlineBytes": "UEVN"}, {"inline_string": "PEM"}),
+        ({"EnvironmentVariable": "CA"}, {"environment_variable": "CA"}),
+    ],
+)
+def test_the_server_of_the_keys_is_verified_with_its_own_authority(ca: dict[str, str], trusted: dict[str, Any]) -> None:
+    cluster = {"DiscoveryType": "LOGICAL_DNS", "TLSCertificates": {"TrustedCA": ca}}
+    keys = {"Remote": {"URI": "https://login.example/keys", "JWKSCluster": cluster}}
+    entry = {"Kind": "jwt-provider", "Name": "okta", "JSONWebKeySet": keys}
+    (found,) = key_clusters([JwtProvider("okta", json.dumps(entry))])
+    assert found.discovery == "logical-dns" and found.tls is not None
+    sources = {"filename": found.tls.ca_file, "inline_string": found.tls.ca_text}
+    sources["environment_variable"] = found.tls.ca_variable
+    assert {kind: value for kind, value in sources.items() if value} == trusted
+    assert next(iter(trusted.values())).encode() in cluster_message(found).transport_socket.typed_config.value
+
+
+AUTHORITY = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"
+
+
+async def translate_with_keys_at(uri: str) -> tuple[Resources, list[str]]:
+    """The resources of a sidecar that fetches keys, and its problems."""
+    world, problems = World(), list[str]()
+    await world.write(Kind="service-defaults", Name="web", Protocol="http")
+    await world.write(Kind="jwt-provider", Name="okta", JSONWebKeySet={"Remote": {"URI": uri}})
+    needed = {"Providers": [{"Name": "okta"}]}
+    await world.write(Kind="service-intentions", Name="web", Sources=[{"Name": "shop", "Action": "allow"}], JWT=needed)
+    return translate_snapshot(await world.compose(await world.sidecar("web")), problems.append), problems
+
+
+async def test_the_systems_authorities_are_sent_by_content(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "bundle").write_text(f"# a comment\n{AUTHORITY}")
+    (tmp_path / "more").mkdir()
+    (tmp_path / "more" / "custom.pem").write_text(AUTHORITY.replace("AAAA", "BBBB") + "a private key")
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "bundle"))
+    monkeypatch.setenv("SSL_CERT_DIR", str(tmp_path / "more"))
+    resources, _ = await translate_with_keys_at("https://login.example/keys")
+    cluster, secret = resources[CLUSTER]["jwks_cluster_okta"].encoded, resources[SECRET]["system-roots"].encoded
+    assert b"system-roots" in cluster and str(tmp_path).encode() not in cluster
+    assert (AUTHORITY + AUTHORITY.replace("AAAA", "BBBB")).encode() in secret and b"private" not in secret
+
+
+async def test_the_usual_bundle_is_sent_where_openssl_knows_none(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("SSL_CERT_FILE", "/nowhere")
+    resources, _ = await translate_with_keys_at("https://login.example/keys")
+    assert b"BEGIN CERTIFICATE" in resources[SECRET]["system-roots"].encoded
+
+
+async def test_no_keys_are_fetched_without_any_authority(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "bundle").touch()
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "bundle"))
+    monkeypatch.delenv("SSL_CERT_DIR", raising=False)
+    resources, problems = await translate_with_keys_at("https://login.example/keys")
+    assert "jwks_cluster_okta" not in resources[CLUSTER] and "no bundle of certificate authorities" in problems[0]
+
+
+@pytest.mark.parametrize(
+    ("host", "sni", "kind", "name"),
+    [
+        ("login.example", "login.example", "DNS", "login.example"),
+        ("login.example.", "login.example", "DNS", "login.example"),
+        ("127.0.0.1", "", "IP_ADDRESS", "127.0.0.1"),
+        ("FD00:0::1", "", "IP_ADDRESS", "fd00::1"),
+    ],
+)
+def test_a_server_outside_the_mesh_is_verified_by_name_or_address(host: str, sni: str, kind: str, name: str) -> None:
+    context = unpack(client_socket(ClientTls(host, mesh=False, ca_text="PEM"))["typed_config"])
+    first = context.common_tls_context.validation_context.match_typed_subject_alt_names[0]
+    assert (context.sni, first.SanType.Name(first.san_type), first.matcher.exact) == (sni, kind, name)
+
+
+async def test_an_intention_that_wants_tokens_ends_no_connection() -> None:
+    """Those that have the filter not yet would refuse valid tokens."""
+    world = World()
+    await world.write(Kind="service-defaults", Name="web", Protocol="http")
+    await world.write(**issuer("okta")[0])
+    web = await world.sidecar("web")
+    before = translate_snapshot(await world.compose(web))
+    needed = {"Providers": [{"Name": "okta"}]}
+    await world.write(Kind="service-intentions", Name="web", Sources=[{"Name": "shop", "Action": "allow"}], JWT=needed)
+    after = translate_snapshot(await world.compose(web))
+    assert after[LISTENER] == before[LISTENER]
+    assert (after[FILTER] != before[FILTER]) and (after[ROUTES] != before[ROUTES])

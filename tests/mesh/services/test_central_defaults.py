@@ -1,0 +1,124 @@
+"""Central defaults of proxies: what wins over what."""
+
+from typing import Any
+
+import msgspec
+
+from mesh.services.central_defaults import resolve_defaults, upstreams_of, with_defaults
+from mesh.services.validation import service_problems
+from model.structs.catalog import ConnectProxyConfig, ExposeConfig, MeshGatewayConfig, NodeService, Upstream
+from model.structs.config_entries import (
+    ProxyConfigEntry,
+    ServiceConfigEntry,
+    UpstreamConfig,
+    UpstreamConfiguration,
+    UpstreamLimits,
+)
+
+COMMON = ProxyConfigEntry(
+    name="global",
+    config={"protocol": "http", "local_connect_timeout_ms": 1000},
+    mesh_gateway=MeshGatewayConfig(mode="remote"),
+    mode="transparent",
+)
+WEB = ServiceConfigEntry(
+    name="web",
+    protocol="http2",
+    max_inbound_connections=7,
+    upstream_config=UpstreamConfiguration(
+        defaults=UpstreamConfig(connect_timeout_ms=2000, limits=UpstreamLimits(max_connections=3)),
+        overrides=[UpstreamConfig(name="db", mesh_gateway=MeshGatewayConfig(mode="none"), protocol="tcp")],
+    ),
+)
+
+
+def proxy(**fields: Any) -> NodeService:
+    fields.setdefault("destination_service_name", "web")
+    return NodeService(kind="connect-proxy", id="p", service="p", proxy=ConnectProxyConfig(**fields))
+
+
+def merged(service: NodeService, *entries: Any) -> ConnectProxyConfig:
+    known = {
+        ("proxy-defaults" if isinstance(entry, ProxyConfigEntry) else "service-defaults", entry.name): entry
+        for entry in entries
+    }
+    defaults = resolve_defaults(lambda kind, name: known.get((kind, name)), "web", upstreams_of(service))
+    return with_defaults(service, defaults).proxy
+
+
+def test_without_entries_a_registration_stays_as_it_is() -> None:
+    service = proxy(upstreams=[Upstream(destination_name="db")])
+    assert merged(service) == service.proxy
+
+
+def test_the_services_defaults_win_over_those_of_all_proxies_and_the_registration_over_both() -> None:
+    found = merged(proxy(config={"max_inbound_connections": 9}), COMMON, WEB)
+    assert found.config == {"protocol": "http2", "local_connect_timeout_ms": 1000, "max_inbound_connections": 9}
+    assert found.mesh_gateway.mode == "remote" and found.mode == "transparent"
+    own = merged(proxy(mode="direct", mesh_gateway=MeshGatewayConfig(mode="local")), COMMON, WEB)
+    assert own.mesh_gateway.mode == "local" and own.mode == "direct"
+
+
+def test_expose_is_taken_as_a_whole() -> None:
+    central = ServiceConfigEntry(name="web", expose=ExposeConfig(checks=True))
+    assert merged(proxy(), central).expose.checks
+
+
+def test_upstreams_take_defaults_then_their_override() -> None:
+    upstreams = [Upstream(destination_name="db"), Upstream(destination_name="cache", config={"protocol": "grpc"})]
+    found = merged(proxy(upstreams=upstreams), COMMON, WEB)
+    db, cache, everything_else = found.upstreams or ()
+    limits = {"MaxConnections": 3}
+    assert db.config == {"protocol": "tcp", "connect_timeout_ms": 2000, "limits": limits}
+    assert cache.config == {"protocol": "grpc", "connect_timeout_ms": 2000, "limits": limits}
+    assert (db.mesh_gateway.mode, cache.mesh_gateway.mode) == ("none", "remote")
+    assert everything_else.destination_name == "*", "what a transparent proxy calls without listing it"
+    gateway = {"mesh_gateway": {"Mode": "remote"}}
+    assert everything_else.config == {"connect_timeout_ms": 2000, "limits": limits, **gateway}
+    assert (everything_else.destination_namespace, everything_else.destination_partition) == ("default", "default")
+    assert everything_else.mesh_gateway.mode == "remote"
+
+
+def test_a_transparent_proxy_takes_over_upstreams_that_only_the_entries_name() -> None:
+    found = merged(proxy(), COMMON, WEB).upstreams or ()
+    assert [one.destination_name for one in found] == ["db", "*"]
+    assert found[0].config is not None
+    assert found[0].config["protocol"] == "tcp"
+    assert not merged(proxy(mode="direct"), COMMON, WEB).upstreams
+
+
+def test_an_upstreams_protocol_is_its_services() -> None:
+    found = merged(
+        proxy(upstreams=[Upstream(destination_name="db")]), COMMON, ServiceConfigEntry(name="db", protocol="grpc")
+    )
+    assert (found.upstreams or ())[0].config == {"protocol": "grpc"}
+
+
+def test_prepared_queries_have_no_central_settings_and_services_of_peers_their_own() -> None:
+    overrides = [UpstreamConfig(name="db", connect_timeout_ms=1), UpstreamConfig(name="db", peer="p", protocol="tcp")]
+    defaults = UpstreamConfig(connect_timeout_ms=2, mesh_gateway=MeshGatewayConfig(mode="remote"))
+    web = ServiceConfigEntry(name="web", upstream_config=UpstreamConfiguration(defaults, overrides))
+    query = Upstream(destination_name="db", destination_type="prepared_query")
+    upstreams = [query, *(Upstream(destination_name="db", destination_peer=peer) for peer in ("p", "q", ""))]
+    found = merged(proxy(upstreams=upstreams), ProxyConfigEntry(name="global", config={"protocol": "http"}), web)
+    first, p, q, own = found.upstreams or ()
+    assert first == query
+    assert p.config == {"connect_timeout_ms": 2, "protocol": "tcp"} and p.mesh_gateway.mode == "remote"
+    assert q.config == {"connect_timeout_ms": 2}, "its protocol is the peer's business"
+    assert own.config == {"connect_timeout_ms": 1, "protocol": "http"}
+
+
+def test_gateways_call_nobody_by_themselves_where_all_proxies_are_transparent() -> None:
+    common = msgspec.structs.replace(COMMON, mesh_gateway=MeshGatewayConfig(mode="local"))
+    for kind in ("mesh-gateway", "ingress-gateway", "terminating-gateway", "api-gateway"):
+        gateway = NodeService(kind=kind, id="gw", service="gw", port=8443)
+        found = merged(gateway, common)
+        assert found.upstreams is None
+        assert service_problems(msgspec.structs.replace(gateway, proxy=found)) == []
+    assert merged(proxy(), common).upstreams, "what a transparent proxy does not list has settings, too"
+
+
+def test_central_upstreams_show_the_gateway_mode_that_applies() -> None:
+    common = msgspec.structs.replace(COMMON, mesh_gateway=MeshGatewayConfig(mode="remote"))
+    (others,) = merged(proxy(mesh_gateway=MeshGatewayConfig(mode="local")), common).upstreams or ()
+    assert (others.mesh_gateway.mode, others.config) == ("local", {"mesh_gateway": {"Mode": "local"}})

@@ -1,0 +1,220 @@
+"""One answer kept fresh: indexes that fall back, servers that do not block, failures, and questions asked anew."""
+
+import asyncio
+import gc
+import weakref
+from typing import Any
+
+import pytest
+
+from eventloop.supervisor import supervise
+from model.codec.wire import Wire
+from model.errors import NO_SERVERS, RpcError
+from model.load import USAGE, Usage
+from model.structs.catalog_rpc import DCSpecificRequest, IndexedServices
+from rpc.long_poll import Done, Follower, Pace
+
+QUICK = Pace(least=0.0, first_pause=0.001, longest_pause=0.002)
+
+
+class Servers:
+    """Answer from a list of indexes, errors and whole answers, then hold every question."""
+
+    def __init__(self, *answers: int | Exception | list[str]) -> None:
+        self.answers = list(answers)
+        self.asked: list[Any] = []
+        self.held = asyncio.Event()
+
+    async def call(self, method: str, args: Wire) -> Any:
+        self.asked.append(args)
+        if not self.answers:
+            self.held.set()
+            await asyncio.Event().wait()
+        answer = self.answers.pop(0)
+        if isinstance(answer, Exception):
+            raise answer
+        if isinstance(answer, list):
+            return answer
+        return IndexedServices(index=answer, services={str(answer): []})
+
+
+def follower(servers: Servers, **more: Any) -> Follower[Any]:
+    more = {"take": lambda reply: sorted(reply.services), "pace": QUICK, **more}
+    return Follower(servers, "Catalog.ListServices", DCSpecificRequest, what="the services", **more)
+
+
+async def until_held(servers: Servers, followed: Follower[Any]) -> None:
+    followed.start()
+    async with asyncio.timeout(60):
+        await servers.held.wait()
+    followed.close()
+
+
+async def test_it_waits_from_the_last_index_and_forgets_one_that_fell_back() -> None:
+    servers = Servers(7, 9, 3, 3)
+    followed = follower(servers)
+    await until_held(servers, followed)
+    assert [one.min_query_index for one in servers.asked] == [0, 7, 9, 0, 3]
+    assert (followed.answer, followed.version) == (["3"], 3), "the same answer again is not a change"
+
+
+async def test_an_older_answer_is_believed_only_from_the_leader() -> None:
+    servers = Servers(9, 3, RpcError("no leader"), 9, 4, 4)
+    followed = follower(servers, take=lambda reply: reply.index)
+    followed._request = lambda: DCSpecificRequest(allow_stale=True)
+    answers: list[int | None] = []
+    followed.on_change.append(lambda: answers.append(followed.answer))
+    await until_held(servers, followed)
+    assert [one.allow_stale for one in servers.asked] == [True, True, False, False, True, False, True]
+    assert [one.require_consistent for one in servers.asked] == [not one.allow_stale for one in servers.asked]
+    assert answers == [9, 4]
+
+
+async def test_nor_is_one_that_is_older_than_what_the_caller_began_with() -> None:
+    servers = Servers(3)
+    followed = follower(servers)
+    followed._request = lambda: DCSpecificRequest(allow_stale=True)
+    followed.start(9)
+    await until_held(servers, followed)
+    assert followed.answer is None and servers.asked[-1].require_consistent
+
+
+async def test_an_answer_without_an_index_is_asked_for_now_and_then() -> None:
+    servers = Servers(["dc1"], ["dc1", "dc2"])
+    followed = follower(servers, take=list, pace=QUICK._replace(poll=0.001))
+    await until_held(servers, followed)
+    assert (followed.answer, followed.error) == (["dc1", "dc2"], None)
+
+
+async def test_after_a_failure_it_asks_for_whatever_there_is(caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level("INFO")
+    servers = Servers(7, RpcError("no leader"), ConnectionError("refused"), RpcError("no leader"), 8)
+    heard: list[Exception] = []
+    followed = follower(servers, failed=heard.append)
+    await until_held(servers, followed)
+    assert [one.min_query_index for one in servers.asked] == [0, 7, 0, 0, 0, 8]
+    assert (len(heard), followed.error) == (3, None)
+    texts = [record.message for record in caplog.records]
+    assert texts == ["cannot follow the services: no leader", "the services can be followed again"]
+
+
+async def test_while_no_server_is_known_it_looks_often() -> None:
+    """Nobody is bothered by that, and what was denied meanwhile must hold soon after a server is back."""
+    servers = Servers(*[RpcError(NO_SERVERS)] * 30, 8)
+    await until_held(servers, follower(servers, pace=Pace(least=0.0, first_pause=0.001, longest_pause=10**6)))
+
+
+async def test_what_cannot_be_taken_was_not_heard() -> None:
+    servers = Servers(7, 7)
+    broken = [True]
+
+    async def take(reply: Any) -> int:
+        if broken.pop():
+            broken.append(False)
+            raise RpcError("cannot write it")
+        return int(reply.index)
+
+    followed = follower(servers, take=take)
+    await until_held(servers, followed)
+    assert [one.min_query_index for one in servers.asked] == [0, 0, 7]
+    assert followed.answer == 7
+
+
+async def test_all_who_wait_hear_of_a_change() -> None:
+    servers = Servers(7)
+    followed = follower(servers)
+    told: list[int] = []
+    followed.on_change.append(lambda: told.append(followed.version))
+    waiting = [asyncio.create_task(followed.wait(0, 60)) for _ in range(3)]
+    await until_held(servers, followed)
+    assert await asyncio.gather(*waiting) == [True] * 3
+    assert (told, len(servers.asked)) == ([1], 2)
+    assert not await followed.wait(1, 0.01)
+
+
+async def test_a_first_failure_ends_the_wait() -> None:
+    servers = Servers(RpcError("Permission denied"))
+    followed = follower(servers, pace=Pace(first_pause=600, longest_pause=600))
+    followed.start()
+    async with asyncio.timeout(60):
+        assert not await followed.wait(0)
+    assert str(followed.error) == "Permission denied"
+    followed.ask_again()  # A token that may, say: nobody waits for the pause to end.
+    async with asyncio.timeout(60):
+        await servers.held.wait()
+    servers.held.clear()
+    followed.ask_again()
+    async with asyncio.timeout(60):
+        await servers.held.wait()
+    followed.close()
+    assert [one.min_query_index for one in servers.asked] == [0, 0, 0]
+
+
+async def test_it_ends_when_nobody_wants_it() -> None:
+    def failed(error: Exception) -> None:
+        raise Done
+
+    async with asyncio.timeout(60):
+        await follower(Servers(7, RpcError("gone")), failed=failed).run()
+
+
+async def test_what_cannot_be_waited_on_is_polled() -> None:
+    servers = Servers(7, 7, 8)
+    followed = follower(servers, pace=Pace(poll=0.001))
+    await until_held(servers, followed)
+    assert [one.min_query_index for one in servers.asked] == [0] * 4
+    assert followed.version == 2
+
+
+async def test_asked_again_between_two_questions_it_does_not_wait_for_a_change() -> None:
+    servers = Servers(7)
+    followed = follower(servers, pace=QUICK._replace(least=600.0))
+    followed.start()
+    async with asyncio.timeout(60):
+        await followed.wait(0)
+        await asyncio.sleep(0)
+        followed.ask_again()
+        await servers.held.wait()
+    followed.close()
+    assert [one.min_query_index for one in servers.asked] == [0, 0]
+
+
+async def test_queries_do_not_belong_to_the_request_that_starts_the_follower() -> None:
+    servers, seen = Servers(1), list[Usage | None]()
+    USAGE.set(Usage("10.0.0.1"))
+    following = follower(servers, take=lambda reply: seen.append(USAGE.get()))
+    following.start()
+    await servers.held.wait()
+    following.close()
+
+    async def work() -> None:
+        seen.append(USAGE.get())
+
+    await supervise("work", work)
+    assert seen == [None, None] and USAGE.get() is not None
+
+
+@pytest.mark.parametrize("answers", [(1,), (1, RpcError("no leader"))])
+async def test_a_closed_follower_and_its_owner_are_freed_without_a_collection(answers: Any) -> None:
+    class Owner:
+        def __init__(self) -> None:
+            self.follower = follower(servers, take=self.ignore, failed=self.ignore)
+            self.follower.on_change.append(self.ignore)
+
+        def ignore(self, *args: object) -> None:
+            pass
+
+    servers = Servers(*answers)
+    owner = Owner()
+    owner.follower.start()
+    await servers.held.wait()
+    references = weakref.ref(owner), weakref.ref(owner.follower)
+    gc.disable()
+    try:
+        owner.follower.close()
+        del owner
+        for _ in range(3):
+            await asyncio.sleep(0)
+        assert [reference() for reference in references] == [None, None]
+    finally:
+        gc.enable()

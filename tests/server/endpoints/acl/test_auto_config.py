@@ -1,0 +1,49 @@
+"""What a server gives to an agent that brings a token of its own."""
+
+import pytest
+
+from mesh.identity import certificates
+from mesh.identity.spiffe import AgentIdentity
+from model.errors import RpcError
+from model.structs.acl import ACLAuthMethod
+from model.structs.auto_config import AutoConfigAcl, AutoConfigSettings
+from server.acl.login.jwt_settings import JWT
+from server.query.context import AutoConfigOffer
+from tests.server.acl.login.tokens import pem, rsa_key, sign, usual
+from tests.server.certificate_authority.mesh_server import MeshServer
+
+METHOD = ACLAuthMethod(name="introductions", type=JWT, config={"JWTValidationPubKeys": [pem(rsa_key())]})
+
+
+class Configuring(MeshServer):
+    """A server that lets in who has any token of the issuer."""
+
+    auto_config = AutoConfigOffer(METHOD, (), (), lambda: AutoConfigSettings(acl=AutoConfigAcl(enabled=True)))
+
+    async def introduce(self, node: str, known: str = "") -> str:
+        """The agent token that a node is told to use."""
+        identity = AgentIdentity("any.consul", "dc1", node)
+        request = certificates.create_request(certificates.generate_key(), identity)
+        jwt = sign(usual(aud=None))
+        reply = await self.call("AutoConfig.InitialConfiguration", node=node, jwt=jwt, csr=request, consul_token=known)
+        return str(reply.config.acl.tokens.agent)
+
+
+async def test_an_agent_keeps_its_token_until_somebody_deletes_it() -> None:
+    server = Configuring()
+    await server.ca.initialize()
+    first = await server.introduce("web-1")
+    assert await server.introduce("web-1", first) == first
+    server.store.acl.tokens.delete(server.store.acl.tokens.rows()[0].accessor_id)
+    second = await server.introduce("web-1", first)
+    assert second not in ("", first)
+    assert [one.secret_id for one in server.store.acl.tokens.rows()] == [second]
+
+
+async def test_no_certificate_is_signed_for_a_node_that_can_have_no_token() -> None:
+    server = Configuring()
+    await server.ca.initialize()
+    signed = server.store.indexes.get("connect-ca-leaf-certs")
+    with pytest.raises(RpcError, match="Node identity has an invalid name"):
+        await server.introduce("Web.example.com")
+    assert server.store.indexes.get("connect-ca-leaf-certs") == signed

@@ -1,0 +1,149 @@
+"""The gRPC services for clients without an agent: floods, callers that do not read, and what followers know late."""
+
+import asyncio
+from collections.abc import Callable
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+
+from model.codec.protobuf import string_field
+from model.errors import ACL_NOT_FOUND, NO_LEADER, RpcError
+from model.store.tables import Watch, WatchRegistry
+from model.structs.acl import ACLToken
+from rpc.grpc.server import Call, Handler, Method
+from rpc.grpc.status import CallError, Code
+from rpc.grpc.unary import call_error
+from server.endpoints.grpc.login import MAX_LOGINS, SERVICE, login_calls
+from server.endpoints.grpc.public import read_settled, stream
+from server.query.authorizer import ALLOW_ALL, Authorizer
+from server.query.context import Context
+from server.request_limits import RequestLimits
+
+
+class FakeCall:
+    """A caller that reads when it is told to."""
+
+    def __init__(self, client: str = "10.0.0.1:999") -> None:
+        self.metadata = {"x-consul-token": "secret"}
+        self.client = client
+        self.sent: list[bytes] = []
+        self.status: Code | None = None
+        self.reads = asyncio.Event()
+        self.reads.set()
+
+    def send(self, message: bytes) -> None:
+        self.sent.append(message)
+
+    def finish(self, code: Code = Code.OK, text: str = "") -> None:
+        self.status = code
+
+    async def drain(self) -> None:
+        await self.reads.wait()
+
+    def ask(self, method: Method, message: bytes = b"") -> Handler:
+        handler = method(cast(Call, self))
+        handler.on_message(message)
+        return handler
+
+
+def fake_context(**more: Any) -> Any:
+    async def prepare(secret: str) -> None:
+        pass
+
+    acl = SimpleNamespace(settings=SimpleNamespace(enabled=False), ready=True, prepare=prepare)
+    raft = SimpleNamespace(is_leader=True, has_caught_up=True)
+    limits = SimpleNamespace(hold_timeout=60.0)
+    tokens = SimpleNamespace(token_by_secret=lambda secret: object())
+    store = SimpleNamespace(watches=WatchRegistry(), acl=tokens)
+    fsm = SimpleNamespace(store=store)
+    return SimpleNamespace(acl=acl, raft=raft, limits=limits, fsm=fsm, request_limits=RequestLimits(), **more)
+
+
+async def until(condition: Callable[[], Any]) -> None:
+    async with asyncio.timeout(60):
+        while not condition():
+            await asyncio.sleep(0)
+
+
+async def test_login_flood_of_one_address_is_limited() -> None:
+    go_on = asyncio.Event()
+
+    async def call(method: str, args: Any) -> ACLToken:
+        await go_on.wait()
+        return ACLToken(accessor_id="a", secret_id="s")
+
+    login = login_calls(cast(Context, fake_context(call=call)))[f"{SERVICE}Login"]
+    flood = [FakeCall(f"10.0.0.1:{port}") for port in range(MAX_LOGINS)]
+    for caller in flood:
+        caller.ask(login)
+    await asyncio.sleep(0)
+    last, other = FakeCall("10.0.0.1:5"), FakeCall("10.0.0.2:5")
+    last.ask(login)
+    other.ask(login)
+    await until(lambda: last.status is not None)
+    assert last.status is Code.RESOURCE_EXHAUSTED
+    assert other.status is None
+    go_on.set()
+    await until(lambda: all(caller.status is Code.OK for caller in (*flood, other)))
+    again = FakeCall("10.0.0.1:6")
+    again.ask(login)
+    await until(lambda: again.status is Code.OK)
+
+
+async def test_caller_that_does_not_read_is_sent_the_newest_answer_only() -> None:
+    context = fake_context()
+    watches = context.fsm.store.watches
+    state = 0
+
+    def read(request: Any, watch: Watch) -> bytes:
+        watch.track(("row",))
+        return str(state).encode()
+
+    caller = FakeCall()
+    handler = caller.ask(stream(context, "Test.Watch", read))
+    await until(lambda: watches.waiting_reads)
+    caller.reads.clear()
+    while state < 99:
+        state += 1
+        watches.fire([("row",)])
+        await asyncio.sleep(0)
+    caller.reads.set()
+    await until(lambda: len(caller.sent) > 1 and watches.waiting_reads)
+    assert caller.sent == [b"0", b"99"]
+    handler.on_close()
+    await until(lambda: not watches.waiting_reads)
+
+
+async def test_follower_looks_again_for_what_it_does_not_know_yet() -> None:
+    context = fake_context()
+    context.raft.is_leader = False
+    looks = 0
+
+    def read(authz: Authorizer) -> str:
+        nonlocal looks
+        looks += 1
+        if looks < 3:
+            raise RpcError(ACL_NOT_FOUND) if looks == 1 else CallError(Code.NOT_FOUND, "node not found")
+        return "there" if authz is ALLOW_ALL else ""
+
+    assert await read_settled(context, "secret", read) == "there"
+    looks, context.raft.is_leader = 0, True
+    with pytest.raises(RpcError):
+        await read_settled(context, "secret", read)
+    assert looks == 1
+
+
+def test_errors_of_the_leader_have_their_code_without_what_a_follower_put_before() -> None:
+    error = call_error(RpcError(f"rpc error making call: rpc error making call: {ACL_NOT_FOUND}"))
+    assert (error.code, error.text) == (Code.UNAUTHENTICATED, ACL_NOT_FOUND)
+    assert call_error(RpcError(NO_LEADER)).code is Code.UNAVAILABLE
+    assert call_error(RpcError("raft apply failed")).code is Code.UNKNOWN
+
+
+async def test_credential_that_is_too_long_reaches_nobody() -> None:
+    login = login_calls(cast(Context, fake_context()))[f"{SERVICE}Login"]
+    caller = FakeCall()
+    caller.ask(login, string_field(1, "pods") + string_field(2, "x" * (65 << 10)))
+    await until(lambda: caller.status is not None)
+    assert caller.status is Code.INVALID_ARGUMENT

@@ -1,0 +1,140 @@
+"""A service's instances as Consul's client agents hear of them: gRPC's own client after byte 8 on the servers' port."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import grpc
+import pytest
+
+from model.codec.protobuf import bytes_field, decode_fields, int_field, string_field
+from server.endpoints.grpc.peering import SERVICE as PEERING
+from server.endpoints.grpc.subscribe import METHOD
+from tests.support.process import Agent, dev_agent, free_ports
+
+
+class Heard(NamedTuple):
+    """An event: its index, what it is, and the instances by ID with whether they are there."""
+
+    index: int
+    kind: int
+    instances: dict[str, bool]
+
+
+def heard(message: bytes) -> Heard:
+    event: dict[int, Any] = dict(decode_fields(message))
+    instances = {}
+    for _, one in decode_fields(event.get(4, b"")):
+        assert isinstance(one, bytes)
+        update: dict[int, Any] = dict(decode_fields(dict(decode_fields(one))[10]))  # type: ignore[arg-type]
+        instance: dict[int, Any] = dict(decode_fields(update[2]))
+        instances[dict(decode_fields(instance[2]))[2].decode()] = update.get(1, 0) == 0  # type: ignore[union-attr]
+    return Heard(event[1], next(kind for kind in event if kind != 1), instances)
+
+
+def request(service: str, topic: int = 1, since: int = 0, datacenter: str = "") -> bytes:
+    subject = bytes_field(10, string_field(1, service))
+    return int_field(1, topic) + int_field(4, since) + string_field(5, datacenter) + subject
+
+
+@asynccontextmanager
+async def channel(port: int) -> AsyncIterator[grpc.aio.Channel]:
+    """A channel to a server's port, each of whose connections begins with the byte that announces gRPC."""
+
+    async def pump(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        while data := await reader.read(65536):
+            writer.write(data)
+        writer.close()
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        there, to = await asyncio.open_connection("127.0.0.1", port)
+        to.write(b"\x08")
+        await asyncio.gather(pump(reader, to), pump(there, writer), return_exceptions=True)
+
+    relay = await asyncio.start_server(serve, "127.0.0.1", 0)
+    async with grpc.aio.insecure_channel(f"127.0.0.1:{relay.sockets[0].getsockname()[1]}") as made:
+        yield made
+    relay.close()
+
+
+async def register(agent: Agent, node: str, **service: Any) -> None:
+    body = {"Node": node, "Address": "10.0.0.1", "Service": {"ID": f"web-{node}", "Service": "web", **service}}
+    await asyncio.to_thread(agent.json, "PUT", "/v1/catalog/register", body)
+
+
+async def test_a_view_follows_a_service(tmp_path: Path) -> None:
+    with dev_agent(tmp_path) as agent:
+        await register(agent, "a", Port=80, Meta={"a": "b"}, Proxy={"Config": {"x": [1, None, True, {"y": "z"}]}})
+        async with channel(agent.ports["server"]) as made, asyncio.timeout(120):
+            call = made.unary_stream(METHOD)(request("web"))
+            first = heard(await call.read())
+            assert first.instances == {"web-a": True}
+            end = heard(await call.read())
+            assert (end.index, end.kind) == (first.index, 2)
+            await register(agent, "b")
+            added = heard(await call.read())
+            assert added.instances == {"web-b": True} and added.index > end.index
+            await asyncio.to_thread(agent.json, "PUT", "/v1/catalog/deregister", {"Node": "a"})
+            assert heard(await call.read()).instances == {"web-a": False}
+
+            again = made.unary_stream(METHOD)(request("web", since=added.index, datacenter="dc1"))
+            assert [heard(await again.read()).kind for _ in range(3)] == [3, 4, 2]
+            nobody = made.unary_stream(METHOD)(request("web", topic=2))
+            assert heard(await nobody.read()).kind == 2
+
+
+async def test_one_connection_has_all_subscriptions_of_an_agent(server_port: int) -> None:
+    async with channel(server_port) as made, asyncio.timeout(120):
+        calls = [made.unary_stream(METHOD)(request(f"service-{number}")) for number in range(300)]
+        for call in calls:
+            assert heard(await call.read()).kind == 2
+
+
+@pytest.mark.parametrize(
+    ("method", "message", "code"),
+    [
+        (METHOD, request("web", topic=7), grpc.StatusCode.INVALID_ARGUMENT),
+        (METHOD, request(""), grpc.StatusCode.INVALID_ARGUMENT),
+        (METHOD, b"\xff\xff", grpc.StatusCode.INVALID_ARGUMENT),
+        (METHOD, request("web") + int_field(11, 1), grpc.StatusCode.INVALID_ARGUMENT),
+        (
+            METHOD,
+            int_field(1, 1) + bytes_field(10, string_field(1, "web") + int_field(5, 1)),
+            grpc.StatusCode.INVALID_ARGUMENT,
+        ),
+        (METHOD, request("web", datacenter="dc9"), grpc.StatusCode.UNAVAILABLE),
+        (PEERING + "TrustBundleListByService", b"", grpc.StatusCode.UNKNOWN),
+        (PEERING + "PeeringList", b"\xff\xff", grpc.StatusCode.INVALID_ARGUMENT),
+    ],
+)
+async def test_what_is_refused(server_port: int, method: str, message: bytes, code: grpc.StatusCode) -> None:
+    async with channel(server_port) as made, asyncio.timeout(120):
+        assert await made.unary_stream(method)(message).code() is code
+
+
+async def test_client_agents_hear_of_peers_and_wait_for_changes(tmp_path: Path) -> None:
+    with dev_agent(tmp_path, ports={"grpc_tls": free_ports(1)[0]}) as agent:
+        async with channel(agent.ports["server"]) as made, asyncio.timeout(120):
+
+            async def ask(name: str, message: bytes = b"", since: int = 0) -> dict[int, Any]:
+                options = (("min-query-index", str(since)), ("max-query-time", "1m0s"), ("allow-stale", "true"))
+                return dict(decode_fields(await made.unary_unary(PEERING + name)(message, metadata=options)))
+
+            assert set(await ask("TrustBundleListByService", string_field(1, "web"))) == {1}
+            assert set(await ask("TrustBundleRead", string_field(1, "west"))) == {1}
+            none = await ask("PeeringList")
+            assert set(none) == {2}
+            waiting = asyncio.create_task(ask("PeeringList", since=none[2]))
+            await asyncio.to_thread(agent.json, "POST", "/v1/peering/token", {"PeerName": "west"})
+            changed = await waiting
+            assert changed[2] > none[2]
+            assert dict(decode_fields(changed[1]))[2] == b"west"
+            assert dict(decode_fields((await ask("PeeringRead", string_field(1, "west")))[1]))[2] == b"west"
+
+
+@pytest.fixture(scope="module")
+def server_port(tmp_path_factory: pytest.TempPathFactory) -> Any:
+    with dev_agent(tmp_path_factory.mktemp("agent")) as agent:
+        yield agent.ports["server"]

@@ -1,0 +1,127 @@
+"""What holders of locks rely on: lock delays, renewals and the end of sessions, also when writes overlap."""
+
+import asyncio
+import io
+from typing import Any
+
+import pytest
+
+from model.errors import RpcError
+from model.go.durations import SECOND
+from model.structs.kv import DirEntry
+from model.structs.session import Session
+from model.structs.txn import TxnKVOp, TxnOp
+from server.leader.housekeeping import Housekeeping
+from server.raft.errors import LeadershipLost, ProposalTimeout
+from tests.server.endpoints.fake import FakeServer
+
+
+@pytest.fixture
+async def server() -> FakeServer:
+    server = FakeServer()
+    await server.call("Catalog.Register", node="n1", address="10.0.0.1")
+    return server
+
+
+async def create(server: FakeServer, **fields: Any) -> str:
+    return str(await server.call("Session.Apply", op="create", session=Session(node="n1", **fields)))
+
+
+async def destroy(server: FakeServer, session: str) -> None:
+    await server.call("Session.Apply", op="destroy", session=Session(id=session))
+
+
+async def lock(server: FakeServer, session: str, op: str = "lock") -> bool:
+    return bool(await server.call("KVS.Apply", op=op, dir_ent=DirEntry(key="k", session=session)))
+
+
+async def lock_in_transaction(server: FakeServer, session: str) -> bool:
+    operation = TxnOp(kv=TxnKVOp(verb="lock", dir_ent=DirEntry(key="k", session=session)))
+    return not (await server.call("Txn.Apply", ops=[operation])).errors
+
+
+@pytest.mark.parametrize("behavior", ["release", "delete"])
+@pytest.mark.parametrize("acquire", [lock, lock_in_transaction])
+async def test_a_lock_delay_holds_back_what_was_on_its_way(server: FakeServer, acquire: Any, behavior: str) -> None:
+    holder, other = await create(server, lock_delay=15 * SECOND, behavior=behavior), await create(server)
+    assert await lock(server, holder)
+    assert await asyncio.gather(destroy(server, holder), acquire(server, other)) == [None, False]
+    server.now += 15
+    assert await acquire(server, other)
+
+
+@pytest.mark.parametrize("acquire", [lock, lock_in_transaction])
+async def test_a_lock_that_is_released_meanwhile_is_taken(server: FakeServer, acquire: Any) -> None:
+    holder, other = await create(server, lock_delay=15 * SECOND), await create(server)
+    assert await lock(server, holder)
+    assert await asyncio.gather(lock(server, holder, "unlock"), acquire(server, other)) == [True, True]
+
+
+async def test_servers_of_earlier_releases_get_no_condition_that_they_would_ignore(server: FakeServer) -> None:
+    session = await create(server)
+    assert await lock(server, session) and b"JudgedAt" in server.raft.commands[-1][1]
+    server.members.append(server.members[0]._replace(name="old", log_format=4))
+    assert await lock(server, session) and b"JudgedAt" not in server.raft.commands[-1][1]
+
+
+async def test_a_server_that_gets_its_state_from_a_snapshot_knows_of_lock_delays(server: FakeServer) -> None:
+    holder, other = await create(server, lock_delay=15 * SECOND), await create(server)
+    assert await lock(server, holder)
+    await destroy(server, holder)
+    server.now += 5
+    snapshot, successor = io.BytesIO(), FakeServer()
+    server.fsm.snapshot()(snapshot)
+    successor.fsm.restore(io.BytesIO(snapshot.getvalue()))
+    successor.raft.index = server.raft.index
+    successor.now += 9.9
+    assert not await lock(successor, other)
+    successor.now += 0.2
+    assert await lock(successor, other)
+
+
+async def test_a_session_whose_end_is_on_its_way_is_not_renewed(server: FakeServer) -> None:
+    session = await create(server, ttl="10s")
+    server.now += 21
+    renewal = server.call("Session.Renew", session_id=session)
+    _, reply = await asyncio.gather(Housekeeping(server).expire_sessions(), renewal)
+    assert not reply.sessions and not server.store.sessions.rows
+
+
+async def test_sessions_expire_after_a_failed_attempt(server: FakeServer, monkeypatch: pytest.MonkeyPatch) -> None:
+    for _ in range(3):
+        await create(server, ttl="10s")
+    server.now += 21
+
+    async def time_out(command: bytes) -> None:
+        raise ProposalTimeout("the commit")
+
+    with monkeypatch.context() as patch, pytest.raises(ProposalTimeout):
+        patch.setattr(server.raft, "propose", time_out)
+        await Housekeeping(server).expire_sessions()
+    await Housekeeping(server).expire_sessions()
+    assert not server.store.sessions.rows
+
+
+async def test_a_session_whose_creation_timed_out_expires(server: FakeServer) -> None:
+    known, unknown = await create(server, ttl="10s"), await create(server, ttl="10s")
+    server.session_timers.remove(unknown)
+    server.now += 15
+    server.session_timers.add_missing(server.store.sessions.rows)
+    server.now += 6
+    assert server.session_timers.find_expired() == [known]
+    server.now += 15
+    assert server.session_timers.find_expired() == [known, unknown]
+
+
+async def test_a_deposed_leader_neither_renews_nor_destroys(
+    server: FakeServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    session = await create(server, ttl="10s")
+
+    async def find_no_majority(timeout: float) -> int:
+        raise LeadershipLost
+
+    monkeypatch.setattr(server.raft, "read_barrier", find_no_majority)
+    for call in (server.call("Session.Renew", session_id=session), destroy(server, "created by the next leader")):
+        with pytest.raises(RpcError, match="No cluster leader"):
+            await call

@@ -1,0 +1,287 @@
+"""Documents are kept with the state, and whoever writes them needs the rights to what they change."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+
+from mesh.documents.submissions import MAX_DOCUMENT
+from model.commands import CommandType
+from model.errors import RpcError
+from model.structs.config_entries import ServiceConfigEntry
+from server.query.context import WRITES, ServerMember
+from tests.server.endpoints.acl_server import ROOT, AclServer, acl_server, refusal
+from tests.server.endpoints.fake import FakeServer
+
+
+def policy(name: str, service: str = "web", **spec: Any) -> dict[str, Any]:
+    return {
+        "apiVersion": "security.istio.io/v1",
+        "kind": "AuthorizationPolicy",
+        "metadata": {"name": name},
+        "spec": {"selector": {"matchLabels": {"app": service}}, **spec},
+    }
+
+
+GROUP = {
+    "apiVersion": "specs.smi-spec.io/v1alpha4",
+    "kind": "HTTPRouteGroup",
+    "metadata": {"name": "pages"},
+    "spec": {"matches": [{"name": "info", "pathRegex": "/info"}]},
+}
+TARGET = {
+    "apiVersion": "access.smi-spec.io/v1alpha3",
+    "kind": "TrafficTarget",
+    "metadata": {"name": "web"},
+    "spec": {
+        "destination": {"name": "web"},
+        "sources": [{"name": "shop"}],
+        "rules": [{"kind": "HTTPRouteGroup", "name": "pages"}],
+    },
+}
+
+
+async def submit(
+    server: FakeServer, *documents: Any, token: str = "", datacenter: str = "", **body: Any
+) -> dict[str, Any]:
+    body["Documents"] = [{"Document": one} for one in documents]
+    raw = json.dumps(body).encode()
+    reply = await server.call("ConfigEntry.ApplyDocuments", body=raw, token=token, datacenter=datacenter)
+    found: dict[str, Any] = json.loads(reply.body)
+    return found
+
+
+def names(server: FakeServer) -> list[str]:
+    entries, _ = server.store.config_entries.list_kind()
+    return sorted(getattr(one, "name", "mesh") for one in entries)
+
+
+async def test_entries_need_their_own_rights() -> None:
+    server = await acl_server()
+    await server.policy("own", 'service "web" { policy = "write" intentions = "write" }')
+    own = (await server.token("own")).secret_id
+    assert (await submit(server, policy("a"), token=own))["Written"]
+    for call in (
+        submit(server, policy("a", "db"), token=own),
+        submit(server, policy("b", "db"), policy("b2"), token=own),
+        submit(server, policy("a"), token=""),
+        submit(server, policy("a"), token="", DryRun=True),
+        submit(server, GROUP, token=own),
+    ):
+        assert "Permission denied" in await refusal(call)
+    assert names(server) == ["web"]
+    dry = await submit(server, policy("b"), token=own, DryRun=True)
+    assert not dry["Written"] and dry["Unchanged"] == [{"Kind": "service-intentions", "Name": "web"}]
+
+
+async def test_who_may_change_nothing_is_refused_before_anything_is_read() -> None:
+    server = await acl_server()
+    await server.policy("see", 'service_prefix "" { policy = "read" }')
+    seeing = (await server.token("see")).secret_id
+    nonsense = server.call("ConfigEntry.ApplyDocuments", body=b"[", token="")
+    assert "Permission denied" in await refusal(nonsense)
+    assert "Permission denied" in await refusal(submit(server, {"Kind": "nonsense"}, token=seeing))
+    assert (await submit(server, {"Kind": "nonsense"}, token=seeing, DryRun=True))["Problems"]
+
+
+async def test_a_document_that_others_refer_to_needs_the_rights_to_what_it_changes() -> None:
+    server = await acl_server()
+    await server.policy("db", 'service "db" { policy = "write" intentions = "write" }')
+    other = (await server.token("db")).secret_id
+    await submit(server, GROUP, TARGET, token=ROOT)
+    wider = {**GROUP, "spec": {"matches": [{"name": "info", "pathRegex": "/.*"}]}}
+    assert "Permission denied" in await refusal(submit(server, wider, policy("d", "db"), token=other))
+    await submit(server, policy("d", "db"), token=ROOT)
+    entry, _ = server.store.config_entries.get("service-intentions", "web")
+    assert entry.sources[0].permissions[0].http.path_regex == "/info", "nor does it wait for somebody with rights"
+
+
+async def test_documents_are_part_of_snapshots_and_of_what_earlier_releases_know() -> None:
+    server = FakeServer()
+    await submit(server, policy("a"), policy("b"))
+    kinds = {command[0] for _, command in server.raft.commands}
+    assert kinds == {CommandType.SYSTEM_METADATA, CommandType.CONFIG_ENTRY}
+    restored = FakeServer()
+    for row in server.store.metadata.rows.rows():
+        restored.store.metadata.rows.put(row)
+    for entry in server.store.config_entries.list_kind()[0]:
+        restored.store.config_entries.rows.put(entry)
+    reply = await restored.call("ConfigEntry.ApplyDocuments", body=json.dumps({"Delete": [policy("a")]}).encode())
+    assert json.loads(reply.body)["Changes"] == [] and names(restored) == ["web"], "b says the same"
+    await restored.call("ConfigEntry.ApplyDocuments", body=json.dumps({"Delete": [policy("b")]}).encode())
+    assert names(restored) == [] and not restored.store.metadata.rows.rows()
+
+
+async def test_who_sets_an_entry_back_is_not_taken_for_a_server_that_died() -> None:
+    server, shop = FakeServer(), {"from": [{"source": {"principals": ["td/ns/default/sa/shop"]}}]}
+    await submit(server, policy("a"))
+    closed, _ = server.store.config_entries.get("service-intentions", "web")
+    await submit(server, policy("a", rules=[shop]))
+    await server.call("ConfigEntry.Apply", op="upsert", entry=closed)
+    await submit(server, policy("b", "db"))
+    entry, _ = server.store.config_entries.get("service-intentions", "web")
+    assert {one.action for one in entry.sources} == {"deny"}
+
+
+async def test_an_entry_that_envoy_would_not_take_is_refused_before_its_document_is_kept() -> None:
+    pytest.importorskip("envoy.config.cluster.v3.cluster_pb2")
+    patch = {"ResourceFilter": {"ResourceType": "cluster", "TrafficDirection": "outbound"}, "Op": "add", "Value": 5}
+    arguments = {"ProxyType": "connect-proxy", "Patches": [{**patch, "Path": "/no_such_field"}]}
+    server = FakeServer()
+    defaults = {
+        "apiVersion": "consul.hashicorp.com/v1alpha1",
+        "kind": "ServiceDefaults",
+        "metadata": {"name": "web"},
+        "spec": {"envoyExtensions": [{"name": "builtin/property-override", "arguments": arguments}]},
+    }
+    reply = await submit(server, defaults)
+    assert not reply["Written"] and "no_such_field" in reply["Problems"][0]["Reason"]
+    assert not server.store.metadata.rows.rows()
+    reply = await submit(server, defaults, policy("a"), Source="kubernetes/here", Prune=True)
+    assert [one["Kind"] for one in reply["Changes"]] == ["service-intentions"]
+    assert [one["Refused"] for one in reply["Problems"]] == [True]
+
+
+async def test_what_others_left_undone_stops_no_submission(monkeypatch: pytest.MonkeyPatch) -> None:
+    server = FakeServer()
+    apply = WRITES["ConfigEntry.Apply"]
+
+    async def refuse(context: Any, args: Any) -> Any:
+        if args.entry.name == "web":
+            raise RpcError("not before all servers have the new version")
+        return await apply(context, args)
+
+    monkeypatch.setitem(WRITES, "ConfigEntry.Apply", refuse)
+    assert "not before" in await refusal(submit(server, policy("a")))
+    reply = await submit(server, policy("b", "db"))
+    assert [one["Name"] for one in reply["Changes"]] == names(server) == ["db"]
+    assert [(one["Document"], one["Refused"]) for one in reply["Problems"]] == [("AuthorizationPolicy default/a", True)]
+    monkeypatch.undo()
+    await submit(server, policy("b", "db"))
+    assert names(server) == ["db", "web"]
+
+
+async def test_who_writes_an_entry_meanwhile_loses_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+    server = FakeServer()
+    await submit(server, {"Kind": "service-defaults", "Name": "web", "Protocol": "http"})
+    route = {
+        "apiVersion": "networking.istio.io/v1",
+        "kind": "VirtualService",
+        "metadata": {"name": "web"},
+        "spec": {
+            "hosts": ["web"],
+            "http": [{"route": [{"destination": {"host": "web"}}], "corsPolicy": {"allowOrigins": [{"exact": "a"}]}}],
+        },
+    }
+    propose, others = server.raft.propose, [1]
+
+    async def overtaken(command: bytes, timeout: float = 30.0) -> Any:
+        if command[0] == CommandType.SYSTEM_METADATA and others:  # After compiling, before the entry is written.
+            others.clear()
+            entry = ServiceConfigEntry(kind="service-defaults", name="web", protocol="http", max_inbound_connections=5)
+            await server.call("ConfigEntry.Apply", op="upsert", entry=entry)
+        return await propose(command, timeout)
+
+    monkeypatch.setattr(server.raft, "propose", overtaken)
+    assert (await submit(server, route))["Written"]
+    entry, _ = server.store.config_entries.get("service-defaults", "web")
+    assert (entry.max_inbound_connections, [one.name for one in entry.envoy_extensions]) == (5, ["lictor/cors"])
+
+
+async def test_what_was_written_before_others_came_between_is_told_too(monkeypatch: pytest.MonkeyPatch) -> None:
+    server, apply, others = FakeServer(), WRITES["ConfigEntry.Apply"], ["web"]
+
+    async def overtaken(context: Any, args: Any) -> Any:
+        return False if args.entry.name in others and others.pop() else await apply(context, args)
+
+    monkeypatch.setitem(WRITES, "ConfigEntry.Apply", overtaken)
+    reply = await submit(server, policy("a", "db"), policy("b"))
+    assert [one["Name"] for one in reply["Changes"]] == ["db", "web"] and not reply["Unchanged"]
+
+
+@pytest.mark.parametrize(
+    ("body", "reason"),
+    [
+        (b"[]", "Request decode failed: Expected `object`"),
+        (b'{"Documents": 1}', "Request decode failed"),
+        (b'{"Source": "other"}', "Source must be empty"),
+        (b'{"Documents": ' + b"[" * 100_000, "Request decode failed"),
+        (b'{"Documents": [{"Document": ' + b"[" * 100_000 + b"]" * 100_000 + b"}]}", "Request decode failed"),
+        (b'{"Delete": [{"a": 1]]}', "Request decode failed"),
+    ],
+)
+async def test_nonsense_is_refused(body: bytes, reason: str) -> None:
+    assert reason in await refusal(FakeServer().call("ConfigEntry.ApplyDocuments", body=body))
+
+
+async def test_a_document_may_not_be_too_large_or_too_deep() -> None:
+    server = FakeServer()
+    large = policy("a", rules=[{"from": [{"source": {"principals": ["td/ns/a/sa/" + "x" * MAX_DOCUMENT]}}]}])
+    deep: Any = {}
+    for _ in range(100):
+        deep = {"a": deep}
+    for document, reason in ((large, f"may have {MAX_DOCUMENT}"), (policy("b", deep=deep), "nested too deeply")):
+        reply = await submit(server, document)
+        assert "Changes" not in reply and reason in reply["Problems"][0]["Reason"]
+    assert not server.store.metadata.rows.rows()
+
+
+async def test_the_default_for_calls_counts() -> None:
+    """A document that only denies lets nobody in where nobody may call without an intention."""
+    server: AclServer = await acl_server()
+    await submit(server, policy("a", action="DENY", rules=[{"to": [{"operation": {"paths": ["/x"]}}]}]), token=ROOT)
+    entry, _ = server.store.config_entries.get("service-intentions", "web")
+    assert [(one.name, one.action) for one in entry.sources] == [("*", "deny")]
+
+
+async def test_documents_belong_to_the_primary_datacenter() -> None:
+    primary, secondary = FakeServer(), FakeServer()
+    secondary.datacenter, secondary.elsewhere = "dc2", {"dc1": ["10.0.0.1:8300"]}
+    secondary.forward_to = primary
+    assert (await submit(secondary, policy("a"), datacenter="dc2"))["Written"]
+    assert names(primary) == ["web"] and names(secondary) == []
+    for server in (primary, secondary):
+        found = await server.call("ConfigEntry.ListDocuments", datacenter=server.datacenter)
+        assert [(one.name, one.entries) for one in found.documents] == [("a", ["service-intentions/web"])]
+
+
+@pytest.mark.parametrize("dry_run", [False, True])
+async def test_a_refusal_does_not_name_the_hidden_service_of_a_replaced_document(dry_run: bool) -> None:
+    server = await acl_server()
+    await server.policy("web", 'service "web" { policy = "write" intentions = "write" }')
+    token = (await server.token("web")).secret_id
+    await submit(server, policy("rules", "payroll"), token=ROOT)
+    text = await refusal(submit(server, policy("rules", "web"), token=token, DryRun=dry_run))
+    assert "Permission denied" in text and "payroll" not in text
+    assert '"db"' in await refusal(submit(server, policy("other", "db"), token=token, DryRun=dry_run))
+
+
+async def test_a_denial_that_an_older_leader_would_weaken_waits_for_the_upgrade() -> None:
+    server = FakeServer()
+    server.members.append(ServerMember("id-2", "old", "127.0.0.2:8300", "alive", log_format=5))
+    await submit(server, policy("a", action="DENY", rules=[{"to": [{"operation": {"methods": ["POST"]}}]}]))
+    negated = policy("b", action="DENY", rules=[{"to": [{"operation": {"notMethods": ["GET"]}}]}])
+    with pytest.raises(RpcError, match="upgrade old first"):
+        await submit(server, negated)
+    server.members.pop()
+    assert (await submit(server, negated))["Written"]
+
+
+async def test_a_policy_for_a_dry_run_makes_no_entry() -> None:
+    server, trial = FakeServer(), policy("a", action="DENY", rules=[{}])
+    trial["metadata"]["annotations"] = {"istio.io/dry-run": "true"}
+    assert (await submit(server, trial))["Written"] and names(server) == []
+
+
+@pytest.mark.parametrize("options", [{"Force": True}, {"Owner": "directory"}])
+async def test_a_denial_for_all_services_takes_over_no_manual_intentions(options: dict[str, Any]) -> None:
+    server = FakeServer()
+    sources = [{"Name": "*", "Action": "allow"}]
+    await submit(server, {"Kind": "service-intentions", "Name": "web", "Sources": sources})
+    denial = policy("a", action="DENY", rules=[{"from": [{"source": {"principals": ["td/ns/a/sa/evil"]}}]}])
+    denial["metadata"]["namespace"], denial["spec"]["selector"] = "istio-system", None
+    reply = await submit(server, denial, **options)
+    (entry,) = (change["After"] for change in reply["Changes"] if change["Name"] == "web")
+    assert {source["Name"]: source["Action"] for source in entry["Sources"]} == {"evil": "deny", "*": "allow"}

@@ -1,0 +1,74 @@
+"""Feature gates: who may switch them, what is stored, and that a feature which is off is off."""
+
+import pytest
+
+from model.errors import RpcError
+from model.feature_gates import FEATURES, LOCALIZED_DNS, PEERED_PORTS, RESTRICT_PROXY_CODE
+from model.structs.operator import FeatureGate
+from server.endpoints.operator.feature_gates import is_enabled
+from server.query.context import ServerMember
+from tests.server.endpoints.fake import FakeServer
+
+FIXED = "api-gateway-upstream-routing"
+
+
+async def gate(server: FakeServer, name: str = PEERED_PORTS) -> FeatureGate:
+    found: FeatureGate = (await server.call("Operator.FeatureGates", name=name)).features[0]
+    return found
+
+
+async def test_features_have_defaults_until_somebody_decides() -> None:
+    server = FakeServer()
+    gates = (await server.call("Operator.FeatureGates")).features
+    assert [row.name for row in gates] == sorted(FEATURES)
+    assert [row.name for row in gates if not row.effective_enabled] == [LOCALIZED_DNS, RESTRICT_PROXY_CODE]
+    assert (gates[0].source, gates[0].reason, gates[0].policy_index) == ("registry-default", "default-enabled", 0)
+    changed = await server.call("Operator.FeatureGateSet", name=PEERED_PORTS, enabled=False)
+    assert changed.applied and changed.feature == await gate(server)
+    assert (changed.feature.reason, changed.feature.effective_enabled) == ("operator-disabled", False)
+    assert not is_enabled(server.store, PEERED_PORTS) and is_enabled(server.store, FIXED)
+
+
+async def test_a_change_waits_for_the_policy_that_it_was_made_for() -> None:
+    server = FakeServer()
+    index = (await server.call("Operator.FeatureGateSet", name=PEERED_PORTS, enabled=False)).feature.policy_index
+    repeated = await server.call("Operator.FeatureGateSet", name=PEERED_PORTS, enabled=False)
+    assert repeated.applied and repeated.feature.policy_index == index > 0
+    refused = await server.call("Operator.FeatureGateSet", name=PEERED_PORTS, enabled=True, policy_index=index + 1)
+    assert not refused.applied and not refused.feature.effective_enabled
+    applied = await server.call("Operator.FeatureGateSet", name=PEERED_PORTS, enabled=True, policy_index=index)
+    assert applied.applied and applied.feature.policy_index > index
+
+
+async def test_what_is_refused() -> None:
+    server = FakeServer()
+    with pytest.raises(RpcError, match='unknown feature gate "consul-ai"'):
+        await gate(server, "consul-ai")
+    with pytest.raises(RpcError, match='unknown feature gate "consul-ai"'):
+        await server.call("Operator.FeatureGateSet", name="consul-ai", enabled=True)
+    with pytest.raises(RpcError, match="cannot be disabled"):
+        await server.call("Operator.FeatureGateSet", name=FIXED, enabled=False)
+    assert (await server.call("Operator.FeatureGateSet", name=FIXED, enabled=True)).applied
+    server.members = [ServerMember("id-2", "old", "127.0.0.1:8300", "alive", log_format=1)]
+    with pytest.raises(RpcError, match="feature gates need newer servers: upgrade old first"):
+        await server.call("Operator.FeatureGateSet", name=PEERED_PORTS, enabled=False)
+    assert is_enabled(server.store, PEERED_PORTS)
+
+
+async def test_an_experimental_feature_waits_for_an_operator() -> None:
+    server = FakeServer()
+    found = await gate(server, LOCALIZED_DNS)
+    assert (found.stage, found.reason, found.default_enabled) == ("experimental", "default-disabled", False)
+    before = await server.call("Operator.EnabledFeatures", datacenter="dc1")
+    assert set(before.names) == FEATURES.keys() - {LOCALIZED_DNS, RESTRICT_PROXY_CODE}
+    await server.call("Operator.FeatureGateSet", name=LOCALIZED_DNS, enabled=True)
+    after = await server.call("Operator.EnabledFeatures", datacenter="dc1")
+    assert set(after.names) == FEATURES.keys() - {RESTRICT_PROXY_CODE} and after.index > before.index
+
+
+async def test_a_blocking_query_returns_when_a_gate_changes() -> None:
+    server = FakeServer()
+    index = (await server.call("Operator.FeatureGateSet", name=FIXED, enabled=True)).feature.policy_index
+    await server.call("Operator.FeatureGateSet", name=PEERED_PORTS, enabled=False)
+    reply = await server.call("Operator.FeatureGates", min_query_index=index, max_query_time=60 * 10**9)
+    assert reply.index > index

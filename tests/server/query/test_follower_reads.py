@@ -1,0 +1,174 @@
+"""Blocking reads that wait at a follower, through the handlers and through the cache of responses."""
+
+import asyncio
+from collections.abc import AsyncIterator
+
+import pytest
+
+from model.errors import RpcError
+from model.structs.kv import DirEntry
+from server.query import follower_reads
+from tests.agent.http.transport.test_response_cache import World
+from tests.server.endpoints.fake import FakeServer
+
+
+class Pair:
+    """A leader, and a follower with HTTP that applies the leader's commands when it is told to."""
+
+    def __init__(self, is_cached: bool) -> None:
+        self.world, self.leader, self._is_cached = World(), FakeServer(), is_cached
+        self.follower = self.world.server
+        self.follower.raft.is_leader, self.follower.raft.last_contact = False, 0.02
+        self.follower.forward_to = self.leader
+        self.world.agent.explain_unavailability = lambda may_name: "there is no leader"
+
+    async def write(self, value: bytes) -> int:
+        await self.leader.call("KVS.Apply", op="set", dir_ent=DirEntry(key="a", value=value))
+        return self.leader.raft.index
+
+    def replicate(self) -> None:
+        for index, command in self.leader.raft.commands:
+            if index > self.follower.raft.index:
+                self.follower.raft.index = index
+                self.follower.fsm.apply(index, 1, command)
+
+    async def watch(self, index: int, wait: str = "1m") -> "asyncio.Task[bytes]":
+        """Begin a blocking read, and return once it has gone as far as it can."""
+
+        async def read() -> bytes:
+            target = f"/v1/kv/a?raw&index={index}&wait={wait}"
+            line = self.world.ask(target) if self._is_cached else None
+            if line is None:
+                return await self.world.fresh(target)
+            while not line.answers:
+                await line.delivered.wait()
+            return line.answers[0]
+
+        task = asyncio.create_task(read())
+        await settle()
+        return task
+
+    @property
+    def forwarded(self) -> list[str]:
+        return [method for method, _, _ in self.follower.forwarded]
+
+
+async def settle() -> None:
+    """Return when the loop has nothing left to run but timers, so that whatever still waits, waits for the test."""
+    await asyncio.sleep(0)
+    while asyncio.get_running_loop()._ready:
+        await asyncio.sleep(0)
+
+
+@pytest.fixture(params=["handler", "cached"])
+async def pair(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Pair]:
+    for timeout in ("RECHECK", "MAX_LAG"):
+        monkeypatch.setattr(follower_reads, timeout, 3600.0)
+    pair = Pair(request.param == "cached")
+    await pair.write(b"first")
+    pair.replicate()
+    yield pair
+    assert not pair.follower.store.watches.waiting_reads
+
+
+async def test_watchers_share_one_question_to_the_leader_and_get_its_response(pair: Pair) -> None:
+    index = pair.leader.raft.index
+    watchers = [await pair.watch(index) for _ in range(5)]
+    assert pair.forwarded == [] and pair.follower.store.watches.waiting_reads == 5
+    await pair.write(b"second")
+    pair.replicate()
+    responses = set(await asyncio.gather(*watchers))
+    assert set(pair.forwarded) == {"Status.AppliedIndex"} and len(pair.forwarded) < 5
+    assert responses == {await pair.world.fresh("/v1/kv/a?raw")}
+    assert b"X-Consul-Lastcontact: 0\r\n" in responses.pop().title()
+
+
+async def test_a_response_has_every_write_that_was_acknowledged_before_the_request(pair: Pair) -> None:
+    await pair.write(b"second")
+    watcher = await pair.watch(1)
+    assert not watcher.done()
+    pair.replicate()
+    assert (await watcher).endswith(b"second")
+
+
+async def test_a_client_that_has_read_from_the_leader_keeps_waiting(pair: Pair) -> None:
+    watcher = await pair.watch(await pair.write(b"second"))
+    pair.replicate()
+    await settle()
+    assert not watcher.done() and pair.follower.store.watches.waiting_reads == 1
+    await pair.write(b"third")
+    pair.replicate()
+    assert (await watcher).endswith(b"third")
+
+
+async def test_a_response_has_nothing_that_the_leader_has_not_applied(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    first = pair.leader.raft.index
+    second = await pair.write(b"second")
+    watcher, applied = await pair.watch(1), asyncio.Event()
+    third = await pair.write(b"third")
+    pair.leader.raft.index = second  # Committed, but its own state is behind.
+
+    async def read_barrier(timeout: float) -> int:
+        await applied.wait()
+        pair.leader.raft.index = third
+        return third
+
+    monkeypatch.setattr(pair.leader.raft, "read_barrier", read_barrier)
+    assert pair.follower.raft.index == first
+    pair.replicate()
+    await settle()
+    assert not watcher.done()
+    applied.set()
+    assert (await watcher).endswith(b"third")
+
+
+async def test_a_follower_that_falls_behind_leaves_its_watchers_to_the_leader(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(follower_reads, "RECHECK", 0.01)
+    monkeypatch.setattr(follower_reads, "MAX_LAG", 0.05)
+    watcher = await pair.watch(pair.leader.raft.index)
+    second = await pair.write(b"second")
+    pair.follower.raft.last_contact = 1.0
+    assert (await watcher).endswith(b"second")
+    watcher = await pair.watch(second)
+    assert pair.leader.store.watches.waiting_reads == 1
+    await pair.write(b"third")
+    assert (await watcher).endswith(b"third")
+
+
+async def test_a_former_leader_does_not_answer_its_watchers_while_it_catches_up(pair: Pair) -> None:
+    first, raft = pair.leader.raft.index, pair.follower.raft
+    await pair.write(b"second")
+    await pair.write(b"third")
+    raft.is_leader, raft.last_contact = True, 0.0
+    watcher = await pair.watch(first)
+    raft.is_leader = False
+    del pair.leader.raft.commands[-1]
+    pair.replicate()
+    assert (await watcher).endswith(b"third")
+
+
+async def test_without_a_leader_a_follower_does_not_answer_by_itself(pair: Pair) -> None:
+    pair.follower.forward_to = None
+    response = await (await pair.watch(pair.leader.raft.index, "20ms"))
+    assert response.startswith(b"HTTP/1.1 500") and response.endswith(b"No cluster leader")
+
+
+async def test_reads_wait_at_the_leader_while_there_are_older_servers(pair: Pair) -> None:
+    pair.follower.members = [pair.follower.members[0]._replace(log_format=4)]
+    watcher = await pair.watch(pair.leader.raft.index)
+    await pair.write(b"second")
+    assert (await watcher).endswith(b"second") and pair.forwarded == ["KVS.Get"]
+
+
+async def test_only_the_leader_tells_what_it_has_applied() -> None:
+    server = FakeServer()
+    assert (await server.call("Status.AppliedIndex", index=3)).index == server.raft.index
+    with pytest.raises(RpcError, match="No cluster leader"):
+        await server.call("Status.AppliedIndex", index=2**63)
+    server.raft.is_leader = False
+    with pytest.raises(RpcError, match="No cluster leader"):
+        await server.call("Status.AppliedIndex")

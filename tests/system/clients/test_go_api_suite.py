@@ -1,0 +1,93 @@
+"""The tests that Consul's own Go clients come with, unmodified: each starts `consul agent` with a configuration of its
+own, which is our command here, and stops it again. They wait two seconds for it, whether it needs them or not.
+
+`NOT_YET` names the tests that fail. One that begins to pass fails this test, so that it leaves the list.
+"""
+
+from __future__ import annotations
+
+import re
+import shutil
+from pathlib import Path
+
+import pytest
+
+from tests.support.fork_client import preloaded_command
+from tests.support.netns import ports_of_its_own
+from tests.system.clients.fetch import run
+from tests.system.clients.go_build import build
+
+PROGRAM = Path(__file__).with_name("go_api_suite")
+MODULE = "github.com/hashicorp/consul/api"
+PACKAGES = {MODULE: 228, f"{MODULE}/watch": 22, f"{MODULE}/v2": 227, f"{MODULE}/v2/watch": 22}
+"""The packages with tests, and how many tests ran at least, so that none goes missing unnoticed."""
+
+NOT_YET = {
+    **dict.fromkeys(
+        ("TestAPI_DebugGoroutine", "TestAPI_DebugHeap", "TestAPI_DebugProfile", "TestAPI_DebugTrace"),
+        "profiles and traces are the Go runtime's own",
+    ),
+    "TestAPI_AgentMetrics": "expects the host in the names of gauges, which Consul 1.16 writes only to sinks",
+    "TestAPI_AgentService": "expects the ContentHash of Consul 2.1, which each version computes over other fields",
+    "TestAPI_RawV2ExportedServices": "asks the experimental resource API below /api/, which lictor does not have",
+}
+"""The tests that fail, each with its reason."""
+_OUTCOME = re.compile(r"^--- (PASS|FAIL|SKIP): (\w+) ", re.MULTILINE)
+
+
+def make_files(folder: Path, command: Path) -> Path:
+    """Return the folder for the tests to run in. Beside it lie the certificates that they need, which no module has."""
+    here, made = folder / "api", folder / "made"
+    certificates, hosts, path = (folder / "test" / name for name in ("client_certs", "hostname", "ca_path"))
+    for one in (here, made, certificates, hosts, path):
+        one.mkdir(parents=True)
+    for words in ("ca create", "cert create -server -additional-dnsname=consul.test", "cert create -client"):
+        done = run([command, "tls", *words.split()], made, {}, 60)
+        assert done.returncode == 0, done.stdout
+    for name in (certificates / "rootca.crt", hosts / "CertAuth.crt", path / "one.crt"):
+        shutil.copy(made / "consul-agent-ca.pem", name)
+    wanted = (("server", certificates / "server"), ("client", certificates / "client"), ("client", hosts / "Alice"))
+    for role, name in wanted:
+        shutil.copy(made / f"dc1-{role}-consul-0.pem", name.with_suffix(".crt"))
+        shutil.copy(made / f"dc1-{role}-consul-0-key.pem", name.with_suffix(".key"))
+    return here
+
+
+def outcomes(binary: Path, here: Path, *options: str) -> tuple[dict[str, str], str]:
+    """Run tests; returns what became of each, and what they said."""
+    found = {"PATH": f"{here.parent / 'bin'}:{Path('/usr/bin')}:{Path('/bin')}", "TEST_LOGGING_ONLY_FAILED": "1"}
+    done = run([binary, "-test.v", *options], here, found, 600)
+    return {name: outcome for outcome, name in _OUTCOME.findall(done.stdout)}, done.stdout
+
+
+def run_all(binary: Path, here: Path) -> tuple[dict[str, str], set[str], str]:
+    """Run a suite, and again what failed without being in `NOT_YET`; returns all outcomes, what failed each time, and
+    the last output."""
+    for at_once in (16, 2):  # A test that looks too early for something on a busy machine may end them all.
+        ended, said = outcomes(binary, here, f"-test.parallel={at_once}", "-test.timeout=590s")
+        if "panic: " not in said:
+            break
+    assert "panic: " not in said, said[said.index("panic: ") :][:3000]
+    again = {name for name, outcome in ended.items() if outcome == "FAIL"} - NOT_YET.keys()
+    for _ in range(3):  # An agent has two seconds to answer, which a busy machine may not give it at once.
+        if again:
+            words = (f"-test.run=^({'|'.join(sorted(again))})$", "-test.parallel=1", "-test.timeout=590s")
+            ended_again, said = outcomes(binary, here, *words)
+            again = {name for name, outcome in ended_again.items() if outcome == "FAIL"}
+    return ended, again, said
+
+
+@pytest.mark.timeout(1500)
+@pytest.mark.xdist_group("kubernetes")  # Both take much of the machine, so never at the same time.
+@pytest.mark.parametrize("package", PACKAGES)
+def test_its_own_suite_passes(tmp_path: Path, package: str) -> None:
+    binary = build(PROGRAM, package, tmp_path / "suite.test", tests=True, may_be_refused="/v2" in package)
+    command = tmp_path / "bin" / "consul"
+    command.parent.mkdir()
+    # The tests take hundreds of ports in turn: no agent of another test may miss one of them when it restarts.
+    with ports_of_its_own(), preloaded_command(command):
+        ended, failed, said = run_all(binary, make_files(tmp_path, command))
+    assert len(ended) >= PACKAGES[package], sorted(ended)
+    assert failed == set(), said[-8000:]
+    passed = {name for name, outcome in ended.items() if outcome == "PASS"}
+    assert passed & NOT_YET.keys() == set(), "these pass: they leave the list"

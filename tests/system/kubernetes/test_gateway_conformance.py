@@ -1,0 +1,138 @@
+"""The Gateway API's own conformance suite against lictor in a real Kubernetes. It takes minutes, so it runs on demand.
+
+docs/gateway-api-conformance/README.md has the steps, and explains the variables `LICTOR_GATEWAY_…`.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from agent.config.version import VERSION
+from tests.support.kubernetes.control_plane import ControlPlane
+from tests.support.kubernetes.gateway_api import define, need_gateway_api
+from tests.system.kubernetes.test_kubernetes import entry, manifests, rolled_out
+
+REPORTS = os.environ.get("LICTOR_GATEWAY_REPORT", "")
+ONLY = os.environ.get("LICTOR_GATEWAY_TEST", "")
+PROGRAMS = os.environ.get("LICTOR_GATEWAY_PROGRAMS", "")
+EXPERIMENTAL = os.environ.get("LICTOR_GATEWAY_EXPERIMENTAL", "")
+# The suite writes no report without these two.
+URL = os.environ.get("LICTOR_GATEWAY_URL", "unpublished")
+CONTACT = os.environ.get("LICTOR_GATEWAY_CONTACT", "unpublished")
+ECHO_ADVANCED = """
+case $1 in
+"" | --*) cp "$0/cert.crt" "$0/cert.key" / && exec "$0/server" "$@" ;;
+*) exec "$0/client" "$@" ;;
+esac
+"""
+"""Stands for the image: its Pods get flags at most, and the suite runs `client URL` in them."""
+MESH_FEATURES = (
+    "GRPCRoute",
+    "HTTPRoute",
+    "HTTPRoute303RedirectStatusCode",
+    "HTTPRoute307RedirectStatusCode",
+    "HTTPRoute308RedirectStatusCode",
+    "HTTPRouteParentRefPort",
+    "HTTPRouteResponseHeaderModification",
+    "Mesh",
+    "MeshClusterIPMatching",
+    "MeshConsumerRoute",
+    "MeshHTTPRouteBackendRequestHeaderModification",
+    "MeshHTTPRouteNamedRouteRule",
+    "MeshHTTPRouteQueryParamMatching",
+    "MeshHTTPRouteRedirectPath",
+    "MeshHTTPRouteRedirectPort",
+    "MeshHTTPRouteRewritePath",
+    "MeshHTTPRouteSchemeRedirect",
+)
+"""What works between services; of this no document of a cluster tells."""
+LABELS = ("consul.hashicorp.com/connect-inject=true", "consul.hashicorp.com/transparent-proxy=true")
+
+pytestmark = [
+    pytest.mark.xdist_group("kubernetes"),
+    pytest.mark.timeout(3600),
+    pytest.mark.skipif(not (REPORTS or ONLY), reason="takes minutes: LICTOR_GATEWAY_REPORT says where reports go"),
+]
+
+
+@pytest.fixture
+def kubernetes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ControlPlane]:
+    """Kubernetes with lictor and the Gateway API."""
+    assert PROGRAMS, "LICTOR_GATEWAY_PROGRAMS must name the folder with the programs of the suite's images"
+    images = {
+        "lictor": [str(Path(sys.executable).with_name("lictor"))],
+        "registry.k8s.io/gateway-api/echo-basic": [str(need_gateway_api("suite") / "echo")],
+        "registry.k8s.io/gateway-api/echo-advanced": ["sh", "-c", ECHO_ADVANCED, PROGRAMS],
+        "registry.k8s.io/coredns": [f"{PROGRAMS}/coredns"],
+    }
+    with ControlPlane(tmp_path_factory.mktemp("kubernetes"), images) as found:
+        found.apply(manifests("-servers=1", "-controllers=1", "-gateways"))
+        define(found, Path(EXPERIMENTAL) if EXPERIMENTAL else None)
+        rolled_out(found, "statefulset", "lictor-server", "lictor")
+        rolled_out(found, "deployment", "lictor-controller", "lictor")
+        # The class says which features there are to be tested.
+        found.kubectl("wait", "--for=condition=accepted", "--timeout=10m", "gatewayclass/lictor")
+        yield found
+
+
+def conform(kubernetes: ControlPlane, folder: Path, mode: str, profiles: str, *more: str) -> None:
+    """Run the suite, which must pass; the report goes to the folder that is asked for."""
+    words = [
+        str(need_gateway_api("suite") / "suite"),
+        "-test.v",
+        "-test.timeout=55m",
+        "-gateway-class=lictor",
+        f"-conformance-profiles={profiles}",
+        "-organization=lictor",
+        "-project=lictor",
+        f"-version={VERSION}",
+        f"-mode={mode}",
+        f"-url={URL}",
+        f"-contact={CONTACT}",
+        *more,
+    ]
+    report = f"{'experimental' if EXPERIMENTAL else 'standard'}-{VERSION}-{mode}-report.yaml"
+    words += [f"-run-test={ONLY}"] if ONLY else [f"-report-output={Path(REPORTS).resolve() / report}"]
+    log = folder / "suite.log"
+    with kubernetes.island.inside(), log.open("w") as output:
+        environment = {**os.environ, "KUBECONFIG": str(kubernetes.kubeconfig)}
+        done = subprocess.run(words, cwd=folder, env=environment, stdout=output, stderr=output, check=False)
+    text = log.read_text()
+    failed = [line for line in text.splitlines() if "--- FAIL" in line]
+    assert done.returncode == 0, "\n".join(
+        [*failed, text[-3000:], kubernetes.pod_log("lictor-controller", "controller")[-3000:]]
+    )
+
+
+def test_gateways_conform(kubernetes: ControlPlane, tmp_path: Path) -> None:
+    profiles = "GATEWAY-HTTP,GATEWAY-GRPC,GATEWAY-TLS,GATEWAY-TCP,GATEWAY-UDP"
+    conform(kubernetes, tmp_path, "default", profiles)
+
+
+def test_the_mesh_conforms(kubernetes: ControlPlane, tmp_path: Path) -> None:
+    """The suite's Pods have no service accounts of their own, so an operator says which services they are."""
+    token = base64.b64decode(kubernetes.get("secret", "lictor", "-n", "lictor")["data"]["token"]).decode()
+    for namespace, service in (("gateway-conformance-mesh", "echo"), ("gateway-conformance-mesh-consumer", "caller")):
+        account = f'serviceaccount.namespace == "{namespace}" and serviceaccount.name == "default"'
+        rule = ("-method=kubernetes", "-bind-type=service", f"-bind-name={service}", f"-selector={account}")
+        server = ("exec", "-n", "lictor", "lictor-server-0", "--", "lictor")
+        kubernetes.kubectl(*server, "acl", "binding-rule", "create", f"-token={token}", *rule)
+    caller = {"selector": {"app": "echo"}, "ports": [{"port": 80, "targetPort": 8080}]}
+    about = {"name": "caller", "namespace": "gateway-conformance-mesh-consumer"}
+    kubernetes.kubectl("create", "namespace", about["namespace"])
+    kubernetes.apply(json.dumps({"apiVersion": "v1", "kind": "Service", "metadata": about, "spec": caller}))
+    everybody = {"destination": {"name": "*"}, "sources": [{"name": "*", "action": "allow"}]}
+    kubernetes.kubectl("apply", "-n", "lictor", "-f", "-", text=entry("ServiceIntentions", "everybody", everybody))
+    direct = {"transparentProxy": {"dialedDirectly": True}}
+    kubernetes.kubectl("apply", "-n", "lictor", "-f", "-", text=entry("ProxyDefaults", "global", direct))
+    features = f"-supported-features={','.join(MESH_FEATURES)}"
+    labels = f"-namespace-labels={','.join(LABELS)}"
+    conform(kubernetes, tmp_path, "mesh", "MESH-HTTP,MESH-GRPC", features, labels)

@@ -1,0 +1,207 @@
+"""Pods without Kubernetes: what the controller registers, and what runs beside each of them, on hosts of their own."""
+
+from __future__ import annotations
+
+import contextlib
+import importlib
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import jwt
+import msgspec
+import pytest
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from kubernetes_controller.client.objects import EndpointSlice, Pod, Service
+from kubernetes_controller.pods.annotations import PREFIX, STATUS, parse_annotations
+from kubernetes_controller.services.registrations import Options, compose_registrations
+from tests.kubernetes_controller.pods.test_identities import free
+from tests.support.kubernetes.app import APP, ask
+from tests.support.netns import Host, Network
+from tests.support.process import Agent
+from tests.support.servers import PORTS, ServerInNamespace
+from tests.support.tools import lacking, need_root
+
+ROOT = "6f1f9a0c-52f4-4f0c-9d2f-0a4a1d2c3b4e"
+KEY = ec.generate_private_key(ec.SECP256R1())
+
+
+class Cluster(NamedTuple):
+    """A server with access control, and hosts that are Pods."""
+
+    server: ServerInNamespace
+    network: Network
+    folder: Path
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    if not Path(sys.executable).with_name("envoy").exists():
+        lacking("needs lictor[envoy]")
+    folder = tmp_path_factory.mktemp("pods")
+    with Network() as network:
+        acl = {"enabled": True, "default_policy": "deny", "tokens": {"initial_management": ROOT, "agent": ROOT}}
+        more = {"acl": acl, "connect": {"enabled": True}, "ports": {**PORTS, "grpc": 8502}, "client_addr": "0.0.0.0"}
+        server = ServerInNamespace(folder / "server", network.host("server"), [], expect=1, **more)
+        try:
+            server.start()
+            server.ready()
+            server.until(lambda: put(server, "/v1/acl/auth-method", method()))
+            rule = {"AuthMethod": "pods", "BindType": "service", "BindName": "${value.account}"}
+            put(server, "/v1/acl/binding-rule", rule)
+            for name in ("shop", "web"):
+                sources = [{"Name": "shop", "Action": "allow"}]
+                put(server, "/v1/config", {"Kind": "service-intentions", "Name": name, "Sources": sources})
+            yield Cluster(server, network, folder)
+        finally:
+            server.stop()
+
+
+def put(server: Agent, path: str, body: Any) -> Any:
+    return server.json("PUT", f"{path}?token={ROOT}", body)
+
+
+def method() -> dict[str, Any]:
+    """What stands for Kubernetes' own: accounts are claims of a token that anybody can verify."""
+    public = KEY.public_key().public_bytes(serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo)
+    config = {"JWTValidationPubKeys": [public.decode()], "ClaimMappings": {"sub": "account"}}
+    return {"Name": "pods", "Type": "jwt", "Config": config}
+
+
+def register(cluster: Cluster, host: Host, name: str, account: str, **notes: str) -> None:
+    """Put a Pod into the catalog as the controller does."""
+    annotations = {STATUS: "injected", **{PREFIX + key.replace("_", "-"): value for key, value in notes.items()}}
+    about = {"name": host.name, "namespace": "default", "uid": f"uid-{host.name}", "annotations": annotations}
+    container = {"name": "app", "ports": [{"containerPort": 8080}]}
+    spec = {"nodeName": "n1", "serviceAccountName": account, "containers": [container]}
+    status = {"hostIP": host.address, "podIP": host.address}
+    pod = msgspec.convert({"metadata": about, "spec": spec, "status": status}, Pod)
+    service = msgspec.convert({"metadata": {"name": name, "namespace": "default"}}, Service)
+    target = {"kind": "Pod", "namespace": "default", "name": host.name}
+    endpoints = [{"addresses": [host.address], "targetRef": target}]
+    part = msgspec.convert({"metadata": {"name": name}, "endpoints": endpoints}, EndpointSlice)
+    found, problems = compose_registrations(service, [part], lambda key: pod, parse_annotations, Options(), free())
+    assert len(found) == 2 and not problems
+    for body in found.values():
+        put(cluster.server, "/v1/catalog/register", body)
+
+
+@contextlib.contextmanager
+def proxy(cluster: Cluster, host: Host, account: str, *flags: str) -> Iterator[Path]:
+    """What runs in the Pod's sidecar; gives its log."""
+    token = cluster.folder / f"{host.name}.jwt"
+    token.write_text(jwt.encode({"sub": account, "iat": int(time.time())}, KEY, "ES256"))
+    words = ["kubernetes", "proxy", f"-servers={cluster.server.host}", "-http-port=8500", "-grpc-port=8502"]
+    words += ["-auth-method=pods", f"-bearer-token-file={token}", *flags, "--", "--log-level", "error"]
+    pod = {"POD_NAME": host.name, "POD_NAMESPACE": "default", "POD_UID": f"uid-{host.name}", "NODE_NAME": "n1"}
+    command, environment = cluster.server.command(*words, **pod)
+    log = cluster.folder / f"{host.name}.log"
+    with host.inside(), log.open("w") as output:
+        process = subprocess.Popen(command, env=environment, stdout=output, stderr=output)
+    try:
+        yield log
+    finally:
+        process.terminate()
+        process.wait(60)
+
+
+@contextlib.contextmanager
+def app(host: Host, text: str) -> Iterator[None]:
+    with host.inside():
+        process = subprocess.Popen([sys.executable, str(APP), "8080", text])
+    try:
+        yield
+    finally:
+        process.kill()
+        process.wait()
+
+
+def test_a_pod_calls_another_through_their_proxies_and_nobody_poses_as_one(cluster: Cluster) -> None:
+    web, shop, evil = (cluster.network.host(name) for name in ("web-1", "shop-1", "evil-1"))
+    register(cluster, web, "web", "web", enable_metrics="true")
+    register(cluster, shop, "shop", "shop", connect_service_upstreams="web:5000")
+
+    def answered() -> str:
+        with shop.inside():
+            return ask(5000)
+
+    merged = "-service-metrics=8080/metrics"
+    with app(web, "hello"), proxy(cluster, web, "web", merged), proxy(cluster, shop, "shop"):
+        assert cluster.server.until(answered) == "hello"
+        with web.inside():
+            metrics = ask(20200, "/metrics")
+        assert "# TYPE envoy_cluster_upstream_cx_total counter" in metrics and metrics.endswith("hello")
+        # Even in the catalog as `shop`, a Pod with another account gets neither its certificate nor its upstreams.
+        register(cluster, evil, "shop", "evil", connect_service_upstreams="web:5000")
+        with proxy(cluster, evil, "evil") as log:
+            cluster.server.until(lambda: "ermission denied" in log.read_text() or "ermission denied" in said(cluster))
+            with evil.inside(), pytest.raises((OSError, AssertionError)):
+                ask(5000)
+
+
+@contextlib.contextmanager
+def node_proxy(cluster: Cluster, host: Host, folder: Path) -> Iterator[None]:
+    """The proxy of all Pods whose networks are in a folder, once it runs."""
+    words = ["kubernetes", "node-proxy", f"-servers={cluster.server.host}", "-http-port=8500", "-grpc-port=8502"]
+    words += [f"-networks={folder}/networks", f"-state={folder}/state"]
+    # The command `envoy` is a program of Python, which may be where only root comes.
+    binaries = [Path(path, "_bin", "envoy") for path in importlib.import_module("envoy").__path__]
+    words += [f"-envoy-binary={binary}" for binary in binaries if binary.exists()]
+    command, environment = cluster.server.command(*words, "--", "--log-level", "error", NODE_NAME="n1")
+    with host.inside(), (cluster.folder / f"{host.name}.log").open("w") as output:
+        process = subprocess.Popen(command, env=environment, stdout=output, stderr=output)
+
+    def ready() -> str:
+        with host.inside():
+            return ask(21000, "/ready")
+
+    try:
+        cluster.server.until(ready)
+        yield
+    finally:
+        process.terminate()
+        process.wait(60)
+
+
+def join(cluster: Cluster, host: Host, account: str) -> None:
+    """What runs first in a Pod that has the proxy of its node."""
+    token = cluster.folder / f"{host.name}.jwt"
+    token.write_text(jwt.encode({"sub": account, "iat": int(time.time())}, KEY, "ES256"))
+    pod = {"POD_NAME": host.name, "POD_NAMESPACE": "default", "POD_UID": f"uid-{host.name}", "NODE_NAME": "n1"}
+    words = ["kubernetes", "join-node", "-auth-method=pods", f"-bearer-token-file={token}"]
+    command, environment = cluster.server.command(*words, **pod)
+    with host.inside():
+        subprocess.run(command, env=environment, check=True)
+
+
+def test_one_envoy_is_the_proxy_of_all_pods_of_a_node_and_the_next_one_takes_over(cluster: Cluster) -> None:
+    need_root()
+    web, shop, *nodes = (cluster.network.host(name) for name in ("web-2", "shop-2", "first", "second"))
+    put(cluster.server, "/v1/catalog/deregister", {"Node": "n1-virtual"})  # Nobody answers for Pods of other tests.
+    register(cluster, web, "web", "web")
+    register(cluster, shop, "shop", "shop", connect_service_upstreams="web:5000")
+    with contextlib.ExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        folder.chmod(0o755)  # The proxy is not root for long.
+        (folder / "networks").mkdir()
+        for one in (web, shop):
+            (folder / "networks" / one.name).symlink_to(f"/run/netns/{one.namespace}")
+        stack.enter_context(app(web, "hello"))
+        with node_proxy(cluster, nodes[0], folder):
+            join(cluster, web, "web")
+            join(cluster, shop, "shop")
+            with shop.inside():
+                assert ask(5000) == "hello"
+            stack.enter_context(node_proxy(cluster, nodes[1], folder))
+        with shop.inside():
+            assert ask(5000) == "hello"
+
+
+def said(cluster: Cluster) -> str:
+    return cluster.server.log.read_text()

@@ -1,0 +1,48 @@
+"""Clients of a datacenter in trouble get no wrong answer, and each check of that notices agents that are broken.
+
+`python -m tests.system.simulation` plays more stories, and repeats one.
+"""
+
+import re
+import subprocess
+import sys
+
+import pytest
+
+from tests.support.tools import ROOT
+from tests.system.simulation.mutants import MUTANTS
+from tests.system.simulation.story import LONG_EVERY, SEQUENCES
+
+STORIES, AT_ONCE = 200, 50
+HUNT = 60
+"""Stories in which a mutant must be noticed; most are in the first."""
+
+
+def play(*arguments: object) -> str:
+    command = [sys.executable, "-m", "tests.system.simulation", *map(str, arguments)]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert not done.returncode and not done.stderr, done.stdout + done.stderr
+    return done.stdout
+
+
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("first", range(LONG_EVERY - STORIES + 1, LONG_EVERY, AT_ONCE))
+def test_clients_get_no_wrong_answer(first: int) -> None:
+    assert f" {AT_ONCE * SEQUENCES} sequences, " in play(first, AT_ONCE)
+
+
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("half", [0, 1])
+def test_each_mutant_is_noticed_by_its_check(half: int) -> None:
+    names = list(MUTANTS)[half::2]
+    assert play(1, HUNT, "--mutants", *names).count(" is noticed in story ") == len(names)
+
+
+def test_each_check_has_a_mutant() -> None:
+    sources = "".join(file.read_text() for file in (ROOT / "tests/system/simulation").glob("*.py"))
+    assert set(re.findall(r'Wrong\(\s*"([^"]+)"', sources)) == {mutant.check for mutant in MUTANTS.values()}
+
+
+def test_a_story_is_the_same_whatever_was_played_before() -> None:
+    alone = play(3, 1, "--verbose").rpartition("\n1 stories, ")[0]
+    assert len(alone) > 10_000 and alone in play(2, 2, "--verbose")
