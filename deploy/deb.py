@@ -2,7 +2,7 @@
 
 Everything that lictor needs but Python itself is inside, in an environment of its own below /usr/lib/lictor, so that an
 installation fetches nothing. One package serves several versions of Python: wheels differ between them only in compiled
-modules, whose names say for which version they are. See docs/decisions/debian-package.md.
+modules, whose names say for which version they are. See docs/decisions/packaging.md.
 """
 
 import gzip

@@ -21,7 +21,6 @@ _RENAMED_PAGES = {
     "CHANGELOG.md": "changelog.md",
     "CONTRIBUTING.md": "contributing.md",
     "SECURITY.md": "security.md",
-    "tests/system/conformance/differences.md": "differences.md",
     "tests/system/conformance/dataplane/differences.md": "dataplane-differences.md",
 }
 """Pages that are not in docs/."""
@@ -46,7 +45,7 @@ def build(directory: Path, pictures: Path | None = None) -> None:
 def _complete_navigation(settings: str) -> str:
     """Add every page of docs/ to the navigation in the site's settings."""
     unlisted = [path.name for path in sorted((ROOT / "docs").glob("*.md")) if f'"{path.name}"' not in settings]
-    marker = re.search(r"^ *# Pages that stand nowhere.*\n", settings, re.MULTILINE)
+    marker = re.search(r"^ *# Pages that are not listed.*\n", settings, re.MULTILINE)
     assert marker
     lines = "".join(f'    {{ "{_read_title(f"docs/{name}")}" = "{name}" }},\n' for name in unlisted)
     return settings[: marker.start()] + lines + settings[marker.end() :]
@@ -113,6 +112,8 @@ def _rewrite_links(text: str, origin: str, name: str) -> str:
 def _resolve_link(origin: str, target: str) -> str:
     """Return the page of the site that a link in the tree leads to."""
     path = (ROOT / origin).parent.joinpath(target).resolve().relative_to(ROOT).as_posix()
+    if path == "docs/decisions":
+        return "decisions/index.md"
     return _RENAMED_PAGES.get(path, path.removeprefix("docs/"))
 
 
@@ -129,10 +130,7 @@ def _read_title(path: str) -> str:
 def _compose_decision_index(directory: Path) -> str:
     names = sorted(path.name for path in directory.glob("*.md"))
     rows = [f"- [{_read_title(f'docs/decisions/{name}')}]({name})" for name in names]
-    return (
-        "# Decisions\n\nWhy things are as they are: the question, what was measured or read, the answer.\n\n"
-        + "\n".join(rows)
-    )
+    return "# Design decisions\n\nEach page gives a question, the answer, and the reason.\n\n" + "\n".join(rows)
 
 
 def compose_api_reference() -> str:

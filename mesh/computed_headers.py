@@ -2,7 +2,9 @@
 
 `:claim {…}` and `:port {…}` are present when the condition in their name holds, `:no-claim {…}` and `:no-port {…}`
 when it does not. No request can carry such a header, so for proxies that do not know them all four are absent. The
-writer of an intention thus chooses what those proxies assume (docs/decisions/computed-headers.md).
+writer of an intention thus chooses what those proxies assume: a permission that allows requires `:claim` to be present,
+which is false there, and one that denies requires `:no-claim` to be absent, which is true. So older proxies deny more,
+never less. The exception is `requestPrincipals: ["*"]`, for which they accept any valid token, even without a subject.
 """
 
 from typing import NamedTuple, Protocol

@@ -1,5 +1,8 @@
 """Connects to servers of other datacenters through mesh gateways, which route by the server name of TLS.
 
+A server asks for `NODE.server.DC.DOMAIN`, or for `server.DC.DOMAIN` if any server will do. ALPN then selects the
+protocol, as the first byte does on a direct connection (`rpc.security`).
+
 Source: the public documentation of WAN federation through mesh gateways, and connections of Consul 1.16.
 """
 

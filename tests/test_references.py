@@ -54,7 +54,7 @@ def test_names_of_modules_and_of_what_is_in_them(texts: dict[str, str]) -> None:
 
 
 def test_files(texts: dict[str, str]) -> None:
-    """A file may be named from its package on: `core.py`, `raft/core.py`."""
+    """A file may be named from its package on: `core.py`, `protocol/core.py`."""
     ends = {"/".join(PurePath(path).parts[start:]) for path in texts for start in range(len(PurePath(path).parts))}
     references = list(_references(texts, FILE))
     assert len(references) > 100

@@ -3,7 +3,7 @@
 A message that the client's window has no room for is queued here; `unsent` returns how much is, so that handlers can
 wait, too. A client that breaks the rules loses its call, or the connection where HTTP/2 says so.
 
-The `h2` package is too slow for thousands of Envoys: `docs/decisions/grpc-frames.md`.
+The `h2` package is too slow for thousands of Envoys: `docs/decisions/libraries.md`.
 """
 
 from typing import NamedTuple

@@ -3,7 +3,7 @@
 An archive has the entries of kinds that Consul lacks only in this stash. Entries, tokens, roles and binding rules from
 which Consul drops fields are in both places, and get the fields back unless they have been changed in the meantime.
 Applying the log never reads the stash: the leader turns it into ordinary records or commands, which mean the same to
-every release (docs/decisions/return-to-consul.md).
+every release (docs/decisions/replacing-consul.md).
 """
 
 import base64

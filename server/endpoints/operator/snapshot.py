@@ -1,7 +1,7 @@
 """Snapshots of the whole state: saved as an archive, and restored on every server.
 
 A restore is a command of the log like any other, so all servers change to the new state at the same index; see
-`docs/decisions/restore.md`. The archive is validated and decoded before anything is proposed: an invalid one changes
+`docs/decisions/old-logs.md`. The archive is validated and decoded before anything is proposed: an invalid one changes
 nothing.
 """
 

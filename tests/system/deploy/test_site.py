@@ -13,7 +13,7 @@ from tests.support.tools import ROOT
 def test_it_is_built_without_a_dead_link(tmp_path: Path) -> None:
     site.build(tmp_path / "site")
     pages = {path.parent.relative_to(tmp_path / "site").as_posix() for path in tmp_path.rglob("site/**/index.html")}
-    assert {".", "tour", "migration", "cli", "configuration", "api", "changelog", "decisions/package-names"} <= pages
+    assert {".", "tour", "migration", "cli", "configuration", "api", "changelog", "decisions/packaging"} <= pages
     home = (tmp_path / "site/index.html").read_text()
     assert 'href="migration/"' in home and "docs/" not in re.sub(r"<code>.*?</code>", "", home, flags=re.DOTALL)
     reference = (tmp_path / "site/api/index.html").read_text()

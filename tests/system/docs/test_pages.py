@@ -53,14 +53,14 @@ READERS: tuple[tuple[Page, ...], ...] = (
                 "lictor agent -server": Skip("needs three machines"),
             },
         ),
+        Page("docs/operations.md", {"lictor check": Skip("needs other machines and Kubernetes")}),
+        Page("docs/load.md"),
+        Page("docs/backup.md", {"lictor snapshot agent": Skip("does not end, and has its own test")}),
+        Page("docs/members.md", {"lictor keyring": Skip("needs encrypted gossip, and has its own test")}),
+        Page("docs/datacenters.md"),
         Page(
-            "docs/operations.md",
-            {
-                "lictor check": Skip("needs other machines and Kubernetes"),
-                "lictor snapshot agent": Skip("does not end, and has its own test"),
-                "lictor keyring": Skip("needs encrypted gossip, and has its own test"),
-                "lictor operator raft recover": Skip("needs a lost quorum, and has its own test"),
-            },
+            "docs/recovery.md",
+            {"lictor operator raft recover": Skip("needs a lost quorum, and has its own test")},
         ),
     ),
     (
