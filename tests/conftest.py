@@ -1,4 +1,4 @@
-"""What holds for all tests: fixed seeds, which are system tests, and no deadline but the `timeout` for a hang."""
+"""Setup for all tests: fixed seeds, the `system` marker, and no deadline except the `timeout` for hangs."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ QUICK = "smoke or not system"
 SYSTEM_TESTS = tools.ROOT / "tests" / "system"
 """All tests in this folder have the marker `system`."""
 
-# Agents answer long questions in forked children (`eventloop.child`). Where another test of the same process has used
-# gRPC's own library, that would start threads in those, too, and end them.
+# Agents run long queries in forked children (`eventloop.child`). If another test in this process has used the gRPC
+# library, its fork support would start threads in those children too, and kill them.
 os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"
 
-# A change decides whether tests pass, not chance. LICTOR_EXPLORE=1 looks for new examples.
+# Results must depend on the code, not on chance. LICTOR_EXPLORE=1 searches for new examples.
 EXPLORE = bool(os.environ.get("LICTOR_EXPLORE"))
 settings.register_profile(
     "patient",
@@ -38,7 +38,7 @@ settings.load_profile("patient")
 
 @pytest.fixture(scope="session", autouse=True)
 def names_that_nobody_has() -> Iterator[None]:
-    """Names below `.invalid` are unknown at once: where there is no name server, to ask for them takes its time."""
+    """Fail lookups under `.invalid` at once; without a name server they would be slow."""
     ask = socket.getaddrinfo
 
     def getaddrinfo(host: Any, *more: Any, **options: Any) -> Any:
@@ -53,7 +53,7 @@ def names_that_nobody_has() -> Iterator[None]:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    """Seed the test, and hold those of `./dev test` to what everybody has."""
+    """Seed the test, and restrict those of `./dev test` to the tools that every machine has."""
     if not EXPLORE:
         random.seed(item.nodeid.partition("@")[0])
     tools.is_quick = not item.get_closest_marker("system") or bool(item.get_closest_marker("smoke"))
@@ -90,7 +90,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     """Mark the system tests, and keep tests that share a fixture of their module, mostly an agent, on one worker.
 
     Else each worker starts an agent of its own for the module's tests that it happens to get, in an order that no two
-    runs have in common. Workers begin with the modules that may take longest, so that nobody waits for one at the end:
+    runs have in common. Workers begin with the modules that may take longest, so that none holds up the end of the run:
     those that say so, then those that share something.
     """
     for item in items:
@@ -106,7 +106,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 def _limit(item: pytest.Item) -> float:
-    """The seconds that a test may take, as far as it says so itself; less than one if it only belongs to a group."""
+    """A test's declared timeout in seconds; less than one if it only belongs to a group."""
     if timeout := item.get_closest_marker("timeout"):
         return float(timeout.args[0])
     return 1.0 if item.get_closest_marker("system") else 0.5 if item.get_closest_marker("xdist_group") else 0.0

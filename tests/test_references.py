@@ -1,4 +1,4 @@
-"""What docstrings and documents name of the code is there: modules, what is in them, and files."""
+"""Modules, their members and files that docstrings and documents refer to must exist."""
 
 import pkgutil
 import re
@@ -15,7 +15,7 @@ OTHERS = {"rpc.enable_streaming", "agent.tls.cert.expiry", "server.DC.DOMAIN", "
 """Names in backticks that look like modules: a configuration key, a metric, DNS names."""
 NAME = re.compile(rf"`((?!\w+\.(?:py|json|pem)\b)(?:{'|'.join(PACKAGES)})(?:\.\w+)+)(?:\(.*\))?`")
 FILE = re.compile(r"`((?!lictor/|lictor_)(?:[\w.-]+/)*[\w-]+\.py)\b[^`/]*`")
-"""Those below `lictor/` are a wheel's."""
+"""Paths below `lictor/` belong to a wheel."""
 
 
 @pytest.fixture(scope="module")
@@ -47,13 +47,13 @@ def _exists(name: str) -> bool:
     return True
 
 
-def test_names_of_modules_and_of_what_is_in_them(texts: dict[str, str]) -> None:
+def test_referenced_modules_and_members_exist(texts: dict[str, str]) -> None:
     references = [(place, name) for place, name in _references(texts, NAME) if name not in OTHERS]
     assert len(references) > 50
     assert not [f"{place}: {name}" for place, name in references if not _exists(name)]
 
 
-def test_files(texts: dict[str, str]) -> None:
+def test_referenced_files_exist(texts: dict[str, str]) -> None:
     """A file may be named from its package on: `core.py`, `protocol/core.py`."""
     ends = {"/".join(PurePath(path).parts[start:]) for path in texts for start in range(len(PurePath(path).parts))}
     references = list(_references(texts, FILE))

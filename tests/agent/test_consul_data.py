@@ -1,4 +1,4 @@
-"""An agent on the data directory that Consul left: it says what it found, goes on from it, and Consul can come back."""
+"""An agent reports and resumes from a data directory left by Consul, and Consul can use it again afterwards."""
 
 import base64
 import subprocess
@@ -14,7 +14,7 @@ from tests.support.tools import need_consul
 
 
 class Consul(Agent):
-    """An agent of the real one, on the same files and ports."""
+    """A real Consul agent, on the same files and ports."""
 
     def start(self) -> None:
         """Start the process."""
@@ -28,14 +28,14 @@ def value(agent: Agent, key: str) -> bytes:
 
 
 def refused(agent: Agent) -> str:
-    """What an agent says that does not start."""
+    """The output of an agent that refuses to start."""
     agent.start()
     assert agent.process is not None
     assert agent.process.wait(60) == 1
     return agent.log.read_text()
 
 
-def test_a_server_goes_on_with_consuls_keys(tmp_path: Path) -> None:
+def test_a_server_resumes_with_consuls_keys(tmp_path: Path) -> None:
     data = tmp_path / "data"
     agent = Agent(tmp_path, ["-server", "-bootstrap-expect=1", f"-data-dir={data}"], {})
     address = f"127.0.0.1:{agent.ports['server']}"
@@ -55,7 +55,7 @@ def test_a_server_goes_on_with_consuls_keys(tmp_path: Path) -> None:
     "settings",
     [{}, {"raft_logstore": {"backend": "wal"}}, {"raft_snapshot_threshold": 5, "raft_snapshot_interval": "1s"}],
 )
-def test_a_server_of_a_real_consul(tmp_path: Path, settings: dict[str, Any]) -> None:
+def test_a_server_resumes_from_a_real_consuls_data(tmp_path: Path, settings: dict[str, Any]) -> None:
     need_consul()
     data = tmp_path / "data"
     flags = ["-server", "-bootstrap-expect=1", f"-data-dir={data}"]

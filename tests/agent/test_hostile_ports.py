@@ -1,4 +1,4 @@
-"""Garbage at a server's other ports: DNS, calls between servers, gossip. Mutations of what belongs there, and worse.
+"""Garbage at a server's other ports: DNS, RPC and gossip. Mutations of valid messages, and worse.
 
 LICTOR_FUZZ_REQUESTS=20000 LICTOR_FUZZ_SEED=7 .venv/bin/python -m pytest tests/agent/test_hostile_ports.py
 """
@@ -33,12 +33,12 @@ MAX_GROWTH = 48 << 20
 MAX_LOG = 1 << 20
 """Bytes that the agent may write into its log meanwhile."""
 GLANCE = 0.1
-"""Seconds for which an answer to garbage is waited for now and then; most of it has none."""
+"""Seconds to wait, now and then, for a reply to garbage; most garbage gets none."""
 
 
 @pytest.fixture(scope="module")
 def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:
-    # Gossip that is believed may name addresses anywhere: nothing gets out of here.
+    # Accepted gossip may contain arbitrary addresses, so no traffic may leave the test.
     with Island() as island, island.inside(), dev_agent(tmp_path_factory.mktemp("agent")) as running:
         running.json("PUT", "/v1/agent/service/register", {"Name": "web", "Port": 8080, "Tags": ["v1"]})
         yield running
@@ -46,7 +46,7 @@ def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:
 
 @pytest.fixture
 def before(agent: Agent) -> Iterator[Usage]:
-    """What the agent uses; afterwards it must use little more, have said little, and work as ever."""
+    """The agent's resource usage; afterwards it must use little more, have logged little, and still work."""
     used, said = usage(agent), agent.log.stat().st_size
     yield used
     ask_by_name(agent)
@@ -65,7 +65,7 @@ def before(agent: Agent) -> Iterator[Usage]:
 
 
 def ask_by_name(agent: Agent) -> None:
-    """The agent answers a plain question (what comes after a flood may be lost on the way, and is asked again)."""
+    """Check that the agent answers a plain query; retry, since packets may be lost after a flood."""
     question = dnslib.DNSRecord.question("web.service.consul", "SRV")
     found = agent.until(lambda: question.send("127.0.0.1", agent.ports["dns"], timeout=5))
     answer = dnslib.DNSRecord.parse(found)
@@ -73,7 +73,7 @@ def ask_by_name(agent: Agent) -> None:
 
 
 def questions() -> list[bytes]:
-    """Questions of every kind."""
+    """DNS queries of every kind."""
     names = ("web.service.consul", "v1.web.service.consul", "_web._v1.service.consul", "node1.node.consul", "consul")
     names = (*names, "1.0.0.127.in-addr.arpa", "x.query.consul", "c000020a.addr.dc1.consul", "web.connect.consul")
     found = []
@@ -88,7 +88,7 @@ def questions() -> list[bytes]:
 
 @pytest.mark.system
 @pytest.mark.timeout(max(300, PACKETS // 20))
-def test_dns(agent: Agent, before: Usage) -> None:
+def test_the_dns_port_survives_garbage(agent: Agent, before: Usage) -> None:
     chance = random.Random(SEED)
     seeds = questions()
     pointer_loop = seeds[0][:12] + b"\xc0\x0c\x00\x01\x00\x01"
@@ -114,7 +114,7 @@ def test_dns(agent: Agent, before: Usage) -> None:
 
 
 def talk(port: int, data: bytes, wait: float = 0.0) -> bytes:
-    """Say something on a connection and go away, at once or after waiting some seconds for an answer."""
+    """Send data and disconnect, at once or after waiting `wait` seconds for a reply."""
     with socket.create_connection(("127.0.0.1", port), timeout=60) as stream, contextlib.suppress(OSError):
         stream.settimeout(5)
         stream.sendall(data)
@@ -147,7 +147,7 @@ def in_a_session(request: bytes) -> bytes:
 
 @pytest.mark.system
 @pytest.mark.timeout(max(300, PACKETS // 20))
-def test_calls_between_servers(agent: Agent, before: Usage) -> None:
+def test_the_rpc_port_survives_garbage(agent: Agent, before: Usage) -> None:
     chance = random.Random(SEED)
     plain = calls()
     multiplexed = [in_a_session(request) for request in plain]
@@ -222,7 +222,7 @@ def packets(agent: Agent) -> list[bytes]:
 
 @pytest.mark.system
 @pytest.mark.timeout(max(300, PACKETS // 20))
-def test_gossip(agent: Agent, before: Usage) -> None:
+def test_the_gossip_port_survives_garbage(agent: Agent, before: Usage) -> None:
     chance = random.Random(SEED)
     seeds = packets(agent)
     port = agent.ports["serf_lan"]

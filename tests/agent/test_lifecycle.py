@@ -1,4 +1,4 @@
-"""Starting and stopping: whatever goes wrong at start, everything that ran is stopped and the agent says one line."""
+"""Starting and stopping: after any startup failure, the agent stops everything it started and prints one line."""
 
 import asyncio
 import contextlib
@@ -55,7 +55,7 @@ async def test_a_port_in_use_stops_what_had_started(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("port", "what"), [("serf_lan", "gossip"), ("serf_wan", "gossip"), ("server", "RPC")])
-async def test_it_says_which_port_of_a_server_is_in_use(tmp_path: Path, port: str, what: str) -> None:
+async def test_the_error_names_the_server_port_in_use(tmp_path: Path, port: str, what: str) -> None:
     ports = {"server": _free_port(), "serf_lan": _free_port(), "http": _free_port()}
     with _taken() as taken, pytest.raises(StartError) as told:
         async with run_until_closed(_config(tmp_path, **{**ports, port: taken}), []):
@@ -64,7 +64,7 @@ async def test_it_says_which_port_of_a_server_is_in_use(tmp_path: Path, port: st
     assert str(told.value) == f"{problem}. Does another agent run here? `lictor members` asks it"
 
 
-async def test_an_agent_that_has_left_does_not_bring_itself_back_into_the_catalog(tmp_path: Path) -> None:
+async def test_an_agent_that_has_left_does_not_register_again(tmp_path: Path) -> None:
     ports = {"server": _free_port(), "serf_lan": _free_port(), "http": _free_port()}
     async with run_until_closed(_config(tmp_path, **ports), []) as agent:
 
@@ -81,7 +81,7 @@ async def test_an_agent_that_has_left_does_not_bring_itself_back_into_the_catalo
         assert await known() == {"before"}
 
 
-async def test_a_part_that_cannot_stop_does_not_keep_the_others_from_it(caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_component_that_fails_to_stop_does_not_block_the_others(caplog: pytest.LogCaptureFixture) -> None:
     stopped = []
 
     async def good() -> None:
@@ -97,7 +97,7 @@ async def test_a_part_that_cannot_stop_does_not_keep_the_others_from_it(caplog: 
     assert "cannot stop a part of the agent" in caplog.text
 
 
-async def test_the_first_who_asks_decides_how_an_agent_ends() -> None:
+async def test_the_first_shutdown_request_wins() -> None:
     ending = ShutdownSignal()
     assert not ending.is_requested
     ending.request(leaves=True)

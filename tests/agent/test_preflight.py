@@ -1,4 +1,4 @@
-"""Definitions in files that Consul runs with keep no agent from starting; and what would is found beforehand."""
+"""Definition files that work with Consul do not prevent startup, and those that would are detected beforehand."""
 
 import json
 from pathlib import Path
@@ -30,7 +30,7 @@ DEFINITIONS = {
 
 
 @pytest.mark.system
-def test_files_may_say_what_the_api_refuses(tmp_path: Path) -> None:
+def test_files_may_contain_definitions_that_the_api_rejects(tmp_path: Path) -> None:
     assert _judged(tmp_path, **DEFINITIONS).errors == []
     with dev_agent(tmp_path / "agent", **DEFINITIONS) as agent:
         checks = agent.json("GET", "/v1/agent/checks")
@@ -60,12 +60,14 @@ def test_files_may_say_what_the_api_refuses(tmp_path: Path) -> None:
         ({"verify_outgoing": True, "ca_file": "/nowhere/ca.pem"}, "ca_file"),
     ],
 )
-def test_what_would_stop_an_agent_is_found(tmp_path: Path, settings: dict[str, Any], obstacle: str) -> None:
+def test_errors_that_would_prevent_startup_are_detected(
+    tmp_path: Path, settings: dict[str, Any], obstacle: str
+) -> None:
     (found,) = _judged(tmp_path, **settings).errors
     assert obstacle in found
 
 
-def test_a_check_may_belong_to_a_service_that_came_by_the_api(tmp_path: Path) -> None:
+def test_a_check_may_belong_to_a_service_registered_through_the_api(tmp_path: Path) -> None:
     apply_updates([RegistrationStore(tmp_path / "data").encode_service(NodeService(id="api", service="api"))])
     assert _judged(tmp_path, check={"name": "a", "service_id": "api", "ttl": "1s"}).errors == []
 

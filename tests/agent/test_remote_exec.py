@@ -32,14 +32,14 @@ def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:
         ({"Script": base64.b64encode(b"echo 1\n").decode()}, Job([], b"echo 1\n")),
     ],
 )
-def test_jobs(body: dict[str, Any], job: Job) -> None:
+def test_valid_jobs_are_parsed(body: dict[str, Any], job: Job) -> None:
     assert parse_job(json.dumps(body).encode()) == job
 
 
 @pytest.mark.parametrize(
     "raw", [b"", b"[]", b"{}", b'{"Args": "ls"}', b'{"Args": [1]}', b'{"Script": "?"}', b'{"Command": "a\\u0000b"}']
 )
-def test_jobs_that_make_no_sense(raw: bytes) -> None:
+def test_invalid_jobs_are_rejected(raw: bytes) -> None:
     with pytest.raises(InvalidJob):
         parse_job(raw)
 
@@ -99,7 +99,7 @@ class Cluster:
 
 
 @pytest.mark.system
-async def test_the_answers_of_a_node() -> None:
+async def test_a_node_writes_its_ack_output_and_exit_code() -> None:
     cluster = Cluster({"Script": base64.b64encode(b"echo $0 | grep -c lictor\nexit 4\n").decode()})
     await RemoteExec(cluster.call, "n1", "dc1").handle(b'{"Prefix": "p", "Session": "s"}')
     assert cluster.kept == {"p/s/n1/ack": b"", "p/s/n1/out/00000": b"1\n", "p/s/n1/exit": b"4"}
@@ -129,7 +129,7 @@ def test_a_command_runs_on_the_nodes_and_leaves_nothing_behind(agent: Agent) -> 
 
 
 @pytest.mark.system
-def test_words_and_scripts(agent: Agent) -> None:
+def test_exec_runs_argument_lists_and_scripts(agent: Agent) -> None:
     done = agent.cli("exec", "-wait=4s", "-shell=false", "echo", "-n", "a  b", "$HOME")
     assert done.returncode == 0 and "    node1: a  b $HOME\n" in done.stdout
     command, env = agent.command("exec", "-wait=4s", "-")
@@ -140,7 +140,7 @@ def test_words_and_scripts(agent: Agent) -> None:
 
 
 @pytest.mark.system
-def test_only_the_nodes_that_are_meant(agent: Agent) -> None:
+def test_only_matching_nodes_run_the_command(agent: Agent) -> None:
     done = agent.cli("exec", "-wait=500ms", "-node=^other$", "true")
     assert (done.returncode, done.stdout) == (0, "0 / 0 node(s) completed / acknowledged\n")
     for words, reason in (

@@ -1,5 +1,7 @@
-"""Small files of a data directory that a power cut has emptied or cut short: the agent starts all the same, keeps what
-the others say, and tells what it did."""
+"""Small files in the data directory, emptied or truncated by a power cut.
+
+The agent still starts, keeps the data in the other files, and logs what it did.
+"""
 
 import base64
 import json
@@ -52,7 +54,7 @@ def test_a_clients_node_id_is_the_configured_one_or_a_new_one(tmp_path: Path, ca
     assert data_dir.resolve_node_id(tmp_path, NODE) == NODE
 
 
-def test_an_id_that_somebody_wrote_wrongly_is_not_replaced(tmp_path: Path) -> None:
+def test_a_mistyped_node_id_is_not_replaced(tmp_path: Path) -> None:
     (tmp_path / "node-id").write_text("my-favourite-server")
     with pytest.raises(ValueError, match="does not hold a node ID"):
         data_dir.resolve_node_id(tmp_path, "")
@@ -62,7 +64,7 @@ def test_an_id_that_somebody_wrote_wrongly_is_not_replaced(tmp_path: Path) -> No
 
 
 @pytest.mark.parametrize("name", recovery.IDENTITY)
-def test_a_servers_log_stays_its_own(name: str, tmp_path: Path) -> None:
+def test_a_server_keeps_ownership_of_its_log(name: str, tmp_path: Path) -> None:
     (tmp_path / "log").mkdir()
     (tmp_path / "log" / "segment").write_bytes(b"entries")
     disk = recovery.claim_directory(tmp_path, NODE)
@@ -72,9 +74,7 @@ def test_a_servers_log_stays_its_own(name: str, tmp_path: Path) -> None:
         assert (tmp_path / name).read_bytes() == held
 
 
-def test_when_a_server_was_alive_last_is_no_reason_to_stay_away(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_a_truncated_last_seen_time_does_not_prevent_startup(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     data_dir.update_last_seen(tmp_path)
     for size in cuts(tmp_path / data_dir.METADATA):
         caplog.clear()
@@ -86,7 +86,7 @@ def test_when_a_server_was_alive_last_is_no_reason_to_stay_away(
     assert "wip" not in problem, "what costs data is not advice"
 
 
-def test_one_registration_that_is_lost_leaves_the_others(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_lost_registration_does_not_affect_the_others(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     kept = RegistrationStore(tmp_path)
     for number in (1, 2):
         apply_updates([kept.encode_service(NodeService(id=f"s{number}", service="web"))])
@@ -99,7 +99,7 @@ def test_one_registration_that_is_lost_leaves_the_others(tmp_path: Path, caplog:
             assert "cannot load a" in caplog.text
 
 
-def test_a_keyring_is_written_anew_with_the_configured_key(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_keyring_is_rewritten_with_the_configured_key(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     key, path = bytes(range(32)), tmp_path / "serf" / "local.keyring"
     PoolOptions(key=key, keyring_file=path).settings("n", "127.0.0.1", 1, {}, lambda member: "")
     for size in cuts(path):
@@ -111,7 +111,7 @@ def test_a_keyring_is_written_anew_with_the_configured_key(tmp_path: Path, caplo
         assert json.loads(path.read_text()) == [base64.b64encode(key).decode()]
 
 
-async def test_tokens_that_cannot_be_read_are_those_of_the_configuration(
+async def test_unreadable_tokens_fall_back_to_the_configuration(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     config = AclConfig(enable_token_persistence=True)
@@ -125,7 +125,7 @@ async def test_tokens_that_cannot_be_read_are_those_of_the_configuration(
             assert "secret" not in caplog.text
 
 
-def test_what_is_left_of_a_gossip_snapshot_counts(tmp_path: Path) -> None:
+def test_the_rest_of_a_truncated_gossip_snapshot_is_used(tmp_path: Path) -> None:
     text = "alive: a 10.0.0.1:8301\nalive: b 10.0.0.2:8301\nclock: 12\n"
     for size in range(len(text)):
         found = snapshot.parse(text[:size])

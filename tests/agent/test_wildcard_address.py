@@ -34,7 +34,7 @@ def knows_ipv6() -> bool:
         ((), ""),
     ],
 )
-def test_who_comes_by_ipv4_is_known_by_that_address(peer: object, host: str) -> None:
+def test_ipv4_clients_are_seen_with_their_ipv4_address(peer: object, host: str) -> None:
     assert peer_host(peer) == host
 
 
@@ -48,7 +48,7 @@ def test_a_port_in_use_by_ipv4_is_not_shared() -> None:
 
 
 @pytest.mark.skipif(not knows_ipv6(), reason="this host has no IPv6")
-def test_http_and_dns_hear_both_families(tmp_path: Path) -> None:
+def test_http_and_dns_listen_on_ipv4_and_ipv6(tmp_path: Path) -> None:
     with dev_agent(tmp_path, client_addr="::", http_config={"allow_write_http_from": ["127.0.0.0/8"]}) as agent:
 
         def put(host: str, headers: dict[str, str]) -> int:
@@ -61,7 +61,7 @@ def test_http_and_dns_hear_both_families(tmp_path: Path) -> None:
 
         question = DNSRecord.question("node1.node.consul").pack()
         for host, family, status in (("127.0.0.1", socket.AF_INET, 200), ("::1", socket.AF_INET6, 403)):
-            for headers in ({}, {"Connection": "close"}):  # Read here, and by aiohttp.
+            for headers in ({}, {"Connection": "close"}):  # Fast path, then aiohttp.
                 assert put(host, headers) == status
             with socket.socket(family, socket.SOCK_DGRAM) as one:
                 one.settimeout(30)

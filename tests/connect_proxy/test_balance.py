@@ -4,7 +4,7 @@ from connect_proxy.balance import PENALTY, RoundRobin
 from mesh.snapshot.parts import Endpoint
 
 
-def test_far_endpoints_wait_until_no_near_one_works() -> None:
+def test_far_endpoints_are_tried_only_when_no_near_one_works() -> None:
     near, twice, far = Endpoint("a", 1), Endpoint("b", 1, 2), Endpoint("c", 1, priority=1)
     others = [far, Endpoint("d", 1, priority=1)]
     balance = RoundRobin()

@@ -1,4 +1,4 @@
-"""The TLS contexts of the built-in proxy, and certificates that are in no file."""
+"""The TLS contexts of the built-in proxy, and in-memory certificates."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ TRUST = "11111111-2222-3333-4444-555555555555.consul"
 
 
 @pytest.mark.parametrize("old", [False, True], ids=["as built", "built for an old system"])
-def test_a_context_shows_a_certificate_from_memory(old: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_context_presents_a_certificate_from_memory(old: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     if old:
         monkeypatch.delattr(os, "memfd_create")
     key = certificates.generate_key()
@@ -33,8 +33,8 @@ def test_a_context_shows_a_certificate_from_memory(old: bool, monkeypatch: pytes
 
 @pytest.mark.parametrize(("kind", "bits"), [("ec", 256), ("ec", 384), ("ec", 521), ("rsa", 2048)])
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
-def test_proxies_agree_whatever_keys_the_mesh_has(kind: str, bits: int, version: ssl.TLSVersion) -> None:
-    """With TLS 1.2, a caller that offers fewer curves is shown no certificate with a key on another."""
+def test_handshakes_succeed_with_every_key_type(kind: str, bits: int, version: ssl.TLSVersion) -> None:
+    """With TLS 1.2, a certificate cannot be used if the caller does not offer its key's curve."""
     assert greets(kind, bits, version, TlsVersions())
 
 
@@ -44,7 +44,7 @@ def test_proxies_agree_on_the_groups_of_the_mesh() -> None:
 
 
 def greets(kind: str, bits: int, version: ssl.TLSVersion, versions: TlsVersions) -> bool:
-    """Whether one proxy hears another, with keys of a kind."""
+    """Whether two proxies complete a handshake with keys of this kind."""
     now = time.time()
     key = certificates.generate_key(kind, bits)
     root = certificates.create_root(key, TRUST, 1, now - 60, 3600, "a")
@@ -67,7 +67,7 @@ def greets(kind: str, bits: int, version: ssl.TLSVersion, versions: TlsVersions)
     return said == b"hello"
 
 
-def test_the_mesh_says_which_tls_is_spoken() -> None:
+def test_the_mesh_configuration_sets_the_tls_versions() -> None:
     now = time.time()
     key = certificates.generate_key()
     root = certificates.to_pem(certificates.create_root(key, TRUST, 1, now - 60, 3600, "a"))

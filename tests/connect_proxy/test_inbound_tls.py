@@ -1,4 +1,4 @@
-"""Calls from the services of peers: whose certificates count for whom, and until when."""
+"""Calls from the services of peers: which certificates are trusted for which identities, and for how long."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ DOMAINS = {name: f"{number * 8}-2222-3333-4444-555555555555.consul" for name, nu
 
 
 class Peers:
-    """The web of a mesh, which is exported to east and west."""
+    """A mesh's service web, which is exported to east and west."""
 
     def __init__(self, running: Mesh) -> None:
         self.mesh = running
         self.authorities = {"": running.authority, **{name: Authority(domain) for name, domain in DOMAINS.items()}}
 
     async def change(self, *rules: Rule, exported_to: tuple[str, ...] = ("east", "west")) -> None:
-        """Have web's proxy learn of other intentions, exports or roots. It knows of the roots of both peers always."""
+        """Give web's proxy new intentions, exports or roots. It always has the roots of both peers."""
         domains = tuple((name, DOMAINS[name]) for name in exported_to)
         handler = TcpProxy(
             (WeightedCluster("local_app"),), authorization=Authorization("web", DOMAIN, rules, True, domains)
@@ -89,8 +89,8 @@ async def peers(mesh: Mesh) -> Peers:
     return found
 
 
-async def test_authorities_vouch_for_services_of_their_own(peers: Peers) -> None:
-    """Each is tried with every name to ask for and every trust domain in the certificate."""
+async def test_each_ca_is_trusted_only_for_its_own_services(peers: Peers) -> None:
+    """Each CA is tried with every server name and every trust domain in the certificate."""
     let_in = [
         (signer, asked, named)
         for signer in peers.authorities
@@ -108,10 +108,10 @@ async def test_a_peer_that_is_only_called_may_not_call(peers: Peers) -> None:
 
 
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
-async def test_who_was_let_in_by_a_peers_word_is_not_known_as_one_of_ours(
+async def test_a_peers_session_ticket_cannot_be_resumed_as_a_local_identity(
     peers: Peers, version: ssl.TLSVersion
 ) -> None:
-    """With a ticket nobody is asked for a certificate again, and this one has the name of a service of ours."""
+    """Resumption skips the client certificate, and this certificate has the name of a local service."""
     callers, snapshot = InboundTlsContexts(), peers.mesh.web_snapshot
     near = identity.server_context(snapshot.leaf, snapshot.trust[0].roots)
     callers.update(snapshot, near, (), TlsVersions())
@@ -149,7 +149,7 @@ async def test_intentions_tell_the_services_of_peers_apart(peers: Peers) -> None
     assert await peers.open("east") and not await near.works()
 
 
-async def test_a_call_of_a_peer_ends_with_the_export(peers: Peers) -> None:
+async def test_a_peers_call_ends_when_the_export_is_removed(peers: Peers) -> None:
     east, west = await peers.open("east"), await peers.open("west")
     assert east and west
     await peers.change(exported_to=("west",))
@@ -175,7 +175,7 @@ async def test_new_roots_of_a_peer_concern_its_callers_only(peers: Peers) -> Non
     assert near._sessions == sessions
 
 
-async def test_a_peer_without_usable_roots_is_in_nobodys_way(peers: Peers) -> None:
+async def test_a_peer_without_usable_roots_does_not_affect_others(peers: Peers) -> None:
     trust = peers.mesh.web_snapshot.trust
     for roots in ((), ("nonsense",)):
         broken = [msgspec.structs.replace(one, roots=roots) if one.peer == "east" else one for one in trust]
@@ -184,7 +184,7 @@ async def test_a_peer_without_usable_roots_is_in_nobodys_way(peers: Peers) -> No
         assert await peers.open("west") and await peers.open("", NEAR)
 
 
-async def test_a_name_that_is_no_text_is_one_line_in_the_log(
+async def test_a_non_text_server_name_is_logged_on_one_line(
     mesh: Mesh, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, capfd: pytest.CaptureFixture[str]
 ) -> None:
     peers = Peers(mesh)

@@ -1,4 +1,4 @@
-"""The data plane on real sockets with real certificates: who gets in, who does not, and what changes meanwhile."""
+"""The data plane with real sockets and certificates: which callers are admitted, and the effect of live changes."""
 
 import asyncio
 import contextlib
@@ -80,7 +80,7 @@ def snapshot_of(authority: Authority, service: str, *listeners: Listener, **chan
 
 
 def public(*rules: Rule) -> Listener:
-    """Takes calls from the mesh as the rules say."""
+    """Accepts calls from the mesh according to the rules."""
     handler = TcpProxy((WeightedCluster("local_app"),), authorization=Authorization("web", DOMAIN, rules))
     return Listener("public", "127.0.0.1", 0, "inbound", (FilterChain(handler, "public", ServerTls()),))
 
@@ -145,7 +145,7 @@ async def mesh() -> AsyncIterator[Mesh]:
     await running.stop()
 
 
-async def test_traffic_flows_and_a_dead_endpoint_is_passed_over(mesh: Mesh) -> None:
+async def test_traffic_flows_and_a_dead_endpoint_is_skipped(mesh: Mesh) -> None:
     assert await mesh.call() == b"hello"
     big = bytes(range(256)) * 40_000
     reader, writer = await asyncio.open_connection("127.0.0.1", mesh.upstream_port)
@@ -205,7 +205,7 @@ async def test_a_renewed_identity_drops_nothing(mesh: Mesh) -> None:
     writer.close()
 
 
-async def test_who_has_sent_everything_still_gets_the_answer(mesh: Mesh) -> None:
+async def test_a_caller_that_half_closes_still_gets_the_response(mesh: Mesh) -> None:
     """The service answers when it has read to the end, and takes its time."""
 
     async def slow(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -248,7 +248,7 @@ async def test_a_caller_that_left_meanwhile_leaves_nothing_open(mesh: Mesh) -> N
     service.close()
 
 
-async def test_a_second_handshake_is_a_short_one_and_as_strict(mesh: Mesh) -> None:
+async def test_a_resumed_handshake_is_authorized_just_as_strictly(mesh: Mesh) -> None:
     assert await mesh.call() == b"hello"
     accepted: list[bool] = []
     known = identity.peer_service
@@ -296,7 +296,7 @@ async def _tls_call(port: int, context: ssl.SSLContext) -> bytes:
         return b""
 
 
-async def test_strangers_do_not_get_in(mesh: Mesh) -> None:
+async def test_untrusted_callers_are_rejected(mesh: Mesh) -> None:
     loop = asyncio.get_running_loop()
     loop.set_exception_handler(lambda _, context: None)
     port = mesh.web_port
@@ -316,7 +316,7 @@ async def test_strangers_do_not_get_in(mesh: Mesh) -> None:
     assert await _tls_call(port, friend) == b"hi"
 
 
-async def test_a_service_of_a_peer_is_who_the_authority_of_that_peer_says(mesh: Mesh) -> None:
+async def test_a_peers_service_is_verified_against_that_peers_ca(mesh: Mesh) -> None:
     theirs = Authority("99999999-2222-3333-4444-555555555555.consul")
     leaf = theirs.leaf("web")
     context = identity.server_context(leaf, (mesh.authority.pem,))
@@ -337,7 +337,7 @@ async def test_a_service_of_a_peer_is_who_the_authority_of_that_peer_says(mesh: 
     service.close()
 
 
-async def test_another_service_behind_the_address_is_not_talked_to(mesh: Mesh) -> None:
+async def test_an_endpoint_with_the_wrong_identity_is_rejected(mesh: Mesh) -> None:
     await mesh.change_web(leaf=mesh.authority.leaf("impostor"))
     assert await mesh.call() == b""
     assert mesh.api.state.counters["wrong_identity"] == 1
@@ -354,6 +354,6 @@ def test_endpoints_get_their_share(weights: list[int]) -> None:
 
 
 @given(st.text(min_size=1, max_size=40).filter(lambda text: text.isprintable()))
-def test_identities_read_back(service: str) -> None:
+def test_identities_round_trip_through_their_uri(service: str) -> None:
     who = ServiceIdentity(DOMAIN, "default", "dc1", service)
     assert parse(who.uri) == who

@@ -1,4 +1,4 @@
-"""Two sides of a connection on sockets that take little at once: nothing is lost, nothing is piled up."""
+"""Relaying between sockets with small buffers: nothing is lost, and nothing piles up."""
 
 import asyncio
 import contextlib
@@ -71,7 +71,7 @@ async def relayed(version: ssl.TLSVersion = ssl.TLSVersion.TLSv1_3, shared: bool
 
 
 async def _send(end: socket.socket, data: bytes, seed: int) -> None:
-    """Send in pieces of any size, with pauses, and say that it was all."""
+    """Send in pieces of random size, with pauses, and then half-close."""
     order, loop, at = random.Random(seed), asyncio.get_running_loop(), 0
     while at < len(data):
         size = order.choice((1, 100, 5000, 70_000))
@@ -92,7 +92,7 @@ async def _hear(end: socket.socket) -> bytes:
 @on_both_loops
 @in_both_ways
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
-def test_both_directions_arrive_whole_and_end_by_themselves(run: Run, version: ssl.TLSVersion, shared: bool) -> None:
+def test_both_directions_arrive_intact_and_close_independently(run: Run, version: ssl.TLSVersion, shared: bool) -> None:
     async def exchange() -> None:
         there, back = random.Random(1).randbytes(1_500_000), random.Random(2).randbytes(700_000)
         async with asyncio.timeout(60), relayed(version, shared) as (caller, service):
@@ -106,7 +106,7 @@ def test_both_directions_arrive_whole_and_end_by_themselves(run: Run, version: s
 
 @on_both_loops
 @in_both_ways
-def test_who_is_not_read_cannot_go_on_sending(run: Run, shared: bool) -> None:
+def test_a_sender_is_blocked_when_the_receiver_does_not_read(run: Run, shared: bool) -> None:
     async def push() -> None:
         taken = refused = 0
         async with asyncio.timeout(60), relayed(shared=shared) as (caller, service):
@@ -138,7 +138,7 @@ def test_a_reset_connection_ends_the_other_side(run: Run, shared: bool) -> None:
 
 
 @on_both_loops
-def test_what_came_before_a_reset_arrives_and_then_the_end(run: Run) -> None:
+def test_data_sent_before_a_reset_arrives_before_the_close(run: Run) -> None:
     async def reset() -> None:
         (caller, first), (service, second) = _pair(), _pair()
         near, far = Side(SocketChannel(first)), Side(SocketChannel(second))
@@ -156,7 +156,7 @@ def test_what_came_before_a_reset_arrives_and_then_the_end(run: Run) -> None:
 @on_both_loops
 @in_both_ways
 def test_a_service_may_answer_and_hang_up_while_the_caller_still_sends(run: Run, shared: bool) -> None:
-    """As a web server does that will not have a large upload."""
+    """Like a web server that rejects a large upload."""
 
     async def upload(caller: socket.socket) -> None:
         with contextlib.suppress(ConnectionError):
@@ -176,7 +176,7 @@ def test_a_service_may_answer_and_hang_up_while_the_caller_still_sends(run: Run,
 
 
 @on_both_loops
-def test_both_sides_may_have_said_all_before_they_are_joined(run: Run) -> None:
+def test_both_sides_may_finish_sending_before_they_are_joined(run: Run) -> None:
     async def talk() -> None:
         (caller, first), (service, second) = _pair(), _pair()
         near, far = Side(SocketChannel(first)), Side(SocketChannel(second))
@@ -195,7 +195,7 @@ def test_both_sides_may_have_said_all_before_they_are_joined(run: Run) -> None:
 
 @on_both_loops
 @pytest.mark.parametrize("leaving", ["farewell", "end", "reset"])
-def test_a_caller_may_go_before_its_service_is_reached(run: Run, leaving: str) -> None:
+def test_a_caller_may_disconnect_before_its_service_is_reached(run: Run, leaving: str) -> None:
     async def call() -> None:
         authority = Authority()
         leaf, roots = authority.leaf("web"), [authority.pem]

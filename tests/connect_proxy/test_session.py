@@ -29,11 +29,11 @@ __all__ = ["mesh"]  # The fixture.
 
 
 def _sessions(running: Mesh) -> set[Session]:
-    """Those that callers have with `web`."""
+    """The sessions that callers have with `web`."""
     return {session for listener in running.web._open.values() for session in listener._sessions}
 
 
-async def test_calls_share_a_connection_also_when_they_come_together(mesh: Mesh) -> None:
+async def test_calls_share_a_connection_even_when_they_start_together(mesh: Mesh) -> None:
     assert await asyncio.gather(*(mesh.call(b"%d" % number) for number in range(20))) == [
         b"%d" % number for number in range(20)
     ]
@@ -45,7 +45,7 @@ async def test_a_call_that_is_not_read_holds_up_no_other(mesh: Mesh) -> None:
     _, writer = await asyncio.open_connection("127.0.0.1", mesh.upstream_port, limit=1024)
     sent = 0
     with contextlib.suppress(TimeoutError):
-        while True:  # The echo comes back until nobody on the way takes more.
+        while True:  # Send until every buffer along the way is full.
             writer.write(bytes(65536))
             sent += 65536
             async with asyncio.timeout(1):
@@ -56,7 +56,7 @@ async def test_a_call_that_is_not_read_holds_up_no_other(mesh: Mesh) -> None:
     writer.transport.abort()
 
 
-async def test_more_calls_than_one_connection_takes_get_another(mesh: Mesh) -> None:
+async def test_calls_beyond_a_connections_limit_open_another(mesh: Mesh) -> None:
     with pytest.MonkeyPatch.context() as patched:
         patched.setattr(session_pool, "MAX_STREAMS", 2)
         open_ = [await asyncio.open_connection("127.0.0.1", mesh.upstream_port) for _ in range(5)]
@@ -80,8 +80,8 @@ async def test_an_idle_connection_ends(mesh: Mesh) -> None:
     assert await mesh.call() == b"hello"
 
 
-async def test_a_call_is_made_anew_when_the_connection_dies_under_it(mesh: Mesh) -> None:
-    """As after a crash of the called proxy, of which the caller has not heard yet."""
+async def test_a_call_is_retried_when_its_connection_dies(mesh: Mesh) -> None:
+    """As after a crash of the called proxy that the caller has not noticed yet."""
     assert await mesh.call() == b"hello"
     for session in _sessions(mesh):
         session.close()
@@ -113,7 +113,7 @@ async def test_calls_are_refused_only_while_the_service_is_unreachable(mesh: Mes
 
 
 async def test_a_new_certificate_during_the_handshake_costs_no_call(mesh: Mesh) -> None:
-    """The called proxy ends the connection before it has taken a call."""
+    """The called proxy ends the connection before it has accepted a call."""
     greeted, renewed = ProxyListener._complete_handshake, False
 
     async def slowly(self: ProxyListener, *rest: Any) -> bool:
@@ -130,7 +130,7 @@ async def test_a_new_certificate_during_the_handshake_costs_no_call(mesh: Mesh) 
     assert renewed
 
 
-async def test_no_call_is_taken_from_a_certificate_that_has_expired(mesh: Mesh) -> None:
+async def test_calls_with_an_expired_certificate_are_rejected(mesh: Mesh) -> None:
     with pytest.MonkeyPatch.context() as patched:
         patched.setattr(ssl, "cert_time_to_seconds", lambda _: time.time() + 0.5)
         assert await mesh.call() == b"hello"
@@ -142,8 +142,8 @@ async def test_no_call_is_taken_from_a_certificate_that_has_expired(mesh: Mesh) 
     assert [one for one in _sessions(mesh) if one.accepts_streams] not in ([], [session])
 
 
-async def test_who_hangs_up_on_an_unknown_protocol_is_called_without_one(mesh: Mesh) -> None:
-    """As servers written in Go and for Node do, which are in the mesh without a proxy."""
+async def test_a_server_that_rejects_unknown_alpn_is_called_without_it(mesh: Mesh) -> None:
+    """Go and Node servers that are in the mesh without a proxy do this."""
     hellos = []
 
     async def strict(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -174,7 +174,7 @@ async def test_who_hangs_up_on_an_unknown_protocol_is_called_without_one(mesh: M
     server.close()
 
 
-async def test_nothing_is_left_of_a_call_whose_last_words_nobody_wants(mesh: Mesh) -> None:
+async def test_an_abandoned_call_with_unread_data_is_cleaned_up(mesh: Mesh) -> None:
     """The caller has gone, and its proxy does nothing but wait for a service that does not read."""
     left = asyncio.Event()
 
@@ -203,8 +203,8 @@ async def test_nothing_is_left_of_a_call_whose_last_words_nobody_wants(mesh: Mes
     service.close()
 
 
-async def test_whatever_happens_to_others_each_call_says_all(mesh: Mesh) -> None:
-    """Calls of all sizes, some of which are given up, while both proxies get new certificates."""
+async def test_each_call_delivers_all_its_data_whatever_happens_to_others(mesh: Mesh) -> None:
+    """Calls of all sizes, some of which are abandoned, while both proxies get new certificates."""
 
     async def call(number: int) -> None:
         chance = random.Random(number)
@@ -321,7 +321,7 @@ async def test_all_calls_get_their_share_of_a_slow_connection() -> None:
     session.close()
 
 
-async def test_who_asks_for_answers_and_reads_none_is_hung_up_on() -> None:
+async def test_a_peer_that_never_reads_its_replies_is_disconnected() -> None:
     channel, peer = _Narrow(), Yamux(is_client=True)
     Session(channel, cast(Tls, _Clear()), on_stream=lambda _: None)
     for number in range(READ_SIZE // 12):
@@ -335,7 +335,7 @@ async def test_who_asks_for_answers_and_reads_none_is_hung_up_on() -> None:
 
 
 @pytest.mark.parametrize("run", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
-def test_what_came_with_the_handshake_is_taken_first(run: Callable[[Any], None]) -> None:
+def test_data_that_arrives_with_the_handshake_is_processed_first(run: Callable[[Any], None]) -> None:
     async def begin() -> None:
         ours, theirs = socket.socketpair()
         peer = Yamux(is_client=True)
@@ -358,6 +358,6 @@ async def test_calls_to_another_datacenter_have_a_connection_each(mesh: Mesh) ->
     assert not _sessions(mesh)
 
 
-def test_a_port_is_asked_for_in_both_ways() -> None:
-    """The first that both sides know is taken, so a port comes before the connection that names none."""
+def test_a_named_port_is_offered_with_and_without_multiplexing() -> None:
+    """The first protocol that both sides support wins, so the port-specific one must precede the generic one."""
     assert alpn_offers(["lictor-port/a"]) == ("lictor-yamux/lictor-port/a", "lictor-yamux", "lictor-port/a")

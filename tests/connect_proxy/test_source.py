@@ -1,4 +1,4 @@
-"""How a proxy asks its agent, and how it answers Prometheus."""
+"""How a proxy polls its agent, and how it serves metrics to Prometheus."""
 
 import asyncio
 from pathlib import Path
@@ -14,7 +14,7 @@ from tests.connect_proxy.test_proxy import Authority, snapshot_of
 CHUNKED = b"HTTP/1.1 200 OK\r\nX-Consul-ContentHash: %b\r\nTransfer-Encoding: chunked\r\n\r\n%x\r\n%b\r\n0\r\n\r\n"
 
 
-async def test_snapshots_come_one_after_the_other_and_failures_are_asked_again(tmp_path: Path) -> None:
+async def test_snapshots_arrive_in_order_and_failed_requests_are_retried(tmp_path: Path) -> None:
     known = snapshot_of(Authority(), "web")
     documents = [msgspec.json.encode(msgspec.structs.replace(known, service=name)) for name in ("first", "second")]
     answers = [
@@ -51,7 +51,7 @@ async def test_an_unknown_proxy_is_an_error_at_once(tmp_path: Path) -> None:
             await anext(AgentSource(f"unix://{tmp_path}/agent", {"Service": "web"}).snapshots())
 
 
-async def test_a_proxy_ends_when_it_can_never_read_what_its_agent_says(
+async def test_a_proxy_exits_after_repeated_unreadable_responses(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     known = msgspec.json.encode(snapshot_of(Authority(), "web"))
@@ -62,7 +62,7 @@ async def test_a_proxy_ends_when_it_can_never_read_what_its_agent_says(
         nonlocal asked
         await reader.readuntil(b"\r\n\r\n")
         asked += 1
-        said = known if asked in (1, MAX_INVALID_RESPONSES) else strange  # What can be read begins the count anew.
+        said = known if asked in (1, MAX_INVALID_RESPONSES) else strange  # A valid response resets the count.
         writer.write(CHUNKED % (b"%d" % asked, len(said), said))
         writer.close()
 
@@ -79,7 +79,7 @@ async def test_a_proxy_ends_when_it_can_never_read_what_its_agent_says(
     assert {one.levelname for one in caplog.records} == {"ERROR"}
 
 
-async def test_prometheus_reads_one_page() -> None:
+async def test_only_get_metrics_is_served() -> None:
     listeners = Listeners(snapshot_of(Authority(), "web"))
     head, _, body = compose_response(b"GET /metrics?x=1 HTTP/1.1\r\n\r\n", listeners).partition(b"\r\n\r\n")
     assert head.startswith(b"HTTP/1.1 200 OK\r\n") and f"Content-Length: {len(body)}\r\n".encode() in head

@@ -29,7 +29,7 @@ async def test_steps_count_and_waiting_does_not(usage: Usage) -> None:
     assert usage.seconds == 3
 
 
-async def test_of_many_requests_some_are_timed_and_stand_for_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_under_load_a_sample_of_requests_is_timed_and_extrapolated(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cpu_time, "perf_counter", map(float, itertools.count()).__next__)
     monkeypatch.setattr(cpu_time, "LOAD", account := Load())
 
@@ -69,7 +69,7 @@ async def test_errors_and_cancellation_reach_the_coroutine(usage: Usage) -> None
     assert seen == ["cancelled", "cleaned up"]
 
 
-async def test_what_a_request_calls_knows_it(usage: Usage) -> None:
+async def test_usage_is_available_to_the_requests_callees(usage: Usage) -> None:
     async def handle() -> Usage | None:
         return USAGE.get()
 

@@ -1,4 +1,4 @@
-"""Work that is due at the same moment shares the loop with everybody else."""
+"""Work that is due at the same moment shares the event loop with other tasks."""
 
 import asyncio
 import itertools
@@ -18,7 +18,7 @@ PIECE = fairness.TURN * 0.4
 
 
 class Worker:
-    """Does pieces of work of which three take more than a turn; a clock that only they advance is the CPU's."""
+    """Does pieces of work, three of which exceed one iteration's budget; only they advance the fake CPU clock."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.now = 1.0
@@ -35,7 +35,7 @@ class Worker:
         self.done.append(number)
 
     async def most_at_once(self, count: int) -> int:
-        """How many pieces were done in one turn of the loop, until so many are done."""
+        """The most pieces done in one loop iteration, until `count` are done."""
         in_turns = [len(self.done)]
         while len(self.done) < count:
             before = len(self.done)
@@ -52,7 +52,7 @@ async def test_many_pieces_leave_room_for_others(monkeypatch: pytest.MonkeyPatch
     await asyncio.gather(*tasks)
 
 
-async def test_who_comes_alone_does_not_wait_behind_many(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_lone_caller_does_not_wait_behind_a_crowd(monkeypatch: pytest.MonkeyPatch) -> None:
     worker = Worker(monkeypatch)
     tasks = [asyncio.create_task(worker.work(number)) for number in range(200)]
     for _ in range(3):
@@ -62,7 +62,7 @@ async def test_who_comes_alone_does_not_wait_behind_many(monkeypatch: pytest.Mon
     await asyncio.gather(*tasks)
 
 
-async def test_who_is_gone_holds_up_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_cancelled_waiter_blocks_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
     worker = Worker(monkeypatch)
     tasks = [asyncio.create_task(worker.work(number)) for number in range(50)]
     await asyncio.sleep(0)
@@ -83,7 +83,7 @@ async def test_calls_leave_room_for_others(monkeypatch: pytest.MonkeyPatch) -> N
     await asyncio.gather(*tasks)
 
 
-async def test_a_call_that_fails_ends_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_failing_call_does_not_affect_others(monkeypatch: pytest.MonkeyPatch) -> None:
     worker, failed = Worker(monkeypatch), list[object]()
     asyncio.get_running_loop().set_exception_handler(lambda _, context: failed.append(context["exception"]))
     defer(lambda: worker.done.remove(-1))
@@ -93,7 +93,7 @@ async def test_a_call_that_fails_ends_no_other(monkeypatch: pytest.MonkeyPatch) 
 
 
 class Wire(asyncio.Transport):
-    """A connection on which nothing but what the test says ever comes."""
+    """A connection that receives only what the test feeds it."""
 
     def write(self, data: object) -> None:
         pass
@@ -109,10 +109,8 @@ class Wire(asyncio.Transport):
 
 
 @pytest.mark.parametrize("over_tls", [False, True])
-async def test_hundreds_who_connect_at_once_leave_room_for_others(
-    monkeypatch: pytest.MonkeyPatch, over_tls: bool
-) -> None:
-    """Envoys after a restart of their agent; their first words cost most, and a handshake even more."""
+async def test_a_burst_of_connections_leaves_room_for_others(monkeypatch: pytest.MonkeyPatch, over_tls: bool) -> None:
+    """Like Envoys after their agent restarts: their first messages are expensive, and a handshake even more so."""
     worker = Worker(monkeypatch)
 
     def receive(_: object, data: bytes) -> tuple[()]:
@@ -131,7 +129,7 @@ async def test_hundreds_who_connect_at_once_leave_room_for_others(
     assert not any(getattr(wire, "is_paused", False) for wire in wires), "what they say next is never read"
 
 
-async def test_urgent_work_goes_first_and_starves_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_urgent_work_goes_first_without_starving_the_rest(monkeypatch: pytest.MonkeyPatch) -> None:
     worker = Worker(monkeypatch)
 
     async def work_urgently(number: int) -> None:
@@ -145,9 +143,9 @@ async def test_urgent_work_goes_first_and_starves_nobody(monkeypatch: pytest.Mon
     assert 105 < last_urgent < 150
 
 
-async def test_few_are_woken_in_vain(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_spurious_wakeups_are_rare(monkeypatch: pytest.MonkeyPatch) -> None:
     worker, readings = Worker(monkeypatch), itertools.count()
     monkeypatch.setattr(fairness.time, "thread_time", lambda: (next(readings), worker.now)[1])
     await asyncio.gather(*map(worker.work, range(1000)))
     assert worker.done == list(range(1000))
-    assert next(readings) < 4 * 1000  # Each who is woken looks at the clock.
+    assert next(readings) < 4 * 1000  # Each woken task reads the clock.

@@ -1,4 +1,4 @@
-"""Garbage that refers to itself goes, whatever its age, and the collector never goes through what has survived it."""
+"""Cyclic garbage of any age is collected, and the collector does not rescan survivors."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from eventloop import memory
 
 
 class Part:
-    """Refers to itself through another, as a task does that failed."""
+    """Part of a reference cycle, like a failed task."""
 
     def __init__(self, other: Part | None = None) -> None:
         self.other = other or Part(self)
@@ -24,22 +24,22 @@ def _collector_of_an_agent() -> Iterator[None]:
     before = gc.get_threshold()
     gc.collect()
     memory.freeze_startup_objects()
-    gc.collect()  # Python's next full look waits for a quarter of what the last one saw: here, all of pytest.
+    gc.collect()  # The next full collection needs 25 % more objects than the last saw: here, all of pytest.
     yield
     gc.callbacks.remove(memory._freeze_survivors)
     gc.set_threshold(*before)
     gc.unfreeze()
 
 
-def test_young_garbage_goes_by_itself() -> None:
+def test_young_garbage_is_collected_automatically() -> None:
     seen = weakref.ref(Part())
     kept = [[number] for number in range(2 * memory.THRESHOLDS[0])]
     assert seen() is None
     del kept
 
 
-def test_survivors_are_looked_at_no_more() -> None:
-    """Each look at old objects is at those that have come since the last one."""
+def test_survivors_are_not_scanned_again() -> None:
+    """Each collection of old objects scans only those added since the last one."""
     frozen = gc.get_freeze_count()
     kept = [[number] for number in range(100_000)]
     assert gc.get_freeze_count() > frozen + 50_000
@@ -48,7 +48,7 @@ def test_survivors_are_looked_at_no_more() -> None:
 
 
 @pytest.mark.parametrize(("long_look", "is_frozen"), [(0.0, True), (60.0, False)])
-def test_survivors_of_a_long_look_are_frozen_at_once(
+def test_survivors_of_a_long_collection_are_frozen_at_once(
     monkeypatch: pytest.MonkeyPatch, long_look: float, is_frozen: bool
 ) -> None:
     monkeypatch.setattr(memory, "LONG_LOOK", long_look)
@@ -58,7 +58,7 @@ def test_survivors_of_a_long_look_are_frozen_at_once(
     assert any(tracked is part for tracked in gc.get_objects()) != is_frozen
 
 
-def test_old_garbage_goes_when_everything_is_looked_at() -> None:
+def test_old_garbage_is_freed_by_a_full_collection() -> None:
     part = Part()
     gc.collect()
     seen = weakref.ref(part)
@@ -70,10 +70,10 @@ def test_old_garbage_goes_when_everything_is_looked_at() -> None:
 
 
 @pytest.mark.parametrize(("counts", "is_collected"), [((100, 150, 201), True), ((900, 1000, 1800), False)])
-async def test_old_garbage_goes_by_itself_once_the_program_has_doubled(
+async def test_old_garbage_is_collected_once_the_heap_has_doubled(
     monkeypatch: pytest.MonkeyPatch, counts: tuple[int, ...], is_collected: bool
 ) -> None:
-    """What it had after its first minutes counts: else each large server would pause soon after its start."""
+    """The baseline is the size after the first minutes; otherwise a large server would pause soon after starting."""
     part = Part()
     seen = weakref.ref(part)
     gc.collect()
@@ -92,7 +92,7 @@ async def test_old_garbage_goes_by_itself_once_the_program_has_doubled(
     assert (seen() is None) == is_collected
 
 
-async def test_new_objects_are_looked_at_although_as_many_old_ones_go(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_new_objects_are_collected_even_if_as_many_old_ones_are_freed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(memory, "BUSY", 0.0)
     rows = [[number] for number in range(5000)]
     gc.collect()

@@ -1,4 +1,4 @@
-"""Long questions are answered beside the event loop, with the state of the moment in which they were asked."""
+"""Long queries run off the event loop, against the state at the time they were made."""
 
 import asyncio
 import errno
@@ -19,11 +19,11 @@ def _children() -> set[psutil.Process]:
     return set(psutil.Process().children())
 
 
-async def test_what_is_short_is_answered_here() -> None:
+async def test_a_short_query_runs_in_process() -> None:
     assert await run_or_offload(os.getpid) == os.getpid()
 
 
-async def test_what_is_long_is_answered_by_a_child_with_the_state_of_that_moment() -> None:
+async def test_a_long_query_runs_in_a_child_with_the_state_at_that_moment() -> None:
     state = [1, 2, 3]
 
     def question() -> tuple[int, list[int]]:
@@ -40,7 +40,7 @@ async def test_what_is_long_is_answered_by_a_child_with_the_state_of_that_moment
     assert seen == [1, 2, 3]
 
 
-async def test_what_is_known_to_be_long_is_not_tried_here() -> None:
+async def test_a_query_known_to_be_long_is_not_tried_in_process() -> None:
     assert await run_or_offload(os.getpid, cost=BUDGET + 1) != os.getpid()
 
 
@@ -49,7 +49,7 @@ def test_small_charges_add_up() -> None:
         for _ in range(BUDGET + 1):
             charge(1)
 
-    question()  # Nobody has set a limit.
+    question()  # No limit is set.
     with pytest.raises(BudgetExceeded):
         run_within_budget(question)
     with pytest.raises(BudgetExceeded):
@@ -73,7 +73,7 @@ async def test_errors_come_back_as_they_were_raised() -> None:
         await run_or_offload(question)
 
 
-async def test_a_client_that_goes_ends_the_child() -> None:
+async def test_a_client_disconnect_ends_the_child() -> None:
     others = _children()
     task = asyncio.ensure_future(child.answer(lambda: time.sleep(600)))
     while not _children() - others:
@@ -104,7 +104,7 @@ async def test_long_lists_come_back_whole() -> None:
     assert [row.key for row in found.entries or ()] == list(map(str, range(3 * child.PIECE + 1)))
 
 
-async def test_without_a_process_a_long_read_is_answered_here_up_to_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_without_a_child_a_long_read_runs_in_process_up_to_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     def fork() -> int:
         raise BlockingIOError(errno.EAGAIN, "Resource temporarily unavailable")
 

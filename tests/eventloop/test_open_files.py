@@ -1,4 +1,4 @@
-"""Clients are refused before they take the last open files, and the agent goes on."""
+"""Clients are refused before they use up the last file descriptors, and the agent keeps running."""
 
 import asyncio
 import fcntl
@@ -15,7 +15,7 @@ FILES = 400
 
 
 class _Made(asyncio.Transport):
-    """A transport over a socket with a number of our choice."""
+    """A transport over a socket with a chosen descriptor number."""
 
     def __init__(self, number: int) -> None:
         super().__init__()
@@ -26,7 +26,7 @@ class _Made(asyncio.Transport):
         return self.socket if name == "socket" else default
 
 
-def test_the_last_numbers_are_not_for_clients() -> None:
+def test_the_last_descriptors_are_reserved() -> None:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (2048, hard))
     try:

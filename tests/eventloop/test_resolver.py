@@ -1,4 +1,4 @@
-"""A silent name server delays only the names that it is asked for."""
+"""An unresponsive name server delays only the lookups sent to it."""
 
 import asyncio
 import socket

@@ -9,7 +9,7 @@ from eventloop import retries
 
 
 async def pauses_of(calls: int, monkeypatch: pytest.MonkeyPatch, at_most: float = math.inf) -> list[float]:
-    """Return the pauses of so many calls that ask for one second."""
+    """Return the pauses of `calls` concurrent calls that each request one second."""
     pauses, real_sleep = list[float](), asyncio.sleep
 
     async def sleep(seconds: float) -> None:
@@ -22,13 +22,13 @@ async def pauses_of(calls: int, monkeypatch: pytest.MonkeyPatch, at_most: float 
     return pauses
 
 
-async def test_a_crowd_pauses_longer_while_it_lasts(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_pauses_are_longer_while_many_calls_wait(monkeypatch: pytest.MonkeyPatch) -> None:
     assert (await pauses_of(4 * retries.CROWD, monkeypatch))[-1] == 4
     assert set(await pauses_of(retries.CROWD, monkeypatch)) == {1}
 
 
 @pytest.mark.parametrize(("at_most", "longest"), [(2.5, 2.5), (0.1, 1)])
-async def test_a_crowd_does_not_delay_a_deadline(
+async def test_many_waiting_calls_do_not_delay_a_deadline(
     monkeypatch: pytest.MonkeyPatch, at_most: float, longest: float
 ) -> None:
     assert max(await pauses_of(4 * retries.CROWD, monkeypatch, at_most)) == longest

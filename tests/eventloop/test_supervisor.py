@@ -1,4 +1,4 @@
-"""Background work: what fails begins again, and says so."""
+"""Background work is restarted when it fails, and the failure is logged."""
 
 import asyncio
 
@@ -16,7 +16,7 @@ def _no_pause(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(supervisor, "FIRST_PAUSE", 0.001)
 
 
-async def test_work_that_fails_begins_again_until_it_is_done(caplog: pytest.LogCaptureFixture) -> None:
+async def test_failed_work_is_restarted_until_it_completes(caplog: pytest.LogCaptureFixture) -> None:
     calls = 0
 
     async def work() -> None:
@@ -33,7 +33,7 @@ async def test_work_that_fails_begins_again_until_it_is_done(caplog: pytest.LogC
     ]
 
 
-async def test_what_is_cancelled_stays_so() -> None:
+async def test_cancelled_work_is_not_restarted() -> None:
     task = supervise("the chore", asyncio.Event().wait)  # type: ignore[arg-type]
     await asyncio.sleep(0)
     task.cancel()
@@ -41,7 +41,7 @@ async def test_what_is_cancelled_stays_so() -> None:
         await task
 
 
-async def test_a_leader_goes_on_with_its_chores_after_a_bug(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_leader_tasks_continue_after_a_bug(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(housekeeping, "SESSION_PERIOD", 0.001)
     server = FakeServer()
     expired, again = server.session_timers.find_expired, asyncio.Event()

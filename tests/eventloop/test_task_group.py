@@ -1,4 +1,4 @@
-"""Thousands of tasks end in pieces, and a failure of one is heard of."""
+"""Thousands of tasks are cancelled in batches, and a failure of any one is reported."""
 
 import asyncio
 from itertools import pairwise
@@ -8,7 +8,7 @@ import pytest
 from eventloop.task_group import AT_ONCE, StaggeredTaskGroup
 
 
-async def test_all_end_but_never_too_many_in_one_turn() -> None:
+async def test_all_tasks_are_cancelled_in_bounded_batches() -> None:
     crowd, ended = StaggeredTaskGroup(), list[int]()
 
     async def member(number: int) -> None:
@@ -27,7 +27,7 @@ async def test_all_end_but_never_too_many_in_one_turn() -> None:
     assert all(task.cancelled() for task in tasks)
 
 
-async def test_only_some_end() -> None:
+async def test_only_the_selected_tasks_are_cancelled() -> None:
     crowd = StaggeredTaskGroup()
     stays, goes = [await crowd.start(asyncio.sleep(3600)) for _ in range(2)]
     await crowd.cancel([goes])
@@ -37,7 +37,7 @@ async def test_only_some_end() -> None:
     assert stays.cancelled()
 
 
-async def test_who_waits_for_a_failure_hears_of_it() -> None:
+async def test_a_failure_is_delivered_to_its_waiter() -> None:
     crowd = StaggeredTaskGroup()
 
     async def fail() -> None:
@@ -49,7 +49,7 @@ async def test_who_waits_for_a_failure_hears_of_it() -> None:
     await crowd.cancel()
 
 
-async def test_whoever_cannot_wait_ends_them_all_the_same() -> None:
+async def test_cancelling_without_waiting_still_ends_all_tasks() -> None:
     crowd = StaggeredTaskGroup()
     tasks = [await crowd.start(asyncio.sleep(3600)) for _ in range(3 * AT_ONCE)]
     ending = asyncio.create_task(crowd.cancel())

@@ -1,4 +1,4 @@
-"""Background tasks: whatever fails is told of, what has to go on begins again, and nothing outlives its owner."""
+"""Background tasks: failures are logged, long-lived tasks are restarted, and none outlives its owner."""
 
 import asyncio
 import logging
@@ -30,7 +30,7 @@ async def test_a_failure_is_logged_with_its_name_and_its_traceback(caplog: pytes
     assert record.exc_info is not None and isinstance(record.exc_info[1], LookupError)
 
 
-async def test_what_is_kept_begins_again_until_it_is_done(
+async def test_a_supervised_task_is_restarted_until_it_completes(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(supervisor, "FIRST_PAUSE", 0.001)
@@ -84,7 +84,7 @@ async def test_a_task_may_close_its_own_group() -> None:
         await closed.wait()
 
 
-async def test_thousands_of_tasks_are_counted_without_a_look_at_each(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_thousands_of_tasks_are_counted_without_scanning_them(monkeypatch: pytest.MonkeyPatch) -> None:
     own, before = Tasks(log), tasks.count_tasks()
     for _ in range(20):
         own.keep("waiting", asyncio.Event().wait)

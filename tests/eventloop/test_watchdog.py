@@ -1,4 +1,4 @@
-"""Whoever holds the event loop is named."""
+"""The watchdog names the code that blocks the event loop."""
 
 import asyncio
 import time
@@ -30,7 +30,7 @@ def busy(seconds: float) -> int:
     return turns
 
 
-async def test_whoever_holds_the_loop_is_named(watched: list[Held]) -> None:
+async def test_the_function_that_blocks_the_loop_is_named(watched: list[Held]) -> None:
     WORK.set("GET /v1/kv/")
     busy(0.2)
     deadline = time.monotonic() + 60
@@ -42,7 +42,7 @@ async def test_whoever_holds_the_loop_is_named(watched: list[Held]) -> None:
     assert "test_watchdog.busy" in watched[0].stack
 
 
-async def test_many_short_turns_are_no_hold(watched: list[Held]) -> None:
+async def test_many_short_iterations_are_not_a_stall(watched: list[Held]) -> None:
     for _ in range(50):
         busy(0.005)
         await asyncio.sleep(0)

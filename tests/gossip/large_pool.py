@@ -23,7 +23,7 @@ from gossip.pool import SerfMember
 from gossip.streams import StreamReader
 
 STEP = 0.05
-"""Seconds between two looks at the clock, as on a real agent; a packet takes as long."""
+"""Seconds between clock ticks, as on a real agent; a packet takes as long."""
 LOSS = 0.01
 CHURN = 0.1 / 3600
 """The share of the members that is replaced each second; half of them leave, and half crash."""
@@ -92,7 +92,7 @@ class _Candidates:
 
 
 class _Ring(list[str]):
-    """The part of a round of probes that the run reaches, which a new member enters as rarely as it would."""
+    """The part of a probe round that the run reaches; new members enter it with their real probability."""
 
     share: float
     random: Random
@@ -165,11 +165,11 @@ class LargePool:
         """Let a member join through any other."""
         seed = self.random.choice(list(self.cores.values()))
         core = self._create(settings, self.now)
-        for name in seed.pool.gone.keys() - {core.name}:  # It would not have them at all.
+        for name in seed.pool.gone.keys() - {core.name}:  # Otherwise it would not have them.
             core.pool.put(seed.pool.nodes[name])
             core.pool.serf[name] = SerfMember(Status.LEFT, seed.pool.serf[name].ltime, self.now)
         self._exchange(core, seed, True)
-        core.pool.claims.prune(0)  # What it learned is no news; the part that it got cannot show that.
+        core.pool.claims.prune(0)  # What it learned is not news, but the partial state cannot show that.
         core.outbox.clear()
         core.on_joined()
         self.changes[EventKind.JOIN, settings.name] = _Change(self.now)
@@ -197,7 +197,7 @@ class LargePool:
     # Time
 
     def run(self, seconds: float, churn: float, until: Callable[[], bool] = lambda: False) -> float:
-        """Let time pass, until a condition holds at a whole second; return how long that was."""
+        """Advance time until a condition holds at a whole second; return the elapsed time."""
         began = self.now
         for step in range(round(seconds / STEP)):
             if not step % round(1 / STEP) and until():
@@ -261,7 +261,7 @@ class LargePool:
         return sum(any(row.status is Status.ALIVE for row in core.servers()) for core in self.cores.values())
 
     def spread(self, kind: EventKind, before: float) -> Iterator[float]:
-        """Yield for each change of a client before a time how long it took until the last member knew."""
+        """For each client change before `before`, yield how long it took to reach the last member."""
         for (change_kind, name), change in self.changes.items():
             if change_kind is kind and change.at < before and name not in self._names[:SERVERS]:
                 yield max(change.delays, default=float("inf"))
@@ -282,7 +282,7 @@ def _pack(address: str) -> bytes:
 
 
 def play(size: int, seconds: float, seed: int = 1, churn: float = CHURN) -> dict[str, Any]:
-    """Replace members for so many seconds, then, as that goes on, let all servers die and return; return figures."""
+    """Replace members for `seconds` seconds, then kill and restart all servers during the churn; return figures."""
     began = time.process_time()
     pool = LargePool(size, seconds + 300, seed)
     pool.run(seconds, churn)

@@ -39,7 +39,7 @@ class Network:
         return core
 
     def exchange(self, a: Core, b: Core, join: bool = True) -> None:
-        """A dials b. Raises GossipError where one cannot read the other."""
+        """`a` dials `b`. Raises GossipError if one cannot read the other."""
         for sender, receiver, dialled in ((a, b, True), (b, a, False)):
             data = sender.settings.envelope.wrap_stream(sender.local_state(join), dialled)
             message = StreamReader(receiver.settings.envelope, not dialled).feed(data)

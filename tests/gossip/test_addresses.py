@@ -1,4 +1,4 @@
-"""Addresses of members, why they could not be reached, and what is said about strangers."""
+"""Member addresses, connection errors, and log lines about unknown senders."""
 
 from __future__ import annotations
 
@@ -26,18 +26,18 @@ from gossip.notices import MAX_SUBJECTS, REPEAT_INTERVAL, NoticeThrottle
         ("", ("", 8301)),
     ],
 )
-def test_targets(text: str, wanted: tuple[str, int]) -> None:
+def test_targets_are_split_into_host_and_port(text: str, wanted: tuple[str, int]) -> None:
     assert split_target(text, 8301) == wanted
 
 
-async def test_names_that_are_none() -> None:
+async def test_invalid_names_are_rejected() -> None:
     assert await resolve("127.0.0.1:5", 1) == [("127.0.0.1", 5)]
     for text in ("", "a..b", "x" * 300):
         with pytest.raises(OSError, match="lookup"):
             await resolve(text, 1)
 
 
-def test_reasons_in_gos_words() -> None:
+def test_connection_errors_use_gos_wording() -> None:
     there = ("10.0.0.1", 8301)
     refused = ConnectionRefusedError(errno.ECONNREFUSED, "Connect call failed")
     assert describe_error(refused, there) == "dial tcp 10.0.0.1:8301: connect: connection refused"
@@ -46,7 +46,7 @@ def test_reasons_in_gos_words() -> None:
     assert describe_error(ValueError("merge refused"), there) == "merge refused"
 
 
-def test_strangers_cannot_fill_the_log() -> None:
+def test_unknown_senders_cannot_flood_the_log() -> None:
     said: list[str] = []
     notices = NoticeThrottle(said.append)
     for _ in range(50):

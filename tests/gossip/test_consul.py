@@ -19,6 +19,6 @@ V0_2_0 = {name: value for name, value in TAGS.items() if name != "ft_log"}
         ({**V0_2_0, "build": "1.18.0:"}, 2),
     ],
 )
-def test_the_log_that_a_server_knows(tags: dict[str, str], log_format: int) -> None:
+def test_the_log_format_is_read_from_server_tags(tags: dict[str, str], log_format: int) -> None:
     info = parse_server(Member("s1", "127.0.0.1", 8301, tags, Status.ALIVE))
     assert info is not None and info.log_format == log_format

@@ -45,7 +45,7 @@ def test_every_recorded_step_gives_the_same_bits() -> None:
     assert steps > 50
 
 
-def test_recorded_distances_and_filters() -> None:
+def test_distances_and_filters_match_the_recordings() -> None:
     recorded = vectors("coordinates")
     for case in recorded["distances"]:
         a, b = coordinate(case["a"]), coordinate(case["b"])
@@ -65,7 +65,7 @@ def test_recorded_distances_and_filters() -> None:
     )
 
 
-def test_recorded_payloads() -> None:
+def test_payloads_match_the_recordings() -> None:
     for case in vectors("serf")["ack_payload"]:
         found = decode_coordinate(bytes.fromhex(case["wire"]))
         if case["version"] != 1:
@@ -79,7 +79,7 @@ COORDINATES = st.builds(Coordinate, st.tuples(*[NUMBERS] * 8), NUMBERS, NUMBERS,
 
 
 @given(st.lists(st.tuples(COORDINATES, NUMBERS), max_size=20))
-def test_whatever_is_measured_the_coordinate_stays_valid(measured: Sequence[tuple[Coordinate, float]]) -> None:
+def test_the_coordinate_stays_valid_for_any_measurement(measured: Sequence[tuple[Coordinate, float]]) -> None:
     mine = Vivaldi(Random(1))
     for other, rtt in measured:
         try:
@@ -90,7 +90,7 @@ def test_whatever_is_measured_the_coordinate_stays_valid(measured: Sequence[tupl
 
 
 @given(st.binary(max_size=120))
-def test_garbage_is_no_coordinate(payload: bytes) -> None:
+def test_garbage_is_not_accepted_as_a_coordinate(payload: bytes) -> None:
     try:
         found = decode_coordinate(b"\x01" + payload)
     except GossipError:
@@ -98,7 +98,7 @@ def test_garbage_is_no_coordinate(payload: bytes) -> None:
     assert found is not None and found.is_valid
 
 
-def test_members_find_out_how_far_they_are() -> None:
+def test_distance_estimates_converge() -> None:
     """Five members on a line, 10 ms apart, measuring at random: the estimates come close to the truth."""
     random = Random(3)
     members = [Vivaldi(Random(number)) for number in range(5)]

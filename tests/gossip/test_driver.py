@@ -61,7 +61,7 @@ async def test_members_find_each_other_fail_and_leave(tmp_path: Path) -> None:
     b.set_tags({**b.local.tags, "bootstrap": "1"})
     await until(lambda: all(one.core.member("b").tags.get("bootstrap") for one in pool))  # type: ignore[union-attr]
 
-    await d.stop()  # Without a word: it has failed.
+    await d.stop()  # No leave message: it has failed.
     await until(lambda: all(status(one, "d") is Status.FAILED for one in (a, b, c)))
     assert a.force_leave("d")
     await until(lambda: all(status(one, "d") is Status.LEFT for one in (a, b, c)))
@@ -104,7 +104,7 @@ async def test_a_member_of_another_datacenter_stays_out() -> None:
     await b.stop()
 
 
-async def test_garbage_on_both_sockets_harms_nobody() -> None:
+async def test_garbage_on_either_socket_is_harmless() -> None:
     a, b = await member("a", 1), await member("b", 2)
     loop = asyncio.get_running_loop()
     udp, _ = await loop.create_datagram_endpoint(asyncio.DatagramProtocol, local_addr=("127.0.0.5", 0))
@@ -129,7 +129,7 @@ async def test_a_port_in_use_is_an_error() -> None:
     await a.stop()
 
 
-def test_a_member_whose_address_cannot_be_sent_to_is_nobody_elses_loss() -> None:
+def test_an_unsendable_member_address_does_not_affect_others() -> None:
     async def scenario() -> None:
         a, b = await member("a", 1), await member("b", 2)
         odd = Gossip(Settings("odd", "::1", 0, client_tags("id-odd", "dc1", "1.16.4"), FAST), "127.0.0.3")
@@ -149,7 +149,7 @@ def test_a_member_whose_address_cannot_be_sent_to_is_nobody_elses_loss() -> None
             for one in (a, b, odd):
                 await one.stop()
 
-    failures: list[str] = []  # Whatever reaches the event loop has gone past everybody who could have handled it.
+    failures: list[str] = []  # Any exception that reaches the event loop was not handled.
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         runner.get_loop().set_exception_handler(lambda _, context: failures.append(str(context)))
         runner.run(scenario())
@@ -164,7 +164,7 @@ def test_a_member_whose_address_cannot_be_sent_to_is_nobody_elses_loss() -> None
         (("::", "::1"), ("0.0.0.0", "127.0.0.1")),
     ],
 )
-def test_members_at_all_addresses_speak_both_families(first: tuple[str, str], second: tuple[str, str]) -> None:
+def test_members_on_the_wildcard_address_use_ipv4_and_ipv6(first: tuple[str, str], second: tuple[str, str]) -> None:
     async def run() -> None:
         a, b = (Gossip(Settings(bind, advertised, 0, {}, FAST), bind) for bind, advertised in (first, second))
         try:

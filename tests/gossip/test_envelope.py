@@ -1,4 +1,4 @@
-"""Encrypted packets and streams: what real members wrote is read, what we write is what they would write."""
+"""Encrypted packets and streams: we can read real members' output, and we write the same bytes as they do."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def encryption(case: dict[str, Any]) -> dict[str, Any] | None:
     return next((layer for layer in case["layers"] if layer["layer"] == "encrypt"), None)
 
 
-def test_recorded_packets_open_to_what_was_in_them() -> None:
+def test_recorded_packets_decrypt_to_their_contents() -> None:
     cases = vectors("memberlist")["packets"]
     assert sum(bool(case.get("key")) for case in cases) > 8
     for case in cases:
@@ -48,7 +48,7 @@ def test_recorded_packets_open_to_what_was_in_them() -> None:
         wire.split_packet(opened)
 
 
-def test_with_their_nonce_we_write_their_packets() -> None:
+def test_the_recorded_nonce_reproduces_recorded_packets() -> None:
     written = 0
     for case in vectors("memberlist")["packets"]:
         sealed = encryption(case)
@@ -60,7 +60,7 @@ def test_with_their_nonce_we_write_their_packets() -> None:
     assert written >= 5
 
 
-def test_with_their_nonce_we_write_version_0_too() -> None:
+def test_the_recorded_nonce_reproduces_version_0_packets() -> None:
     for case in vectors("memberlist")["packets"]:
         sealed = encryption(case)
         if sealed is not None and sealed["version"] == 0:
@@ -69,12 +69,12 @@ def test_with_their_nonce_we_write_version_0_too() -> None:
             assert bytes.fromhex(case["wire"]).endswith(made), case["name"]
 
 
-def test_packets_are_taken_and_refused_as_by_a_real_member() -> None:
+def test_packets_are_accepted_and_rejected_as_by_a_real_member() -> None:
     cases = vectors("memberlist")["packet_acceptance"]
     judged = 0
     for case in cases:
         if "skip_inbound_label_check" in case["receiver"] or case["name"] == "ping_for_other_node":
-            continue  # Consul never skips; the other is judged by the core.
+            continue  # Consul never skips; the core checks the other case.
         judged += 1
         try:
             wire.split_packet(envelope_of(case["receiver"]).unwrap_packet(bytes.fromhex(case["wire"])))
@@ -82,12 +82,12 @@ def test_packets_are_taken_and_refused_as_by_a_real_member() -> None:
         except GossipError:
             taken = False
         if case["name"] == "encrypted_to_plain_receiver":
-            continue  # Not refused as such: it is garbage, which the body of the message shows.
+            continue  # Not rejected here: it only fails later, when the body is parsed.
         assert taken is case["accepted"], case["name"]
     assert judged > 15
 
 
-def test_lengths_of_sealed_packets() -> None:
+def test_encrypted_packet_lengths_match_the_recordings() -> None:
     lengths = vectors("memberlist")["encrypted_length"]
     ring = Keyring([b"k" * 16])
     for case in lengths["cases"]:
@@ -137,7 +137,7 @@ def test_recorded_streams_are_read_in_both_directions(step: int) -> None:
             assert len(message.user) == wanted["header"]["UserStateLen"]
 
 
-def test_with_their_nonce_we_write_their_streams() -> None:
+def test_the_recorded_nonce_reproduces_recorded_streams() -> None:
     written = 0
     for case in vectors("memberlist")["streams"]:
         if case["kind"] == "error" or not case.get("key"):
@@ -156,7 +156,7 @@ def test_with_their_nonce_we_write_their_streams() -> None:
 
 
 def refusal(envelope: Envelope, data: bytes) -> str:
-    """Why a stream is refused; "closed" where the other side is not told, "read" where it is not refused."""
+    """Why a stream is rejected; "closed" if the other side gets no reason, "read" if it is accepted."""
     try:
         read(envelope, data, dialled=False)
     except EnvelopeError as error:
@@ -166,8 +166,8 @@ def refusal(envelope: Envelope, data: bytes) -> str:
     return "read"
 
 
-def test_what_a_refused_stream_is_told() -> None:
-    """The reasons are those that a real member gives, in its words."""
+def test_rejected_streams_get_the_recorded_error() -> None:
+    """The reasons match a real member's, word for word."""
     key = bytes.fromhex("000102030405060708090a0b0c0d0e0f")
     said = {}
     for case in vectors("memberlist")["streams"]:
@@ -189,7 +189,7 @@ def test_what_a_refused_stream_is_told() -> None:
         "encrypted_to_plain": NOT_CONFIGURED,
         "plain_to_encrypted": NOT_ENCRYPTED,
         "wrong_key": NO_KEY_FITS,
-        "bad_msg_type": "read",  # An acknowledgement that nobody asked for; whoever reads it decides.
+        "bad_msg_type": "read",  # An unsolicited acknowledgement; the consumer decides what to do.
         "tcp_ping_for_other_node": "read",
         "tcp_ping_empty_name": "read",
         "bad_label": "closed",
@@ -197,7 +197,7 @@ def test_what_a_refused_stream_is_told() -> None:
     }
 
 
-def test_everything_between_real_members_with_encryption_is_read() -> None:
+def test_all_recorded_encrypted_traffic_is_readable() -> None:
     live = vectors("serf")["live"]["encrypted"]
     envelope = Envelope(Keyring([bytes.fromhex(key) for key in live["keys"]]))
     assert len(live["packets"]) > 10
@@ -221,9 +221,7 @@ def test_everything_between_real_members_with_encryption_is_read() -> None:
     st.binary(max_size=20),
     st.integers(0, 1),
 )
-def test_any_key_of_the_ring_opens_what_another_member_sealed(
-    keys: list[bytes], text: bytes, aad: bytes, version: int
-) -> None:
+def test_any_key_in_the_ring_can_decrypt(keys: list[bytes], text: bytes, aad: bytes, version: int) -> None:
     ring = Keyring(keys)
     for key in keys:
         sealed = Keyring([key]).encrypt(text, aad, bytes(12), version)
@@ -237,7 +235,7 @@ def test_any_key_of_the_ring_opens_what_another_member_sealed(
 
 
 @given(KEYS, KEYS, st.binary(max_size=100))
-def test_a_stranger_reads_nothing(ours: bytes, theirs: bytes, text: bytes) -> None:
+def test_nothing_can_be_read_without_the_key(ours: bytes, theirs: bytes, text: bytes) -> None:
     if ours == theirs:
         return
     sealed = Envelope(Keyring([ours])).wrap_packet(text)
@@ -246,7 +244,7 @@ def test_a_stranger_reads_nothing(ours: bytes, theirs: bytes, text: bytes) -> No
 
 
 @given(st.binary(max_size=80))
-def test_garbage_is_refused_by_those_who_verify(data: bytes) -> None:
+def test_garbage_is_rejected_when_verification_is_on(data: bytes) -> None:
     strict, lenient = Envelope(Keyring([b"k" * 16])), Envelope(Keyring([b"k" * 16]), verify_incoming=False)
     with pytest.raises(GossipError):
         strict.unwrap_packet(data)
@@ -260,18 +258,18 @@ def test_garbage_is_refused_by_those_who_verify(data: bytes) -> None:
 
 
 @given(st.binary(max_size=6000) | st.text(alphabet="ab", max_size=20_000).map(str.encode))
-def test_what_is_compressed_comes_back(data: bytes) -> None:
+def test_compression_round_trips(data: bytes) -> None:
     assert wire.lzw_decode(lzw_encode(data)) == data
 
 
-def test_the_compression_of_the_tests_is_that_of_real_members() -> None:
+def test_the_test_compressor_matches_real_members() -> None:
     for case in vectors("memberlist")["compression"]:
         if "plain" in case:
             assert lzw_encode(bytes.fromhex(case["plain"])).hex() == case["lzw"], case["name"]
 
 
 @given(st.binary(min_size=1, max_size=300), st.integers(1, 40))
-def test_a_compressed_and_encrypted_push_pull_survives_any_cutting(user: bytes, step: int) -> None:
+def test_a_compressed_encrypted_push_pull_survives_any_fragmentation(user: bytes, step: int) -> None:
     plain = bytes((wire.PUSH_PULL,)) + wire.pack({"Join": True, "Nodes": 0, "UserStateLen": len(user)}) + user
     packed = bytes((wire.COMPRESSED,)) + wire.pack({"Algo": 0, "Buf": lzw_encode(plain)})
     envelope = Envelope(Keyring([b"k" * 32]), b"pool")
@@ -280,7 +278,7 @@ def test_a_compressed_and_encrypted_push_pull_survives_any_cutting(user: bytes, 
         assert found is not None and found.user == user and found.join
 
 
-def test_a_stream_that_promises_too_much_is_refused_before_it_comes() -> None:
+def test_a_stream_with_an_excessive_declared_length_is_rejected_early() -> None:
     envelope = Envelope(Keyring([b"k" * 16]))
     with pytest.raises(EnvelopeError, match="larger than limit"):
         StreamReader(envelope, dialled=False).feed(struct.pack(">BI", wire.ENCRYPTED, (20 << 20) + 1))

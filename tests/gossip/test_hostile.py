@@ -1,4 +1,4 @@
-"""Members of the pool that say anything at all: the core goes on, within bounds, and can still be read by others."""
+"""Pool members that send arbitrary messages: the core keeps running, stays bounded, and sends valid output."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ QUERY_NAMES = st.sampled_from(
 
 
 def still_works(core: Core) -> None:
-    """What the core says after all that can be read, and it can still join, leave, ask and tell."""
+    """Check that the core's output is still readable, and that it can still join, leave, query and broadcast."""
     core.on_joined()
     core.fire("deploy", b"x", False)
     core.start_query("_serf_list-keys", b"", 0, 1.0)
@@ -53,7 +53,9 @@ def still_works(core: Core) -> None:
 
 @settings(deadline=None)
 @given(st.lists(st.tuples(st.integers(0, 15), st.integers(0, 10), BODIES), max_size=12), st.booleans())
-def test_any_fields_in_any_message(messages: list[tuple[int, int, dict[str, Any]]], keyed: bool) -> None:
+def test_the_core_survives_arbitrary_fields_in_any_message(
+    messages: list[tuple[int, int, dict[str, Any]]], keyed: bool
+) -> None:
     network = Network()
     core = network.member("me", *((b"k" * 16,) if keyed else ()))
     other = network.member("other", *((b"k" * 16,) if keyed else ()))
@@ -66,7 +68,9 @@ def test_any_fields_in_any_message(messages: list[tuple[int, int, dict[str, Any]
 
 @settings(deadline=None)
 @given(QUERY_NAMES, st.binary(max_size=60), NUMBERS, NUMBERS)
-def test_any_payload_in_serfs_own_queries(name: str, payload: bytes, ltime: int, number: int) -> None:
+def test_the_core_survives_arbitrary_payloads_in_internal_queries(
+    name: str, payload: bytes, ltime: int, number: int
+) -> None:
     network = Network()
     core = network.member("me", b"k" * 16)
     fields = {
@@ -94,7 +98,7 @@ def test_any_payload_in_serfs_own_queries(name: str, payload: bytes, ltime: int,
         },
     )
 )
-def test_any_state_in_an_exchange(body: dict[str, Any]) -> None:
+def test_the_core_survives_arbitrary_state_in_an_exchange(body: dict[str, Any]) -> None:
     core = Network().member("me")
     try:
         core.merge([], wire.message(wire.STATE, body), True, 1.0)
@@ -103,7 +107,7 @@ def test_any_state_in_an_exchange(body: dict[str, Any]) -> None:
     still_works(core)
 
 
-def test_what_is_remembered_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_retained_state_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     core = Network().member("me")
     for number in range(2000):
         event = wire.message(wire.USER_EVENT, {"LTime": 5, "Name": f"e{number}", "Payload": b""})

@@ -1,4 +1,4 @@
-"""Large pools: nobody is wrongly called dead, all learn of each change, and the work does not grow with the pool."""
+"""Large pools: no member is wrongly declared dead, all learn of each change, and work does not grow with the pool."""
 
 from random import Random
 
@@ -32,7 +32,7 @@ def leave(core: Core, number: int) -> None:
 
 
 @pytest.mark.system
-def test_a_pool_whose_members_are_replaced_and_whose_servers_die() -> None:
+def test_a_pool_survives_churn_and_the_loss_of_all_servers() -> None:
     figures = play(150, 60, churn=0.002)
     assert figures["replaced"] >= 18
     faults = ("living members called dead", "changes that a member missed", "members without a server")
@@ -40,14 +40,14 @@ def test_a_pool_whose_members_are_replaced_and_whose_servers_die() -> None:
     assert figures["seconds until all have a server again"] <= 10  # Of virtual time.
 
 
-def test_a_newcomer_does_not_tell_the_pool_about_itself() -> None:
+def test_a_newcomer_does_not_rebroadcast_the_members_it_learned() -> None:
     network, old = Network(), member_of(1000)
     new = network.member("new")
     network.exchange(new, old)
     assert (new.live_members, len(new.pool.claims), len(old.pool.claims)) == (1002, 0, 1)
 
 
-def test_two_pools_that_meet_tell_their_members() -> None:
+def test_merging_pools_broadcast_each_others_members() -> None:
     network, small = Network(), member_of(100)
     large = network.member("other")
     for number in range(100, 600):
@@ -56,7 +56,7 @@ def test_two_pools_that_meet_tell_their_members() -> None:
     assert (len(small.pool.claims), len(large.pool.claims)) == (501, 101)
 
 
-def test_members_that_are_gone_make_room_and_are_not_passed_on(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_departed_members_are_evicted_and_not_passed_on(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(wire, "MAX_NODES", 101)
     monkeypatch.setattr(exchange, "MAX_GONE", 5)
     core = member_of(100)
@@ -71,7 +71,7 @@ def test_members_that_are_gone_make_room_and_are_not_passed_on(monkeypatch: pyte
     assert {node["Name"] for node in state.nodes} == {"me", *(f"n{number}" for number in range(45, 101))}
 
 
-def test_gossip_finds_the_few_that_are_left() -> None:
+def test_gossip_finds_the_few_remaining_live_members() -> None:
     core = member_of(5000)
     for number in range(4990):
         leave(core, number)
@@ -79,7 +79,7 @@ def test_gossip_finds_the_few_that_are_left() -> None:
     assert len(core.pool.random_nodes(3, core.pool.is_reachable)) == 3
 
 
-def test_servers_are_known_by_their_present_tags() -> None:
+def test_servers_are_identified_by_their_current_tags() -> None:
     core = member_of(100)
     core.table.on_alive(claim(7, server_tags("7", "dc1", "1.16.4", 8300, 8302, False, 3), 2))
     core.table.on_dead({"Node": "n7", "From": "n1", "Incarnation": 2})
@@ -88,7 +88,7 @@ def test_servers_are_known_by_their_present_tags() -> None:
     assert core.servers() == []
 
 
-def test_a_queue_does_not_keep_what_was_replaced() -> None:
+def test_a_queue_drops_superseded_messages() -> None:
     queue = Broadcasts(1)
     for number in range(10_000):
         queue.add(b"%d" % number, f"n{number % 3}")

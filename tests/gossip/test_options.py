@@ -1,4 +1,4 @@
-"""The keyring on disk, who may come in, and how long members are remembered."""
+"""The keyring on disk, allowed addresses, and how long members are remembered."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def settings(options: PoolOptions) -> Settings:
     return options.settings("n", "10.0.0.1", 8301, {}, lambda member: "")
 
 
-def test_a_real_keyring_is_read_and_ours_is_the_same(tmp_path: Path) -> None:
+def test_the_keyring_file_format_matches_consuls(tmp_path: Path) -> None:
     recorded = vectors("serf")["live"]["encrypted"]
     path = tmp_path / "serf" / "local.keyring"
     path.parent.mkdir()
@@ -38,7 +38,7 @@ def test_a_real_keyring_is_read_and_ours_is_the_same(tmp_path: Path) -> None:
     assert path.stat().st_mode & 0o777 == 0o600
 
 
-def test_the_file_wins_over_the_key_and_is_made_from_it(tmp_path: Path) -> None:
+def test_the_keyring_file_is_created_from_the_key_and_then_overrides_it(tmp_path: Path) -> None:
     path = tmp_path / "serf" / "local.keyring"
     first = settings(PoolOptions(key=A, keyring_file=path))
     assert keyring_file.load(path) == [A]
@@ -74,7 +74,7 @@ def test_a_damaged_keyring_is_an_error_that_shows_no_key(tmp_path: Path, content
     assert "secret" not in str(caught.value) and "YWFh" not in str(caught.value)
 
 
-def test_keys_that_cannot_be_written(tmp_path: Path) -> None:
+def test_a_failure_to_write_the_keyring_is_reported(tmp_path: Path) -> None:
     blocked = tmp_path / "file"
     blocked.write_text("")
     with pytest.raises(OSError, match="cannot write the keyring"):
@@ -88,25 +88,25 @@ def test_keys_that_cannot_be_written(tmp_path: Path) -> None:
 
 
 @given(st.lists(st.sampled_from([b"a" * 16, b"b" * 24, b"c" * 32]), min_size=1, unique=True))
-def test_what_is_saved_is_loaded(tmp_path_factory: pytest.TempPathFactory, keys: list[bytes]) -> None:
+def test_saved_keys_are_loaded(tmp_path_factory: pytest.TempPathFactory, keys: list[bytes]) -> None:
     path = tmp_path_factory.mktemp("ring") / "x" / "local.keyring"
     keyring_file.save(path, keys)
     assert keyring_file.load(path) == keys and isinstance(json.loads(path.read_text()), list)
 
 
-def test_keys_do_not_show_where_settings_do() -> None:
+def test_keys_are_not_in_the_repr_of_settings() -> None:
     options = PoolOptions(key=A)
     assert "aaaa" not in repr(options) and "aaaa" not in repr(settings(options))
 
 
-# Who may come in
+# Allowed addresses
 
 
 def allowing(*networks: str) -> PoolOptions:
     return PoolOptions(allowed=tuple(ipaddress.ip_network(one) for one in networks))
 
 
-def test_addresses_that_are_allowed() -> None:
+def test_only_addresses_in_allowed_networks_are_accepted() -> None:
     options = allowing("10.0.0.0/8", "fd00::/8")
     for address in ("10.1.2.3", "fd00::1", "::ffff:10.0.0.1"):
         assert options.is_allowed(address)
@@ -115,7 +115,7 @@ def test_addresses_that_are_allowed() -> None:
     assert PoolOptions().is_allowed("192.0.2.1")
 
 
-def test_members_from_elsewhere_stay_out_by_every_way() -> None:
+def test_members_from_other_networks_are_rejected_on_every_path() -> None:
     network = Network()
     picky = network.member("picky", allowed=allowing("10.0.0.1/32", "10.0.0.3/32").is_allowed)
     outside, inside = network.member("outside"), network.member("inside")
@@ -128,7 +128,7 @@ def test_members_from_elsewhere_stay_out_by_every_way() -> None:
     assert {member.name for member in inside.members()} == {"picky", "outside", "inside"}
     assert {member.name for member in picky.members()} == {"picky", "inside"}
     assert picky.counters.refused > 0
-    # An alive message about an allowed address counts as little when it comes from a stranger.
+    # An alive message about an allowed address is also ignored if its sender is not allowed.
     me = inside.pool.own_claim
     forged = AliveClaim("forged", me.address, 9999, me.meta, me.versions, 1).encode()
     picky.receive_packet(forged, ("10.0.0.2", 8301), network.now)
@@ -164,11 +164,11 @@ def forgotten_after(core: Core, name: str) -> float:
     return now
 
 
-def test_when_failed_members_are_forgotten() -> None:
+def test_failed_members_are_forgotten_after_the_reconnect_timeout() -> None:
     assert forgotten_after(gone("m", {}, QUICK), "m") == 72 * 3600 + 15
     shorter = Timing(reap_failed=8 * 3600.0)
     assert forgotten_after(gone("m", {}, shorter), "m") == 8 * 3600 + 15
-    # A client says itself when it is to be forgotten; what is not a duration says nothing.
+    # A client may set its own timeout; a value that is not a duration is ignored.
     assert forgotten_after(gone("m", {"rc_tm": "15m"}, shorter), "m") == 15 * 60 + 15
     for nonsense in ("soon", "-5m", "0s"):
         assert forgotten_after(gone("m", {"rc_tm": nonsense}, shorter), "m") == 8 * 3600 + 15

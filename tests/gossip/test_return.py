@@ -1,4 +1,4 @@
-"""A member that comes back is seen by everybody at once, whatever they heard of it before."""
+"""A returning member is seen by all others at once, whatever they knew about it before."""
 
 from random import Random
 
@@ -19,7 +19,7 @@ def alive(of: Core, incarnation: int) -> bytes:
 
 
 def let_talk(cores: dict[tuple[str, int], Core], begin: float) -> int:
-    """5 s in steps of 25 ms; no exchange of state comes through. Returns the number of packets."""
+    """Run for 5 s in steps of 25 ms, dropping state exchanges. Return the number of packets."""
     packets = 0
     for step in range(200):
         now = begin + step * 0.025
@@ -35,10 +35,10 @@ def let_talk(cores: dict[tuple[str, int], Core], begin: float) -> int:
 
 @pytest.mark.parametrize("taken_out", [False, True])
 @pytest.mark.parametrize("heard", [1, 7, 40])
-def test_a_member_that_others_hold_to_be_dead_at_a_later_incarnation_hears_of_it(heard: int, taken_out: bool) -> None:
-    """Found under faults: a server that was started again was invisible to the leader for 26 s.
+def test_a_member_learns_that_it_was_declared_dead_at_a_later_incarnation(heard: int, taken_out: bool) -> None:
+    """Otherwise a restarted server would stay invisible until the next state exchange.
 
-    Nobody told it at which incarnation it was declared dead, until the next exchange of state did.
+    It needs the incarnation at which it was declared dead in order to refute that.
     """
     stays, back = core("stays", "10.0.0.1", 1), core("back", "10.0.0.2", 2)
     cores = {("10.0.0.1", 8301): stays, ("10.0.0.2", 8301): back}
@@ -50,20 +50,20 @@ def test_a_member_that_others_hold_to_be_dead_at_a_later_incarnation_hears_of_it
     member = stays.member("back")
     assert member is not None and member.status is (Status.LEFT if taken_out else Status.FAILED)
 
-    for step in range(200):  # While nobody listens there, the news of the death is told as often as it is to be told.
+    for step in range(200):  # Exhaust the dead message's retransmissions while the member is down.
         stays.tick(step * 0.025)
     stays.outbox.clear()
 
     back.receive_packet(alive(stays, 1), ("10.0.0.1", 8301), 5.0)
-    back.set_tags({"id": "back"})  # Says that it is there, as of incarnation 2.
+    back.set_tags({"id": "back"})  # Announces that it is alive, at incarnation 2.
     packets = let_talk(cores, 5.0)
     member = stays.member("back")
     assert member is not None and member.status is Status.ALIVE
-    assert packets < 60  # Nobody goes on answering the other's answers.
+    assert packets < 60  # No endless exchange of replies.
 
 
 def test_a_member_whose_refutations_were_all_lost_repeats_them() -> None:
-    """Found under faults: a server that could hear but not be heard for 3 s stayed dead to the others for 30 s."""
+    """Otherwise a server that briefly could receive but not send would stay dead to the others long afterwards."""
     stays, back = core("stays", "10.0.0.1", 1), core("back", "10.0.0.2", 2)
     stays.receive_packet(alive(back, 1), ("10.0.0.9", 8301), 0.0)
     back.receive_packet(alive(stays, 1), ("10.0.0.1", 8301), 0.0)

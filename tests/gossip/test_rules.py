@@ -1,6 +1,6 @@
-"""What a member believes of others and of itself, case by case as recorded from real members.
+"""A member's view of others and of itself, case by case as recorded from real members.
 
-Where lictor says more than they do (see `ours` below), that is on purpose and has its own tests in `test_return.py`.
+Where lictor sends more than they do (see `ours` below), that is on purpose and has its own tests in `test_return.py`.
 """
 
 from __future__ import annotations
@@ -30,13 +30,13 @@ STATES = {State.ALIVE: "alive", State.SUSPECT: "suspect", State.DEAD: "dead", St
 
 
 def claim(incarnation: int, **changes: Any) -> AliveClaim:
-    """That the member in question is there."""
+    """An alive claim for the member under test."""
     base = AliveClaim(NAME, bytes((10, 0, 0, 9)), 8301, b"\xff\x81\xa1a\xa11", wire.VERSIONS, incarnation)
     return msgspec.structs.replace(base, **changes)
 
 
 def told(core: Core) -> list[tuple[str, int]]:
-    """The claims that wait to be told: kind and incarnation."""
+    """The claims queued for broadcast: kind and incarnation."""
     found = []
     for message in core.pool.claims.get_broadcasts(65536, 0, 10):
         fields = wire.unpack(message[1:])
@@ -45,13 +45,13 @@ def told(core: Core) -> list[tuple[str, int]]:
 
 
 def happened(core: Core) -> list[str]:
-    """Events since the last look."""
+    """Events since the last call."""
     outputs, core.outbox = core.outbox, []
     return [EVENTS[one.kind] for one in outputs if isinstance(one, MemberEvent)]
 
 
 def fresh() -> Core:
-    """A member that knows four others, so that suspicions want two confirmations."""
+    """A member that knows four others, so that suspicions need two confirmations."""
     core = Network().member("me")
     core.pool.timing = core.timing = LAN
     for number in range(1, 5):
@@ -83,7 +83,7 @@ def accuse(core: Core, kind: str, name: str, incarnation: int) -> None:
 
 
 def bring_to(core: Core, state: str, incarnation: int | None) -> None:
-    """Let the member in question be in a state."""
+    """Put the member under test into a state."""
     if incarnation is None:
         return
     core.table.on_alive(claim(incarnation))
@@ -92,7 +92,7 @@ def bring_to(core: Core, state: str, incarnation: int | None) -> None:
     assert STATES[core.pool.nodes[NAME].state] == state
 
 
-def test_every_recorded_claim_about_another_member() -> None:
+def test_claims_about_another_member_are_handled_as_recorded() -> None:
     cases = vectors("memberlist")["state_table"]
     assert len(cases) == 150
     for case in cases:
@@ -114,7 +114,7 @@ def test_every_recorded_claim_about_another_member() -> None:
         assert (NAME in core.table._suspicions) is case["suspicion_timer"], case
 
 
-def test_every_recorded_change_of_address() -> None:
+def test_address_changes_are_handled_as_recorded() -> None:
     cases = vectors("memberlist")["address_change_table"]
     assert len(cases) == 36
     for case in cases:
@@ -136,7 +136,7 @@ def test_every_recorded_change_of_address() -> None:
         assert len(told(core)) == case["broadcasts"], case
 
 
-def test_every_recorded_claim_about_ourselves() -> None:
+def test_claims_about_ourselves_are_handled_as_recorded() -> None:
     cases = vectors("memberlist")["self_table"]
     assert len(cases) == 80
     for case in cases:
@@ -162,24 +162,24 @@ def test_every_recorded_claim_about_ourselves() -> None:
         assert (STATES[node.state], node.incarnation) == (case["state"], case["state_incarnation"]), case
         assert pool.incarnation == case["next_incarnation_counter"], case
         assert pool.health == case["health_delta"], case
-        # Ours: an accusation at an incarnation that is over shows that our refutation was lost, so it is told again.
+        # Ours: an accusation at an old incarnation shows that our refutation was lost, so it is sent again.
         ours = changes is None and incarnation < case["have_incarnation"] and not case["leaving"]
         wanted = [(one["type"], one["incarnation"]) for one in case["broadcast"]]
         assert told(core) == (wanted or ([("alive", case["have_incarnation"])] if ours else [])), case
 
 
-def test_version_vectors_that_are_taken() -> None:
+def test_only_valid_version_vectors_are_accepted() -> None:
     for case in vectors("memberlist")["alive_vsn"]:
         versions = bytes(map(int, case["vsn"].strip("[]").split()))
         body = wire.unpack(msgspec.structs.replace(claim(1), versions=versions).encode()[1:])
         if case.get("accepted") and len(versions) == 6:
             assert AliveClaim.decode(body).versions == versions
-        else:  # Shorter ones, too: with an alive check, as in Consul, real members refuse them or die of them.
+        else:  # Shorter ones, too: with an alive check, as in Consul, real members reject them or crash.
             with pytest.raises(GossipError):
                 AliveClaim.decode(body)
 
 
-def test_who_can_be_in_one_pool() -> None:
+def test_incompatible_protocol_versions_are_rejected_as_recorded() -> None:
     cases = vectors("memberlist")["verify_protocol"]
     assert len(cases) == 8
     for case in cases:
@@ -193,12 +193,12 @@ def test_who_can_be_in_one_pool() -> None:
         core.merge([entry], b"", False, 0.0)
     core.table.on_alive(
         claim(1, versions=bytes((3, 5, 3, 2, 5, 4)))
-    )  # Taken in, it would spoil every exchange after it.
+    )  # If accepted, it would break every later exchange.
     assert core.member(NAME) is None
 
 
 def with_member(status: str, ltime: int) -> Core:
-    """A core in whose pool serf holds a member to be in a status since a time."""
+    """A core whose serf layer has a member with the given status and Lamport time."""
     core = Network().member("self")
     if status != "none":
         core.table.on_alive(claim(1))
@@ -209,7 +209,7 @@ def with_member(status: str, ltime: int) -> Core:
     return core
 
 
-def test_every_recorded_intent() -> None:
+def test_intents_are_handled_as_recorded() -> None:
     cases = [case for case in vectors("serf")["intent_table"] if case["have"] != "none"]
     assert len(cases) > 30
     for case in cases:
@@ -223,7 +223,7 @@ def test_every_recorded_intent() -> None:
         else:
             kind = wire.JOIN_INTENT if case["op"] == "join" else wire.LEAVE_INTENT
             passed_on = core.serf.handle_intent(kind, NAME, case["ltime"], "prune" in case["op"])
-        core.pool.now += 10.0  # What is pruned is so after a while.
+        core.pool.now += 10.0  # Pruning takes effect after a delay.
         core.serf.reap()
         member = core.member(NAME)
         assert passed_on is case["rebroadcast"], case
@@ -232,7 +232,7 @@ def test_every_recorded_intent() -> None:
         assert seen == case["events"], case
 
 
-def test_a_member_whose_intent_was_lost_has_left_all_the_same() -> None:
+def test_a_member_whose_intent_was_lost_still_counts_as_left() -> None:
     core = with_member("alive", 5)
     accuse(core, "left", NAME, 1)
     assert (member := core.member(NAME)) is not None and member.status is Status.LEFT
@@ -241,7 +241,7 @@ def test_a_member_whose_intent_was_lost_has_left_all_the_same() -> None:
     assert (member := core.member(NAME)) is not None and member.status is Status.FAILED
 
 
-def test_a_member_that_is_pruned_while_it_lives_objects() -> None:
+def test_a_live_member_refutes_being_pruned() -> None:
     core = with_member("alive", 5)
     core.serf.handle_intent(wire.LEAVE_INTENT, NAME, 6, prune=True)
     core.serf.handle_intent(wire.JOIN_INTENT, NAME, 7)
@@ -250,7 +250,7 @@ def test_a_member_that_is_pruned_while_it_lives_objects() -> None:
     assert (member := core.member(NAME)) is not None and member.status is Status.ALIVE
 
 
-def test_a_suspect_that_is_forgotten_is_no_trouble() -> None:
+def test_forgetting_a_suspect_is_harmless() -> None:
     core = with_member("alive", 5)
     accuse(core, "suspect", NAME, 1)
     core.serf.handle_intent(wire.LEAVE_INTENT, NAME, 6, prune=True)
@@ -260,7 +260,7 @@ def test_a_suspect_that_is_forgotten_is_no_trouble() -> None:
     assert core.member(NAME) is None
 
 
-def test_intents_that_come_before_the_member() -> None:
+def test_intents_that_precede_the_member_are_applied_as_recorded() -> None:
     for case in vectors("serf")["buffered_intents"]:
         core = Network().member("self")
         for step in case["steps"]:
@@ -271,7 +271,7 @@ def test_intents_that_come_before_the_member() -> None:
         assert (entry.status.name.lower(), entry.ltime) == (case["status"], case["status_ltime"]), case
 
 
-def test_somebody_says_that_we_leave() -> None:
+def test_a_leave_intent_about_ourselves_is_refuted() -> None:
     recorded = vectors("serf")["self_leave_refute"]
     core = Network().member("self")
     core.serf.clock = recorded["clock_before"]
@@ -283,7 +283,7 @@ def test_somebody_says_that_we_leave() -> None:
     assert core.pool.serf["self"].ltime == recorded["status_ltime"]
 
 
-def test_what_is_told_first() -> None:
+def test_the_broadcast_order_matches_the_recording() -> None:
     recorded = vectors("memberlist")["broadcast_queue"]
     queue = Broadcasts(recorded["mult"])
     for text in recorded["queued_in_order"].split():
@@ -297,7 +297,7 @@ def test_what_is_told_first() -> None:
         assert sent == turn["sent"] and len(queue) == turn["left"]
 
 
-def test_formulas() -> None:
+def test_retransmit_and_suspicion_formulas_match_the_recordings() -> None:
     formulas = vectors("memberlist")["formulas"]
     for case in formulas["retransmit_limit"]:
         assert transmit_limit(case["mult"], case["n"]) == case["limit"]
@@ -350,7 +350,7 @@ def test_an_agent_that_moved_need_not_wait_for_its_name(other_id: str, taken: bo
     assert (core.pool.nodes[NAME].address == elsewhere) is taken
 
 
-def test_what_an_agent_was_called_before_does_not_keep_it_out() -> None:
+def test_an_agents_former_name_does_not_block_its_admission() -> None:
     for address, refused in (("10.0.0.1", False), ("10.0.0.2", True)):
         before = Member("old-name", address, 8301, client_tags("id", "dc1", "1.16.4"), Status.ALIVE)
         assert bool(check_admission("new-name", "id", "dc1", before, "10.0.0.1")) is refused

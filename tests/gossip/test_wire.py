@@ -30,7 +30,7 @@ def test_lzw_reads_what_go_wrote() -> None:
             assert wire.lzw_decode(bytes.fromhex(case["lzw"])) == bytes.fromhex(case["plain"]), case["name"]
 
 
-def test_an_alive_message_survives() -> None:
+def test_an_alive_message_round_trips() -> None:
     claim = AliveClaim("web-1", bytes((127, 0, 0, 1)), 8301, b"\xff\x81\xa2dc\xa3dc1", wire.VERSIONS, 7)
     (kind, body), *_ = wire.split_packet(wire.with_crc(claim.encode()))
     assert kind == wire.ALIVE
@@ -45,7 +45,7 @@ def test_many_messages_become_several_packets() -> None:
 
 
 @given(st.binary(max_size=300))
-def test_garbage_is_an_error_and_nothing_else(data: bytes) -> None:
+def test_garbage_raises_only_gossip_errors(data: bytes) -> None:
     try:
         for kind, body in wire.split_packet(data):
             if kind != wire.USER:
@@ -55,15 +55,15 @@ def test_garbage_is_an_error_and_nothing_else(data: bytes) -> None:
 
 
 @pytest.mark.parametrize("body", [b"\x81\x80\xc0", b"\x81\x90\xc0", b"\x93\xc1", b""])
-def test_bodies_that_are_none(body: bytes) -> None:
-    """A map with a map or a list for a key among them: the reader cannot hold such a one."""
+def test_malformed_bodies_are_rejected(body: bytes) -> None:
+    """Including a map whose key is a map or a list, which the reader cannot represent."""
     with pytest.raises(GossipError):
         wire.unpack(body)
     with pytest.raises(GossipError):
         wire.unpack_list(body)
     reader = StreamReader(Envelope(), dialled=False)
     try:
-        assert reader.feed(bytes((wire.PING,)) + body) is None  # Not whole yet.
+        assert reader.feed(bytes((wire.PING,)) + body) is None  # Still incomplete.
     except GossipError:
         pass
 

@@ -38,7 +38,7 @@ def lzw_encode(data: bytes) -> bytes:
             held -= 8
 
     def count() -> bool:
-        """A code was written; whether the table has to begin anew."""
+        """Count a written code; return whether the table must be reset."""
         nonlocal width, highest
         highest += 1
         if highest == 1 << width:

@@ -1,4 +1,4 @@
-"""Requests as both drivers send them: from the event loop, and where there is none."""
+"""Requests sent by both drivers: with an event loop and without one."""
 
 import ast
 import asyncio
@@ -50,7 +50,7 @@ both = pytest.mark.parametrize("ask", [in_loop, in_thread])
 
 
 class Server:
-    """Answers each connection with the next of some bytes, and keeps what it was asked."""
+    """Replies to each connection with the next canned response, and records the requests."""
 
     def __init__(self, *answers: bytes) -> None:
         self.asked: list[str] = []
@@ -78,9 +78,9 @@ async def serving(server: Server, tls: ssl.SSLContext | None = None) -> AsyncIte
 
 @asynccontextmanager
 async def tunnels(more: bytes = b"") -> AsyncIterator[tuple[int, list[str]]]:
-    """A proxy that leads to a port of the loopback, whatever the host; gives its own port and what it was asked.
+    """A proxy that tunnels to a loopback port, whatever the host; yields its own port and the requests it got.
 
-    It says `more` before the server can say anything.
+    It sends `more` before the server can send anything.
     """
     asked: list[str] = []
 
@@ -106,7 +106,7 @@ def files(tmp_path: Path) -> Files:
 
 
 @both
-async def test_a_request_has_what_is_said_of_it(ask: Ask) -> None:
+async def test_a_request_is_sent_as_specified(ask: Ask) -> None:
     async with serving(Server(OK)) as server:
         url = f"http://me:a%40b@127.0.0.1:{server.port}/a b?q=ü#part"
         assert await ask(Request("POST", url, [("X-A", "1"), ("Host", "web.test")], b"body")) == (200, b"ok")
@@ -117,7 +117,7 @@ async def test_a_request_has_what_is_said_of_it(ask: Ask) -> None:
 
 
 @both
-async def test_gzip_is_undone_if_it_was_not_asked_for(ask: Ask) -> None:
+async def test_gzip_is_decoded_unless_the_caller_requested_it(ask: Ask) -> None:
     raw = gzip.compress(b"hello")
     answer = b"HTTP/1.1 200 OK\r\nContent-Encoding: gzip\r\nContent-Length: %d\r\n\r\n%b" % (len(raw), raw)
     async with serving(Server(answer, answer)) as server:
@@ -126,7 +126,7 @@ async def test_gzip_is_undone_if_it_was_not_asked_for(ask: Ask) -> None:
 
 
 @both
-async def test_what_follows_the_answer_is_nobodys(ask: Ask) -> None:
+async def test_data_after_the_response_is_discarded(ask: Ask) -> None:
     async with serving(Server(OK + b"more", OK)) as server:
         assert await ask(Request("GET", server.url)) == (200, b"ok")
         assert await ask(Request("HEAD", server.url)) == (200, b"")
@@ -154,20 +154,20 @@ async def test_https_goes_through_a_tunnel(ask: Ask, files: Files, monkeypatch: 
 
 
 @both
-async def test_no_proxy_can_answer_for_a_server(ask: Ask, files: Files, monkeypatch: pytest.MonkeyPatch) -> None:
-    """What it says in clear, before TLS begins, is not the answer to the request."""
+async def test_a_proxy_cannot_forge_a_servers_response(ask: Ask, files: Files, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Plaintext that it sends before the TLS handshake is not the response to the request."""
     forged = b"\r\n" * 20_000 + b"HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\nforged"
     context = ssl.create_default_context(cafile=files.certificate)
     async with serving(Server(OK), server_context(files)) as server, tunnels(forged) as (port, _):
         monkeypatch.setenv("HTTPS_PROXY", f"http://127.0.0.1:{port}")
         monkeypatch.delenv("NO_PROXY", raising=False)
-        with contextlib.suppress(ExchangeError):  # As when some of it comes later, and is no TLS.
+        with contextlib.suppress(ExchangeError):  # Raised if some of it arrives later and is not TLS.
             assert await ask(Request("GET", f"https://db.test:{server.port}/"), Tls(context)) == (200, b"ok")
 
 
 @asynccontextmanager
 async def socks(refuses: bool = False) -> AsyncIterator[tuple[int, list[bytes]]]:
-    """A SOCKS proxy that wants a login, and leads to a port of the loopback whatever the name."""
+    """A SOCKS proxy that requires a login, and connects to a loopback port whatever the name."""
     asked: list[bytes] = []
 
     async def talk(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -177,7 +177,7 @@ async def socks(refuses: bool = False) -> AsyncIterator[tuple[int, list[bytes]]]
         login = await reader.readexactly(len(b"\1\2me\6secret"))
         writer.write(b"\1")
         await writer.drain()
-        writer.write(b"\0")  # In pieces, as networks have it.
+        writer.write(b"\0")  # In pieces, as on a real network.
         length = (await reader.readexactly(5))[4]
         target = await reader.readexactly(length + 2)
         asked.extend((login, target[:-2]))
@@ -208,7 +208,7 @@ async def test_a_socks_proxy_resolves_names_itself(ask: Ask, monkeypatch: pytest
 
 @pytest.fixture
 def silent() -> Iterator[int]:
-    """The port of a listener at 127.0.0.2 that takes no more connections, nor refuses them."""
+    """The port of a listener at 127.0.0.2 that neither accepts nor refuses further connections."""
     with socket.socket() as listener, contextlib.ExitStack() as waiting:
         listener.bind(("127.0.0.2", 0))
         listener.listen(0)
@@ -219,9 +219,7 @@ def silent() -> Iterator[int]:
         yield listener.getsockname()[1]
 
 
-async def test_an_address_that_is_silent_does_not_hold_up_the_next(
-    silent: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_an_unresponsive_address_does_not_delay_the_next(silent: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Hosts have IPv6 addresses that lead nowhere; Go tries the next one after a moment."""
 
     def both_addresses(host: str, port: int, *_: object, **__: object) -> list[tuple[object, ...]]:
@@ -235,8 +233,8 @@ async def test_an_address_that_is_silent_does_not_hold_up_the_next(
         assert status == "passing", output
 
 
-async def test_what_came_before_a_reset_is_read() -> None:
-    """Whoever answers and has not read all of the request resets the connection with that."""
+async def test_data_received_before_a_reset_is_read() -> None:
+    """A server that responds without reading the whole request resets the connection."""
     connection = Connection()
     connection.data_received(b"HTTP/1.1 ")
     connection.data_received(b"200 OK")
@@ -246,7 +244,7 @@ async def test_what_came_before_a_reset_is_read() -> None:
         await connection.read()
 
 
-async def test_a_request_that_nobody_reads_is_dropped() -> None:
+async def test_a_request_that_the_server_never_reads_is_dropped() -> None:
     """Else each check of a service that hangs would leave its request and a connection behind."""
     with socket.socket() as listener:
         listener.bind(("127.0.0.1", 0))
@@ -264,7 +262,7 @@ async def test_a_request_that_nobody_reads_is_dropped() -> None:
     assert taken < len(request.body)
 
 
-async def test_an_answer_in_tiny_chunks_holds_nobody_up() -> None:
+async def test_a_response_in_tiny_chunks_does_not_block_the_loop() -> None:
     connection, reader, turns = Connection(), ResponseReader(), 0
     reader.receive(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
     connection.data_received(b"1\r\nx\r\n" * 40_000 + b"0\r\n\r\n")
@@ -274,11 +272,11 @@ async def test_an_answer_in_tiny_chunks_holds_nobody_up() -> None:
         turns += 1
         await asyncio.sleep(0)
     assert await reading == b"x" * 40_000
-    assert turns > 3  # All has come, so that nothing but fairness lets others have a turn.
+    assert turns > 3  # All data has arrived, so only explicit yielding lets other tasks run.
 
 
 @both
-async def test_why_there_is_no_answer(ask: Ask, files: Files, tmp_path: Path) -> None:
+async def test_connection_failures_have_gos_error_messages(ask: Ask, files: Files, tmp_path: Path) -> None:
     async def reason(request: Request, **more: str) -> str:
         with pytest.raises(ExchangeError) as caught:
             await ask(request, **more)
@@ -300,7 +298,7 @@ async def test_why_there_is_no_answer(ask: Ask, files: Files, tmp_path: Path) ->
         await reason(Request("GET", url))
 
 
-async def test_redirects_are_followed_and_keep_credentials_from_others() -> None:
+async def test_redirects_are_followed_without_leaking_credentials() -> None:
     headers = [("Authorization", "secret"), ("X-A", "1"), ("Content-Type", "text/plain")]
     async with serving(Server(OK)) as far:
         other = f"http://localhost:{far.port}/there"
@@ -315,7 +313,7 @@ async def test_redirects_are_followed_and_keep_credentials_from_others() -> None
     assert "X-A: 1" in far.asked[0] and "secret" not in far.asked[0] and "Content-Type" not in far.asked[0]
 
 
-async def test_redirects_end() -> None:
+async def test_the_number_of_redirects_is_limited() -> None:
     moved = b"HTTP/1.1 302 F\r\nLocation: /\r\nContent-Length: 0\r\n\r\n"
     async with serving(Server(*[moved] * 4)) as server, asyncio.timeout(60):
         with pytest.raises(ExchangeError, match="stopped after 3 redirects"):
@@ -325,7 +323,7 @@ async def test_redirects_end() -> None:
 
 @asynccontextmanager
 async def keeping(lives: int) -> AsyncIterator[tuple[str, list[int]]]:
-    """A server that answers so many requests on a connection; gives its URL and the number of each one's connection."""
+    """A server that answers `lives` requests per connection; yields its URL and each request's connection number."""
     asked: list[int] = []
     connections = iter(range(100))
 
@@ -344,14 +342,14 @@ async def keeping(lives: int) -> AsyncIterator[tuple[str, list[int]]]:
         yield f"http://127.0.0.1:{listener.sockets[0].getsockname()[1]}", asked
 
 
-async def test_a_pool_uses_connections_again_and_replaces_those_that_have_ended() -> None:
+async def test_a_pool_reuses_connections_and_replaces_closed_ones() -> None:
     pool = client.ConnectionPool()
     async with keeping(2) as (url, asked), asyncio.timeout(60):
         for _ in range(5):
             async with client.send(Request("GET", url), pool=pool) as response:
                 assert await response.read(9) == b"ok"
         async with client.send(Request("GET", url), pool=pool):
-            pass  # What was not read to its end is not used again.
+            pass  # A partly read connection is not reused.
         pool.close()
     assert asked == [0, 0, 1, 1, 2, 2]
 
@@ -468,7 +466,7 @@ async def test_a_large_body_arrives_whole_over_tls(files: Files) -> None:
     assert server.asked[0].partition("\r\n\r\n")[2].encode() == request.body
 
 
-async def test_lines_come_as_they_are_sent() -> None:
+async def test_lines_are_streamed_as_they_are_sent() -> None:
     async with (
         serving(Server(b"HTTP/1.1 200 OK\r\n\r\na\n\nbc\nd")) as server,
         asyncio.timeout(60),
@@ -477,8 +475,8 @@ async def test_lines_come_as_they_are_sent() -> None:
         assert [line async for line in response.iter_lines(9)] == [b"a", b"", b"bc", b"d"]
 
 
-def test_nobody_else_asks_over_http() -> None:
-    """Another client would refuse answers, or forget proxies, that this one knows."""
+def test_no_other_http_client_is_used() -> None:
+    """Another client would reject responses that this one accepts, or ignore proxy settings."""
     packages = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["importlinter"]["root_packages"]
     found = set()
     for path in (path for folder in packages for path in (ROOT / folder).rglob("*.py")):

@@ -1,4 +1,4 @@
-"""Proxies are named as golang.org/x/net/http/httpproxy reads the environment."""
+"""Proxy settings are read from the environment as golang.org/x/net/http/httpproxy reads them."""
 
 import pytest
 
@@ -41,7 +41,7 @@ PROXY = Proxy(False, "proxy.test", 3128)
         ("", "metadata.google.internal", 80, True),
     ],
 )
-def test_no_proxy(exempt: str, host: str, port: int, direct: bool) -> None:
+def test_no_proxy_exempts_matching_hosts(exempt: str, host: str, port: int, direct: bool) -> None:
     environment = {"HTTP_PROXY": "proxy.test:3128", "NO_PROXY": exempt}
     assert find_proxy("http", host, port, environment) == (None if direct else PROXY)
 
@@ -55,7 +55,7 @@ def test_each_scheme_has_a_proxy_of_its_own() -> None:
     assert find_proxy("http", "a.test", 80, {"HTTP_PROXY": "socks5://proxy.test"}) == socks
 
 
-def test_a_proxy_that_cannot_be_one_is_told_without_its_password() -> None:
+def test_an_invalid_proxy_is_reported_without_its_password() -> None:
     for text in ("http://me:secret@proxy.test:port", "gopher://me:secret@proxy.test", "http://"):
         with pytest.raises(ValueError) as caught:
             find_proxy("http", "a.test", 80, {"HTTP_PROXY": text})

@@ -69,14 +69,14 @@ def read(raw: bytes, size: int, method: str = "GET") -> tuple[int, bytes]:
 
 
 @pytest.mark.parametrize("name", TAKEN)
-def test_odd_responses_are_taken(name: str) -> None:
+def test_unusual_responses_are_accepted(name: str) -> None:
     raw, status, body = TAKEN[name]
     assert read(raw, len(raw)) == (status, body)
     assert read(raw, 1 if len(raw) < 1000 else 4096) == (status, body)
 
 
 @pytest.mark.parametrize("name", REFUSED)
-def test_what_makes_no_sense_is_refused(name: str) -> None:
+def test_malformed_responses_are_rejected(name: str) -> None:
     with pytest.raises(ExchangeError):
         read(REFUSED[name], 65536)
 
@@ -86,7 +86,7 @@ def test_the_answer_to_head_has_no_body() -> None:
     assert read(OK + TWO, 99, "HEAD") == (200, b"")
 
 
-def test_a_body_that_makes_no_sense_takes_nothing_from_the_status() -> None:
+def test_a_malformed_body_does_not_affect_the_status() -> None:
     reader = ResponseReader()
     reader.receive(OK + b"Transfer-Encoding: chunked\r\n\r\nnone")
     assert reader.head is not None
@@ -101,12 +101,12 @@ def test_a_body_that_makes_no_sense_takes_nothing_from_the_status() -> None:
         cut.close()
 
 
-def test_what_is_no_http_is_refused_before_the_connection_ends() -> None:
+def test_non_http_data_is_rejected_before_the_connection_closes() -> None:
     with pytest.raises(ExchangeError, match="malformed HTTP response"):
         ResponseReader().receive(b"SSH-2.0-OpenSSH_9.2\r\n")
 
 
-def test_gzip_is_undone_in_bounded_pieces() -> None:
+def test_gzip_is_decoded_in_bounded_pieces() -> None:
     whole = gzip.compress(b"a" * 3_000_000) + gzip.compress(b"b")
     pieces = list(Decoder().receive(whole))
     assert b"".join(pieces) == b"a" * 3_000_000 + b"b"

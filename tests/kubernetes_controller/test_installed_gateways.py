@@ -69,12 +69,12 @@ async def register(gateways: InstalledGateways, exposed: Service, instance: Pod)
         (service("LoadBalancer"), "Static", "a.example", 9),
     ],
 )
-def test_where_other_clusters_reach_a_mesh_gateway(exposed: Service, source: str, address: str, port: int) -> None:
+def test_a_mesh_gateways_wan_address_follows_its_source(exposed: Service, source: str, address: str, port: int) -> None:
     tagged = compose_instance(exposed, gateway(source=source), ENDPOINT)["TaggedAddresses"]
     assert tagged == {"lan": {"Address": "10.1.0.5", "Port": 8443}, "wan": {"Address": address, "Port": port}}
 
 
-async def test_gateways_that_must_not_or_cannot_be_are_not_registered() -> None:
+async def test_forbidden_or_invalid_gateways_are_not_registered() -> None:
     owners = made(Servers())
     gateways = InstalledGateways(cast(ClusterApi, None), owners, "lictor")
     assert await register(gateways, service(namespace="shop"), gateway()) == ([], [])

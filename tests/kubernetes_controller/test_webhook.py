@@ -1,4 +1,4 @@
-"""What the API server is answered."""
+"""The webhook's responses to the API server."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def test_a_pod_is_never_refused(pod: dict[str, Any]) -> None:
     assert response["uid"] == "u" and response["allowed"] is True
 
 
-def test_a_pod_gets_its_proxy_and_hears_what_makes_no_sense() -> None:
+def test_a_pod_gets_its_proxy_and_warnings_for_invalid_settings() -> None:
     notes = {"consul.hashicorp.com/connect-inject": "true", "consul.hashicorp.com/service-port": "1"}
     pod = {"metadata": {"annotations": notes}, "spec": {"containers": [{"name": "web"}]}}
     response = review_pod(AdmissionRequest("u", object=pod), INJECTION, {})
@@ -33,7 +33,7 @@ def test_a_pod_gets_its_proxy_and_hears_what_makes_no_sense() -> None:
     ("spec", "reason"),
     [({"splits": [{"weight": 100}]}, ""), ({"splits": [{"weight": 60}]}, "100"), ({"splits": 5}, "Splits"), ({}, "")],
 )
-def test_what_could_never_be_an_entry_is_refused(spec: dict[str, Any], reason: str) -> None:
+def test_a_document_that_can_never_be_an_entry_is_rejected(spec: dict[str, Any], reason: str) -> None:
     about = {"apiVersion": "consul.hashicorp.com/v1alpha1", "kind": "ServiceSplitter", "metadata": {"name": "web"}}
     response = review_entry(AdmissionRequest("u", object={**about, "spec": spec}))
     assert response["allowed"] == (spec == {"splits": [{"weight": 100}]})

@@ -90,7 +90,7 @@ async def test_a_lock_is_handed_over(api: Api) -> None:
     assert len(api.server.store.sessions.rows) == 0
 
 
-async def test_waiting_for_a_lock_can_end(api: Api) -> None:
+async def test_waiting_for_a_lock_can_time_out(api: Api) -> None:
     first, second = Lock(api, "l", timing=FAST), Lock(api, "l", timing=FAST)
     assert await first.acquire()
     assert not await second.acquire(timeout=0.05)
@@ -114,7 +114,7 @@ async def test_a_lost_lock_is_noticed(api: Api, cause: str) -> None:
 
 @pytest.mark.parametrize("kind", [Lock, Semaphore])
 @pytest.mark.parametrize("error", [LockError("Permission denied"), ConnectionResetError("EOF")])
-async def test_who_may_no_longer_look_at_its_lock_has_lost_it(
+async def test_losing_read_access_to_a_lock_counts_as_losing_it(
     api: Api, kind: type[Lock] | type[Semaphore], error: Exception, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     lock = Lock(api, "l", timing=FAST) if kind is Lock else Semaphore(api, "l", 2, timing=FAST)
@@ -125,14 +125,14 @@ async def test_who_may_no_longer_look_at_its_lock_has_lost_it(
 
     for call in ("get", "list", "renew_session", "destroy_session"):
         monkeypatch.setattr(api, call, refused)
-    await api.server.call("KVS.Apply", op="delete-tree", dir_ent=DirEntry(key="l"))  # Wakes whoever watches.
+    await api.server.call("KVS.Apply", op="delete-tree", dir_ent=DirEntry(key="l"))  # Wakes all watchers.
     await asyncio.wait_for(lock.lost.wait(), 60)
     assert not lock.is_held
     monkeypatch.undo()
     await lock.release()
 
 
-async def test_a_key_of_another_use_is_left_alone(api: Api) -> None:
+async def test_a_key_that_is_not_a_lock_is_left_alone(api: Api) -> None:
     await api.cas("l", b"mine", 7, 0)
     with pytest.raises(LockError, match="Existing key does not match lock use"):
         await Lock(api, "l", timing=FAST).acquire()
@@ -141,7 +141,7 @@ async def test_a_key_of_another_use_is_left_alone(api: Api) -> None:
         await Lock(api, "l").release()
 
 
-async def test_a_semaphore_lets_as_many_in_as_its_limit(api: Api) -> None:
+async def test_a_semaphore_admits_holders_up_to_its_limit(api: Api) -> None:
     users = [Semaphore(api, "s/", 2, timing=FAST) for _ in range(3)]
     assert await users[0].acquire() and await users[1].acquire()
     waiting = asyncio.create_task(users[2].acquire())
@@ -159,7 +159,7 @@ async def test_a_semaphore_lets_as_many_in_as_its_limit(api: Api) -> None:
     assert (await api.list("s/"))[0] == []
 
 
-async def test_a_dead_holder_makes_room(api: Api) -> None:
+async def test_a_dead_holder_frees_its_slot(api: Api) -> None:
     first, second = Semaphore(api, "s", 1, timing=FAST), Semaphore(api, "s", 1, timing=FAST)
     assert await first.acquire()
     waiting = asyncio.create_task(second.acquire())
@@ -172,7 +172,7 @@ async def test_a_dead_holder_makes_room(api: Api) -> None:
     await second.release()
 
 
-async def test_semaphores_must_agree(api: Api) -> None:
+async def test_semaphore_holders_must_agree_on_the_limit(api: Api) -> None:
     first = Semaphore(api, "s", 2, timing=FAST)
     assert await first.acquire()
     with pytest.raises(LockError, match=r"semaphore limit conflict \(lock: 2, local: 3\)"):
@@ -183,13 +183,13 @@ async def test_semaphores_must_agree(api: Api) -> None:
 
 
 @pytest.mark.parametrize("value", [b"", b"{", b"[]", b'{"Limit": "x", "Holders": {}}', b'{"Limit": 1, "Holders": []}x'])
-def test_a_broken_lock_key_is_named(value: bytes) -> None:
+def test_a_corrupt_lock_key_is_reported(value: bytes) -> None:
     with pytest.raises(LockError, match="failed to parse semaphore lock"):
         parse_holders(value)
 
 
 @pytest.mark.parametrize("kind", [Lock, Semaphore])
-async def test_a_lock_is_lost_when_nobody_answers_for_as_long_as_its_session_lives(
+async def test_a_lock_is_lost_when_servers_are_unreachable_for_the_session_ttl(
     api: Api, kind: type[Lock] | type[Semaphore], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fields = {"ttl": "300ms", "timing": FAST}

@@ -1,4 +1,4 @@
-"""The key-value table against a naive model, and whom each change wakes."""
+"""The key-value table against a naive model, and which watchers each change wakes."""
 
 from typing import Any
 
@@ -102,7 +102,7 @@ def _seen(machine: Machine, prefix: str) -> tuple[list[Any], int]:
     return machine.store.kv.with_prefix(prefix)
 
 
-def test_a_change_wakes_only_those_who_read_the_key() -> None:
+def test_a_change_wakes_only_readers_of_the_key() -> None:
     machine = Machine()
     machine.kv("set", "a/1", b"x")
     near = machine.watch(machine.store.kv.get, "a/1")
@@ -114,7 +114,7 @@ def test_a_change_wakes_only_those_who_read_the_key() -> None:
     assert missing.count == 1
 
 
-def test_writing_the_same_again_changes_no_index_and_wakes_nobody() -> None:
+def test_an_identical_write_changes_no_index_and_wakes_no_watcher() -> None:
     machine = Machine()
     machine.kv("set", "k", b"x", flags=3)
     entry, index = machine.store.kv.get("k")
@@ -135,7 +135,7 @@ def test_a_deletion_is_seen_by_index_until_its_tombstone_is_reaped() -> None:
     assert len(machine.store.kv.tombstones) == 0
 
 
-def test_locks_count_their_acquisitions_and_keep_strangers_out() -> None:
+def test_locks_count_acquisitions_and_exclude_other_sessions() -> None:
     machine = Machine()
     machine.register("n1")
     machine.session("s1")

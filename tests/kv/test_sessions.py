@@ -31,7 +31,7 @@ def _locked(machine: Machine, **fields: Any) -> None:
         ({"behavior": "explode"}, "Invalid session behavior"),
     ],
 )
-def test_a_session_needs_what_it_hangs_on(machine: Machine, fields: dict[str, Any], text: str) -> None:
+def test_a_session_requires_its_node_and_checks(machine: Machine, fields: dict[str, Any], text: str) -> None:
     with pytest.raises(RpcError, match=text):
         machine.session("s1", **fields)
     assert len(machine.store.sessions.rows) == 0
@@ -59,7 +59,7 @@ def test_delete_behaviour_removes_the_keys_but_keeps_the_delay(machine: Machine)
     assert not machine.store.kv.may_lock("l", machine.now + 1)
 
 
-def test_an_explicit_release_delays_nobody(machine: Machine) -> None:
+def test_an_explicit_release_causes_no_lock_delay(machine: Machine) -> None:
     _locked(machine, lock_delay=15 * SECOND)
     assert machine.kv("unlock", "l", b"v", session="s1") is True
     machine.destroy("s1")
@@ -76,7 +76,7 @@ def test_an_explicit_release_delays_nobody(machine: Machine) -> None:
         lambda m: m.destroy("s1"),
     ],
 )
-def test_what_ends_a_session(machine: Machine, ending: Any) -> None:
+def test_each_invalidating_event_ends_a_session_and_releases_its_lock(machine: Machine, ending: Any) -> None:
     _locked(machine)
     watch = machine.watch(machine.store.sessions.for_node, "n1")
     ending(machine)
@@ -86,7 +86,7 @@ def test_what_ends_a_session(machine: Machine, ending: Any) -> None:
     assert watch.count == 1
 
 
-def test_a_service_takes_the_sessions_on_its_checks_along(machine: Machine) -> None:
+def test_deregistering_a_service_ends_the_sessions_on_its_checks(machine: Machine) -> None:
     machine.session("s1", node_checks=["web-check"])
     machine.session("s2", node_checks=["alive"])
     machine.deregister("n1", service_id="web")
@@ -99,7 +99,7 @@ def test_warning_does_not_end_a_session(machine: Machine) -> None:
     assert machine.store.sessions.get("s1")[0] is not None
 
 
-def test_lock_delays_that_are_over_are_forgotten(machine: Machine) -> None:
+def test_expired_lock_delays_are_forgotten(machine: Machine) -> None:
     for number in range(1100):
         machine.session(f"s{number}", node_checks=["alive"], lock_delay=SECOND)
         machine.kv("lock", f"k{number}", session=f"s{number}")

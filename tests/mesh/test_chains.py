@@ -17,7 +17,7 @@ from model.structs.discovery_chain import CompiledDiscoveryChain
 
 
 class Entries:
-    """Entries by kind and name, written as people write them."""
+    """Entries by kind and name, written as users write them."""
 
     def __init__(self, *raw: dict[str, Any]) -> None:
         made = [decode_weakly(CONFIG_ENTRY_KINDS[one["Kind"]], one) for one in raw]
@@ -41,7 +41,7 @@ def resolver(name: str, **fields: Any) -> dict[str, Any]:
     return {"Kind": "service-resolver", "Name": name, **fields}
 
 
-def test_a_service_without_entries() -> None:
+def test_a_service_without_entries_gets_the_default_chain() -> None:
     chain = Entries().chain("web")
     assert chain.default and chain.protocol == "tcp" and chain.start_node == "resolver:web.default.default.dc1"
     target = (chain.targets or {})["web.default.default.dc1"]
@@ -49,7 +49,7 @@ def test_a_service_without_entries() -> None:
     assert target.connect_timeout == 5_000_000_000
 
 
-def test_a_subset_may_be_called_in_a_way_of_its_own() -> None:
+def test_a_subset_may_override_load_balancer_and_timeout() -> None:
     v1 = {"LoadBalancer": {"Policy": "random"}, "ConnectTimeout": "2s"}
     common = {"LoadBalancer": {"Policy": "maglev"}, "ConnectTimeout": "3s"}
     for subset, policy, seconds in (("v1", "random", 2), ("v2", "maglev", 3)):
@@ -61,7 +61,7 @@ def test_a_subset_may_be_called_in_a_way_of_its_own() -> None:
         assert target.connect_timeout == seconds * SECOND
 
 
-def test_nested_splitters_become_one() -> None:
+def test_nested_splitters_are_flattened() -> None:
     entries = Entries(
         HTTP,
         resolver("web", Subsets={"v1": {}, "v2": {}}),
@@ -100,7 +100,7 @@ def test_a_router_ends_in_the_service_itself() -> None:
     ]
 
 
-def test_redirects_and_default_subsets() -> None:
+def test_redirects_and_default_subsets_are_followed() -> None:
     chain = Entries(
         resolver("real", DefaultSubset="v1", Subsets={"v1": {"Filter": "x"}}, ConnectTimeout="4s"),
         resolver("alias", Redirect={"Service": "real"}),
@@ -111,7 +111,7 @@ def test_redirects_and_default_subsets() -> None:
     assert list(chain.chain("far").targets or {}) == ["far.default.default.dc2"]
 
 
-def test_another_name_for_a_service_speaks_what_that_one_does() -> None:
+def test_a_redirected_service_inherits_its_targets_protocol() -> None:
     real = {"Kind": "service-defaults", "Name": "real", "Protocol": "http"}
     alias = resolver("alias", Redirect={"Service": "real"})
     assert Entries(real, alias).chain("alias").protocol == "http"
@@ -122,7 +122,7 @@ def test_another_name_for_a_service_speaks_what_that_one_does() -> None:
         Entries(real, alias, {**real, "Name": "alias", "Protocol": "grpc"}).chain("alias")
 
 
-def test_failover_forms() -> None:
+def test_each_form_of_failover_resolves_to_targets() -> None:
     entries = Entries(
         resolver("fd", Failover={"*": {"Datacenters": ["dc2", "dc1"]}}),
         resolver("self", Failover={"*": {"Service": "self"}}),
@@ -139,7 +139,7 @@ def test_failover_forms() -> None:
     assert targets("ft") == ["ft.default.default.dc2", "b.default.default.dc1", "ft.default.default.external.p1"]
 
 
-def test_overrides() -> None:
+def test_overrides_customize_the_chain() -> None:
     entries = Entries(HTTP, splitter("web", {"Weight": 100, "Service": "a"}))
     plain = entries.chain("web", Overrides(protocol="tcp"))
     assert plain.start_node == "resolver:web.default.default.dc1" and plain.protocol == "tcp"
@@ -149,13 +149,13 @@ def test_overrides() -> None:
     assert target.mesh_gateway == MeshGatewayConfig(mode="local") and target.connect_timeout == 7
 
 
-def test_the_hash_of_overrides_is_consuls() -> None:
+def test_the_hash_of_overrides_matches_consuls() -> None:
     entries = Entries(resolver("web", ConnectTimeout="33s"))
     for overrides, expected in (
         (Overrides(mesh_gateway="local"), "c225dc1c"),
         (Overrides(protocol="http2", connect_timeout=11 * SECOND), "3c0f8f76"),
         (Overrides("grpc", 22 * SECOND, "local"), "98809527"),
-        # What changes nothing is not a customisation.
+        # An override that changes nothing is not a customisation.
         (Overrides(protocol="tcp", connect_timeout=33 * SECOND), ""),
         (Overrides("tcp", 33 * SECOND, "local"), "c225dc1c"),
     ):
@@ -206,7 +206,7 @@ def test_the_hash_of_overrides_is_consuls() -> None:
         ),
     ],
 )
-def test_contradictions(entries: list[dict[str, Any]], name: str, text: str) -> None:
+def test_contradictory_entries_are_rejected(entries: list[dict[str, Any]], name: str, text: str) -> None:
     with pytest.raises(RpcError) as caught:
         Entries(*entries).chain(name)
     assert caught.value.text == text
@@ -242,7 +242,7 @@ def test_nested_splitters_do_not_multiply_without_bound() -> None:
         tree(8).chain("s0x0")
 
 
-def test_a_line_of_splitters_without_end_is_refused() -> None:
+def test_an_endless_chain_of_splitters_is_rejected() -> None:
     line = [splitter(f"s{number}", {"Weight": 100, "Service": f"s{number + 1}"}) for number in range(3000)]
     with pytest.raises(RpcError, match="nested more than 100 deep"):
         Entries(HTTP, *line).chain("s0")
@@ -262,14 +262,14 @@ def test_a_redirect_may_lead_to_a_peer() -> None:
     assert (target.peer, target.datacenter, target.sni, target.connect_timeout) == ("east", "", "", 7 * SECOND)
 
 
-def test_protocols() -> None:
+def test_service_defaults_override_the_protocol_of_proxy_defaults() -> None:
     proxy = ProxyConfigEntry(config={"protocol": 5.0})
     assert protocol_of(lambda kind, name: proxy if kind == "proxy-defaults" else None, "web") == "5"
     own = ServiceConfigEntry(name="web", protocol="grpc")
     assert protocol_of(lambda kind, name: own if kind == "service-defaults" else proxy, "web") == "grpc"
 
 
-def test_what_has_a_name_outside_the_mesh_is_not_called_through_gateways() -> None:
+def test_targets_with_an_external_sni_bypass_gateways() -> None:
     chain = Entries(
         {"Kind": "proxy-defaults", "Name": "global", "MeshGateway": {"Mode": "local"}},
         {"Kind": "service-defaults", "Name": "ext", "ExternalSNI": "ext.example", "MeshGateway": {"Mode": "remote"}},
@@ -278,7 +278,7 @@ def test_what_has_a_name_outside_the_mesh_is_not_called_through_gateways() -> No
     assert (target.external, target.sni, target.mesh_gateway.mode) == (True, "ext.example", "")
 
 
-def test_time_limits_of_requests_are_numbers_in_json() -> None:
+def test_request_timeouts_are_numbers_in_json() -> None:
     chain = Entries(
         {"Kind": "service-resolver", "Name": "a", "ConnectTimeout": "3s", "RequestTimeout": "4s"},
     ).chain("a")
@@ -286,8 +286,8 @@ def test_time_limits_of_requests_are_numbers_in_json() -> None:
     assert (resolver["ConnectTimeout"], resolver["RequestTimeout"]) == ("3s", 4_000_000_000), "as Go's client reads it"
 
 
-def test_what_consuls_agents_need_of_entries_is_in_the_chain() -> None:
-    """They take it from there, also where the servers are lictor's."""
+def test_the_chain_has_the_fields_that_consul_agents_need() -> None:
+    """They read them from the chain, even if the servers run lictor."""
 
     def extension(script: str) -> dict[str, Any]:
         return {"Name": "builtin/lua", "Arguments": {"Listener": "outbound", "Script": script}}

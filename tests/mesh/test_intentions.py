@@ -1,4 +1,4 @@
-"""The one decision about who may call whom."""
+"""The single function that decides which service may call which."""
 
 from mesh.intentions import decide, for_destination, rules_of
 from model.structs.intentions import Intention, IntentionPermission
@@ -17,7 +17,7 @@ ORDERED = (
 )
 
 
-def test_the_first_that_concerns_both_decides() -> None:
+def test_the_first_intention_matching_both_sides_decides() -> None:
     for ordered in (ORDERED, rules_of(ORDERED)):  # Intentions and the proxy's rules alike.
         assert not decide(ordered, "api", "web", default_allow=True).allowed
         assert decide(ordered, "db", "web", default_allow=False).allowed
@@ -36,7 +36,7 @@ def test_a_peer_has_services_of_its_own() -> None:
     assert decide(ORDERED, "db", "web", default_allow=True, peer="other").by is None, "* means this cluster's services"
 
 
-def test_an_intention_for_a_service_holds_whatever_the_case_of_its_name() -> None:
+def test_intentions_match_service_names_case_insensitively() -> None:
     for name in ("Web", "WEB", "web"):
         concerning = for_destination(ORDERED, name)
         for ordered in (concerning, rules_of(concerning)):

@@ -1,4 +1,4 @@
-"""Connections of a host are led through its proxy, and are let go again."""
+"""A host's connections are redirected through its proxy, and the redirection can be removed."""
 
 import socket
 import subprocess
@@ -38,7 +38,7 @@ def answers(address: str, port: int, listening: dict[int, socket.socket]) -> int
 
 
 @pytest.mark.system
-def test_only_what_shall_be_is_redirected(island: Island) -> None:
+def test_only_the_intended_traffic_is_redirected(island: Island) -> None:
     nft = need_program("nft")
 
     def apply(text: str) -> None:
@@ -49,7 +49,7 @@ def test_only_what_shall_be_is_redirected(island: Island) -> None:
             subprocess.run(["ip", *words.split()], check=True, timeout=30)
         listening = {port: socket.create_server(("0.0.0.0", port)) for port in (15001, 80, 5432)}
         apply(compose_script(WANTED))
-        apply(compose_script(WANTED))  # Once more changes nothing.
+        apply(compose_script(WANTED))  # Applying it again changes nothing.
         assert answers("10.2.0.1", 80, listening) == 15001
         assert answers("10.2.0.1", 5432, listening) == 5432, "the port is excluded"
         assert answers("10.1.0.1", 80, listening) == 80, "the network is excluded"
@@ -65,7 +65,7 @@ def test_only_what_shall_be_is_redirected(island: Island) -> None:
 
 
 @pytest.mark.system
-def test_ipv6_goes_the_same_way(island: Island) -> None:
+def test_ipv6_is_redirected_too(island: Island) -> None:
     nft = need_program("nft")
     with island.inside():
         subprocess.run(["ip", "-6", "address", "add", "fd00::1/128", "dev", "lo", "nodad"], check=True, timeout=30)
@@ -88,7 +88,7 @@ CONSULS = """
 -A OUTPUT -p tcp -j CONSUL_PROXY_OUTPUT
 -A OUTPUT -p tcp --dport 99 -j ACCEPT
 """
-"""What Consul's command does with iptables, and a rule of somebody else."""
+"""The iptables rules that Consul's command creates, and one unrelated rule."""
 
 
 @pytest.mark.parametrize("kind", ["nft", "legacy"])

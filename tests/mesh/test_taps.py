@@ -5,7 +5,7 @@ import pytest
 from mesh.taps import TapError, TapFilter, parse_filter
 
 
-def test_a_filter_is_read_from_texts() -> None:
+def test_a_filter_is_parsed_from_strings() -> None:
     parts = {"method": "get", "path": "/orders", "source": "shop", "status": "5XX"}
     assert parse_filter(parts, 0.1) == TapFilter("GET", "/orders", "shop", "5xx", 0.1)
 
@@ -20,7 +20,7 @@ def test_a_filter_is_read_from_texts() -> None:
         ("status", "6xx", "must be a number such as 503, or 5xx, not '6xx'"),
     ],
 )
-def test_what_cannot_be_asked_of_an_envoy_is_refused(part: str, text: str, reason: str) -> None:
+def test_filters_that_envoy_cannot_apply_are_rejected(part: str, text: str, reason: str) -> None:
     with pytest.raises(TapError) as refused:
         parse_filter({part: text})
     assert str(refused.value) == f"{part}: {reason}"

@@ -17,7 +17,7 @@ def intention(source: str, destination: str, action: str = "allow", **fields: ob
     return Intention(source_name=source, destination_name=destination, action=action, **fields)  # type: ignore[arg-type]
 
 
-def test_a_plain_service_calls_what_it_registers() -> None:
+def test_a_plain_service_calls_its_registered_upstreams() -> None:
     assert topology.upstreams(PLAIN, "web").sources == {"api": "proxy-registration"}
     assert topology.upstreams(PLAIN, "db").sources == {}
     assert topology.upstreams(PLAIN, "unknown").sources == {}
@@ -31,13 +31,13 @@ def test_a_transparent_proxy_reaches_all_that_is_allowed() -> None:
     assert topology.upstreams(some, "api").sources == {"web": "specific-intention", "db": "wildcard-intention"}
 
 
-def test_callers_are_those_that_register_and_transparent_ones() -> None:
+def test_downstreams_include_registered_and_transparent_callers() -> None:
     found = topology.downstreams(PLAIN, "web")
     assert found.sources == {"api": "default-allow", "igw": "proxy-registration"}
     assert topology.downstreams(PLAIN, "api").sources == {"web": "proxy-registration"}
 
 
-def test_decisions_say_why() -> None:
+def test_decisions_include_their_reason() -> None:
     permissions = [IntentionPermission(action="allow")]
     mesh = PLAIN._replace(
         intentions=(

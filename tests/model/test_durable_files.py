@@ -8,7 +8,7 @@ import pytest
 from model.durable_files import write_atomically
 
 
-def test_a_file_is_flushed_before_it_gets_its_name_and_its_folder_afterwards(
+def test_the_file_is_flushed_before_the_rename_and_its_folder_after(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path = tmp_path / "file"
@@ -28,7 +28,7 @@ def test_a_file_is_flushed_before_it_gets_its_name_and_its_folder_afterwards(
     assert path.stat().st_mode & 0o777 == 0o600
 
 
-def test_what_cannot_be_flushed_leaves_the_file_as_it_was(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failed_flush_leaves_the_file_unchanged(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path = tmp_path / "file"
     write_atomically(path, b"old")
 

@@ -42,7 +42,7 @@ CLASSES = (
 
 
 def recorded_filters() -> Iterator[tuple[str, Any, str | None]]:
-    """Expression, struct and the text of the error (None when it was taken) of every recorded question."""
+    """The expression, struct and error text (None if accepted) of every recorded query."""
     for name in ("errors", "operators", "services", "health"):
         scenario = json.loads((SCENARIOS / f"{name}.json").read_text())
         for step, answer in zip(scenario["steps"], scenario["recorded"], strict=True):
@@ -54,7 +54,7 @@ def recorded_filters() -> Iterator[tuple[str, Any, str | None]]:
                 yield expression[0], cls, answer["text"].removeprefix(PREFIX) if failed else None
 
 
-def test_every_recorded_expression_is_taken_or_refused_with_the_recorded_text() -> None:
+def test_recorded_expressions_are_accepted_or_rejected_as_recorded() -> None:
     count = 0
     for expression, cls, text in recorded_filters():
         count += 1
@@ -97,7 +97,7 @@ NODE = Node(node="web-1", address="10.0.0.1", datacenter="dc1", meta={"env": "pr
         ('Meta\n.env == "prod"', None),
     ],
 )
-def test_operators(expression: str, fits: bool | None) -> None:
+def test_operators_match_as_expected(expression: str, fits: bool | None) -> None:
     if fits is None:
         with pytest.raises(FilterError):
             compile_filter(expression, Node)
@@ -105,7 +105,7 @@ def test_operators(expression: str, fits: bool | None) -> None:
     assert compile_filter(expression, Node)(NODE) is fits
 
 
-def test_lists_of_structs_fit_when_any_element_does() -> None:
+def test_lists_of_structs_match_when_any_element_does() -> None:
     row = CheckServiceNode(
         node=NODE,
         service=NodeService(
@@ -168,7 +168,7 @@ PIECES = st.sampled_from([*'()[]. "`-0a=!\\', "not ", " and ", " or ", "Node", "
 
 @settings(max_examples=300, deadline=None)
 @given(st.lists(PIECES, max_size=25))
-def test_any_text_is_taken_or_refused(pieces: list[str]) -> None:
+def test_any_text_is_accepted_or_rejected(pieces: list[str]) -> None:
     try:
         test = compile_filter("".join(pieces), Node)
     except FilterError:

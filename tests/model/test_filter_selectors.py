@@ -97,7 +97,7 @@ ALL = {
     ("cls", "selector", "kinds"),
     [(cls, selector, kinds) for cls, table in ALL.items() for selector, kinds in table.items()],
 )
-def test_comparisons(cls: type[Wire], selector: str, kinds: tuple[str, ...]) -> None:
+def test_selectors_accept_only_their_operators(cls: type[Wire], selector: str, kinds: tuple[str, ...]) -> None:
     value = "true" if kinds is TRUTH and selector.endswith(("Native", "Override")) else "1"
     for form, template in FORMS.items():
         expression = template.format(selector, value)
@@ -112,12 +112,12 @@ def test_comparisons(cls: type[Wire], selector: str, kinds: tuple[str, ...]) -> 
 @pytest.mark.parametrize(
     "selector", ["CreateIndex", "ModifyIndex", "Nope", "Meta.a.b", "Node.Nope", "Checks.Definition"]
 )
-def test_what_no_filter_sees(cls: type[Wire], selector: str) -> None:
+def test_hidden_selectors_are_rejected(cls: type[Wire], selector: str) -> None:
     with pytest.raises(FilterError, match="is not valid"):
         compile_filter(f"{selector} == 1", cls)
 
 
-def test_keys_with_dots_and_quotes() -> None:
+def test_map_keys_may_contain_dots_and_quotes() -> None:
     node = Node(meta={"a.b": "1", 'it\'s "x"': "2", "plain": "3"})
     for expression, expected in (
         ('Meta["a.b"] == 1', True),

@@ -1,4 +1,4 @@
-"""Who causes the load: sums stay right, and heavy callers visible, however many there are."""
+"""Load accounting: totals stay correct and heavy callers stay visible, however many callers there are."""
 
 from model import load
 from model.load import ANY, MAX_ROWS, WINDOW, Load, Usage, merge_small
@@ -44,7 +44,7 @@ def test_a_report_covers_the_last_seconds_only() -> None:
     assert account.report().rows == {}
 
 
-def test_callers_are_told_apart_by_their_tokens_where_those_mean_something() -> None:
+def test_callers_are_keyed_by_token_when_tokens_are_in_use() -> None:
     account, _ = make_load()
     usage = Usage("10.0.0.1")
     usage.name("KVS.Get", "", "secret")
@@ -57,7 +57,7 @@ def test_callers_are_told_apart_by_their_tokens_where_those_mean_something() -> 
     }
 
 
-def test_heavy_ones_stay_visible_among_any_number_of_others() -> None:
+def test_heavy_callers_stay_visible_among_any_number_of_others() -> None:
     account, _ = make_load()
     count = 5 * MAX_ROWS
     for number in range(count):
@@ -87,7 +87,7 @@ def test_a_child_process_is_charged_to_its_request() -> None:
     assert (row.requests, row.seconds, report.cpu_seconds) == (1, 7.0, 7.0)
 
 
-def test_a_sample_stands_for_many() -> None:
+def test_a_sample_counts_for_many_requests() -> None:
     account, _ = make_load()
     account.add_sample("a", "DNS", 0.5, 100, 16)
     (row,) = account.report().rows.values()

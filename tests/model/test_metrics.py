@@ -5,7 +5,7 @@ import math
 from model.metrics import INTERVAL, MAX_INTERVALS, MAX_RECENT, MAX_SERIES, Metrics, Sample, Summary, quantiles
 
 
-def test_what_comes_in_an_interval_is_summed_up() -> None:
+def test_values_are_summed_per_interval() -> None:
     metrics = Metrics()
     metrics.begin(100.0)
     sample = metrics.sample("raft.commitTime", op="x")
@@ -26,7 +26,7 @@ def test_what_comes_in_an_interval_is_summed_up() -> None:
     assert isinstance(counted.value, Summary) and (counted.value.count, counted.value.sum) == (2, 3.0)
 
 
-def test_an_interval_begins_empty_and_totals_go_on() -> None:
+def test_intervals_start_empty_and_totals_accumulate() -> None:
     metrics = Metrics()
     counter = metrics.counter("a")
     counter.add(5)
@@ -37,7 +37,7 @@ def test_an_interval_begins_empty_and_totals_go_on() -> None:
     assert [one.name for one in metrics.series()] == ["a"]
 
 
-def test_the_newest_finished_interval_is_shown_and_old_ones_go() -> None:
+def test_the_newest_finished_interval_is_shown_and_old_ones_are_dropped() -> None:
     metrics = Metrics()
     metrics.begin(0.0)
     counter = metrics.counter("a")
@@ -51,7 +51,7 @@ def test_the_newest_finished_interval_is_shown_and_old_ones_go() -> None:
     assert len(metrics._intervals) == MAX_INTERVALS
 
 
-def test_gauges_are_asked_for_at_the_end_of_an_interval() -> None:
+def test_gauges_are_read_at_the_end_of_an_interval() -> None:
     metrics = Metrics()
     values = iter((1.0, 2.0, 3.0))
     end = metrics.on_roll(lambda registry: registry.set_gauge("members", next(values), datacenter="dc1"))
@@ -65,7 +65,7 @@ def test_gauges_are_asked_for_at_the_end_of_an_interval() -> None:
     assert metrics.roll(30.0).gauges == []
 
 
-def test_a_series_is_bound_once_and_their_number_is_bounded() -> None:
+def test_series_are_reused_and_their_number_is_bounded() -> None:
     metrics = Metrics()
     assert metrics.counter("a", x="1", y="2") is metrics.counter("a", y="2", x="1")
     assert metrics.counter("a") is not metrics.sample("a")
@@ -74,7 +74,7 @@ def test_a_series_is_bound_once_and_their_number_is_bounded() -> None:
     assert sum(1 for _ in metrics.series()) <= MAX_SERIES
 
 
-def test_the_latest_values_are_remembered() -> None:
+def test_the_latest_values_are_retained() -> None:
     sample = Sample("a", ())
     for value in range(MAX_RECENT + 10):
         sample.add(float(value))
@@ -82,7 +82,7 @@ def test_the_latest_values_are_remembered() -> None:
     assert sorted(sample.latest_values(10_000)) == [float(value) for value in range(10, MAX_RECENT + 10)]
 
 
-def test_quantiles() -> None:
+def test_quantiles_use_the_nearest_rank() -> None:
     assert quantiles(range(1, 101), (0.5, 0.9, 0.99)) == [50, 90, 99]
     assert quantiles([7.0], (0.5, 0.99)) == [7.0, 7.0]
     assert all(math.isnan(one) for one in quantiles([], (0.5,)))

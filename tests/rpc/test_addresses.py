@@ -1,4 +1,4 @@
-"""The addresses at which the port for other agents listens."""
+"""The addresses on which the RPC port listens."""
 
 from typing import Any
 

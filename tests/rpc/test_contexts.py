@@ -1,4 +1,4 @@
-"""TLS contexts take what Go's TLS takes, whatever Python's defaults become."""
+"""TLS contexts accept what Go's TLS accepts, however Python's defaults change."""
 
 import ast
 import datetime
@@ -69,7 +69,7 @@ def show(context: ssl.SSLContext, folder: Path, shown: Signed) -> None:
 
 
 def shake_hands(client: ssl.SSLContext, server: ssl.SSLContext) -> str:
-    """The cipher that both have agreed on. Raises ssl.SSLError."""
+    """Return the negotiated cipher. Raises ssl.SSLError."""
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     ends = [
         client.wrap_bio(to_client, to_server, server_hostname="localhost"),
@@ -101,7 +101,7 @@ def leaf(intermediate: Signed) -> Signed:
     return sign("leaf", intermediate, is_authority=False)
 
 
-def test_an_intermediate_authority_alone_is_an_anchor(tmp_path: Path, intermediate: Signed, leaf: Signed) -> None:
+def test_an_intermediate_ca_alone_is_a_trust_anchor(tmp_path: Path, intermediate: Signed, leaf: Signed) -> None:
     server = server_context()
     show(server, tmp_path, leaf)
     file = tmp_path / "ca.crt"
@@ -110,9 +110,7 @@ def test_an_intermediate_authority_alone_is_an_anchor(tmp_path: Path, intermedia
     shake_hands(trusting_context(pem=intermediate.pem), server)
 
 
-def test_a_listener_takes_callers_of_an_intermediate_authority(
-    tmp_path: Path, intermediate: Signed, leaf: Signed
-) -> None:
+def test_a_listener_accepts_clients_of_an_intermediate_ca(tmp_path: Path, intermediate: Signed, leaf: Signed) -> None:
     server, client = server_context(), trusting_context(pem=intermediate.pem)
     show(server, tmp_path, leaf)
     show(client, tmp_path, leaf)
@@ -123,14 +121,14 @@ def test_a_listener_takes_callers_of_an_intermediate_authority(
     shake_hands(client, server)
 
 
-def test_authorities_need_no_extensions_beside_the_one_that_makes_them(tmp_path: Path, root: Signed) -> None:
-    """Python 3.13 wants more of them by default."""
+def test_a_ca_needs_only_the_basic_constraints_extension(tmp_path: Path, root: Signed) -> None:
+    """Python 3.13 requires more extensions by default."""
     server = server_context()
     show(server, tmp_path, sign("leaf", root, is_authority=False))
     shake_hands(trusting_context(pem=root.pem), server)
 
 
-def test_other_authorities_stay_strangers(tmp_path: Path, intermediate: Signed, leaf: Signed) -> None:
+def test_other_authorities_are_not_trusted(tmp_path: Path, intermediate: Signed, leaf: Signed) -> None:
     server = server_context()
     show(server, tmp_path, leaf)
     with pytest.raises(ssl.SSLCertVerificationError):
@@ -142,7 +140,7 @@ def test_other_authorities_stay_strangers(tmp_path: Path, intermediate: Signed, 
 
 
 @pytest.mark.parametrize("cipher", ["ECDHE-RSA-AES128-SHA", "AES128-GCM-SHA256", "AES256-SHA"])
-def test_old_servers_are_spoken_with(tmp_path: Path, root: Signed, cipher: str) -> None:
+def test_ciphers_of_old_servers_are_supported(tmp_path: Path, root: Signed, cipher: str) -> None:
     server = server_context()
     server.maximum_version = ssl.TLSVersion.TLSv1_2
     server.set_ciphers(f"{cipher}:@SECLEVEL=0")
@@ -187,8 +185,8 @@ def test_a_ca_file_may_have_comments_outside_ascii(tmp_path: Path, intermediate:
     shake_hands(trusting_context(str(file)), server)
 
 
-def test_nobody_else_makes_contexts() -> None:
-    """A context made elsewhere would have Python's defaults, which refuse what is well."""
+def test_no_other_module_creates_contexts() -> None:
+    """A context created elsewhere would have Python's defaults, which reject valid peers."""
     makers = {"SSLContext", "create_default_context", "_create_unverified_context", "_create_stdlib_context"}
     found = [
         f"{path.relative_to(ROOT)}:{node.lineno}"
@@ -228,9 +226,9 @@ def test_the_key_exchange_is_limited_to_a_group(accepted: str, offered: str, agr
         assert agree and ends[0].version() == "TLSv1.3"
 
 
-def test_a_python_without_a_choice_leaves_the_groups_to_openssl() -> None:
+def test_groups_are_left_to_openssl_if_python_cannot_set_them() -> None:
     hybrid_first = ["X25519MLKEM768", "X25519"]
-    if not can_choose_groups(hybrid_first):  # Others may fail here, for want of a newer OpenSSL.
+    if not can_choose_groups(hybrid_first):  # Other Pythons may fail here without a newer OpenSSL.
         choose_groups(client_context(), hybrid_first)
     choose_groups(client_context(), ["X25519"])
     assert can_choose_groups(["P-256"])

@@ -1,4 +1,4 @@
-"""Servers of other datacenters behind mesh gateways, which pass on what asks for a name."""
+"""Servers of other datacenters behind mesh gateways, which forward by server name."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class Far(Port):
         self.gossip.append(await reader.read(100))
 
     def from_dc1(self, role: str, *groups: list[str]) -> GatewayDialer:
-        """The way there for who has a certificate of that role in dc1."""
+        """The route to it for a caller with a dc1 certificate of that role."""
         files = self.authority.files(f"near-{role}", CertificateSpec(role, "dc1"))  # type: ignore[arg-type]
 
         def context(protocol: str) -> ssl.SSLContext:
@@ -63,7 +63,7 @@ async def far(tmp_path: Path) -> AsyncIterator[Far]:
     await made.listener.stop()
 
 
-async def test_calls_and_snapshots_go_through_the_first_gateway_that_leads_there(far: Far) -> None:
+async def test_calls_and_snapshots_use_the_first_working_gateway(far: Far) -> None:
     dialer = Dialer(through_gateways=far.from_dc1("server", [NOBODY], [far.address]).connect)
     pool = Pool(dialer)
     await pool.call("b.dc2/10.0.0.1:8300", "Status.Ping", Empty())
@@ -73,7 +73,7 @@ async def test_calls_and_snapshots_go_through_the_first_gateway_that_leads_there
         assert saved.read() == STATE
 
 
-async def test_a_gateway_must_lead_to_the_server_that_was_meant(far: Far) -> None:
+async def test_a_gateway_must_reach_the_intended_server(far: Far) -> None:
     way = far.from_dc1("server", [far.address])
     for server in ("b.dc2", "*.dc2"):
         _, writer = await way.connect(server, RPC_PROTOCOL, 5)
@@ -84,7 +84,7 @@ async def test_a_gateway_must_lead_to_the_server_that_was_meant(far: Far) -> Non
         await way.connect("b.dc3", RPC_PROTOCOL, 5)
 
 
-async def test_only_servers_gossip_and_nothing_comes_without_a_name_for_it(far: Far) -> None:
+async def test_only_servers_may_gossip_and_a_protocol_name_is_required(far: Far) -> None:
     for role, heard in (("client", []), ("server", [b"hello"])):
         reader, writer = await far.from_dc1(role, [far.address]).connect("b.dc2", PACKETS_PROTOCOL, 5)
         writer.write(b"hello")

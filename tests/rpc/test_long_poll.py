@@ -1,4 +1,4 @@
-"""One answer kept fresh: indexes that fall back, servers that do not block, failures, and questions asked anew."""
+"""Keeping one reply fresh: indexes that go backwards, servers that do not block, failures, and reissued queries."""
 
 import asyncio
 import gc
@@ -18,7 +18,7 @@ QUICK = Pace(least=0.0, first_pause=0.001, longest_pause=0.002)
 
 
 class Servers:
-    """Answer from a list of indexes, errors and whole answers, then hold every question."""
+    """Replies from a list of indexes, errors and whole replies, then blocks every query."""
 
     def __init__(self, *answers: int | Exception | list[str]) -> None:
         self.answers = list(answers)
@@ -50,7 +50,7 @@ async def until_held(servers: Servers, followed: Follower[Any]) -> None:
     followed.close()
 
 
-async def test_it_waits_from_the_last_index_and_forgets_one_that_fell_back() -> None:
+async def test_it_waits_from_the_last_index_and_resets_if_that_goes_backwards() -> None:
     servers = Servers(7, 9, 3, 3)
     followed = follower(servers)
     await until_held(servers, followed)
@@ -58,7 +58,7 @@ async def test_it_waits_from_the_last_index_and_forgets_one_that_fell_back() -> 
     assert (followed.answer, followed.version) == (["3"], 3), "the same answer again is not a change"
 
 
-async def test_an_older_answer_is_believed_only_from_the_leader() -> None:
+async def test_an_older_reply_is_accepted_only_from_the_leader() -> None:
     servers = Servers(9, 3, RpcError("no leader"), 9, 4, 4)
     followed = follower(servers, take=lambda reply: reply.index)
     followed._request = lambda: DCSpecificRequest(allow_stale=True)
@@ -70,7 +70,7 @@ async def test_an_older_answer_is_believed_only_from_the_leader() -> None:
     assert answers == [9, 4]
 
 
-async def test_nor_is_one_that_is_older_than_what_the_caller_began_with() -> None:
+async def test_a_reply_older_than_the_starting_index_is_not_accepted() -> None:
     servers = Servers(3)
     followed = follower(servers)
     followed._request = lambda: DCSpecificRequest(allow_stale=True)
@@ -79,14 +79,14 @@ async def test_nor_is_one_that_is_older_than_what_the_caller_began_with() -> Non
     assert followed.answer is None and servers.asked[-1].require_consistent
 
 
-async def test_an_answer_without_an_index_is_asked_for_now_and_then() -> None:
+async def test_a_reply_without_an_index_is_polled() -> None:
     servers = Servers(["dc1"], ["dc1", "dc2"])
     followed = follower(servers, take=list, pace=QUICK._replace(poll=0.001))
     await until_held(servers, followed)
     assert (followed.answer, followed.error) == (["dc1", "dc2"], None)
 
 
-async def test_after_a_failure_it_asks_for_whatever_there_is(caplog: pytest.LogCaptureFixture) -> None:
+async def test_after_a_failure_it_queries_without_blocking(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("INFO")
     servers = Servers(7, RpcError("no leader"), ConnectionError("refused"), RpcError("no leader"), 8)
     heard: list[Exception] = []
@@ -98,13 +98,13 @@ async def test_after_a_failure_it_asks_for_whatever_there_is(caplog: pytest.LogC
     assert texts == ["cannot follow the services: no leader", "the services can be followed again"]
 
 
-async def test_while_no_server_is_known_it_looks_often() -> None:
-    """Nobody is bothered by that, and what was denied meanwhile must hold soon after a server is back."""
+async def test_it_retries_quickly_while_no_server_is_known() -> None:
+    """These retries cause no load, and new denials must take effect soon after a server is back."""
     servers = Servers(*[RpcError(NO_SERVERS)] * 30, 8)
     await until_held(servers, follower(servers, pace=Pace(least=0.0, first_pause=0.001, longest_pause=10**6)))
 
 
-async def test_what_cannot_be_taken_was_not_heard() -> None:
+async def test_a_reply_that_cannot_be_applied_is_fetched_again() -> None:
     servers = Servers(7, 7)
     broken = [True]
 
@@ -120,7 +120,7 @@ async def test_what_cannot_be_taken_was_not_heard() -> None:
     assert followed.answer == 7
 
 
-async def test_all_who_wait_hear_of_a_change() -> None:
+async def test_all_waiters_are_notified_of_a_change() -> None:
     servers = Servers(7)
     followed = follower(servers)
     told: list[int] = []
@@ -139,7 +139,7 @@ async def test_a_first_failure_ends_the_wait() -> None:
     async with asyncio.timeout(60):
         assert not await followed.wait(0)
     assert str(followed.error) == "Permission denied"
-    followed.ask_again()  # A token that may, say: nobody waits for the pause to end.
+    followed.ask_again()  # For example after a new token: skip the backoff.
     async with asyncio.timeout(60):
         await servers.held.wait()
     servers.held.clear()
@@ -150,7 +150,7 @@ async def test_a_first_failure_ends_the_wait() -> None:
     assert [one.min_query_index for one in servers.asked] == [0, 0, 0]
 
 
-async def test_it_ends_when_nobody_wants_it() -> None:
+async def test_it_stops_when_the_failure_callback_raises() -> None:
     def failed(error: Exception) -> None:
         raise Done
 
@@ -158,7 +158,7 @@ async def test_it_ends_when_nobody_wants_it() -> None:
         await follower(Servers(7, RpcError("gone")), failed=failed).run()
 
 
-async def test_what_cannot_be_waited_on_is_polled() -> None:
+async def test_nonblocking_endpoints_are_polled() -> None:
     servers = Servers(7, 7, 8)
     followed = follower(servers, pace=Pace(poll=0.001))
     await until_held(servers, followed)
@@ -166,7 +166,7 @@ async def test_what_cannot_be_waited_on_is_polled() -> None:
     assert followed.version == 2
 
 
-async def test_asked_again_between_two_questions_it_does_not_wait_for_a_change() -> None:
+async def test_ask_again_between_queries_makes_the_next_one_nonblocking() -> None:
     servers = Servers(7)
     followed = follower(servers, pace=QUICK._replace(least=600.0))
     followed.start()

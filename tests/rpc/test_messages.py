@@ -58,7 +58,7 @@ def test_replies_with_the_same_instances_keep_their_own_metadata() -> None:
         assert encode_body(reply) == pack(reply)
 
 
-def test_urgent_calls_and_replies_are_known_by_their_first_bytes() -> None:
+def test_urgent_calls_and_replies_are_recognized_by_their_first_bytes() -> None:
     for name, method in METHODS.items():
         for message in (encode_request(1 << 40, name, Empty(), OWN_CALL), encode_reply(7, name, "", True)):
             assert is_urgent(bytearray(message)) == (method.is_urgent and len(name) < 32), name

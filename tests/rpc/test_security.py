@@ -1,4 +1,4 @@
-"""Who is let in where on the servers' port, by the certificate that is shown: attacks that must get nowhere."""
+"""Access to the server port by client certificate: attacks that must fail."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ class Doors:
         return {"ca_file": self.operator.ca, "cert_file": str(certificate), "key_file": str(private)}
 
     def enter(self, files: dict[str, str]) -> tuple[bool, bool]:
-        """Whether who shows this certificate may speak Raft, and may make calls."""
+        """Whether a client with this certificate may speak Raft, and may make calls."""
         tls = self.connection(self.operator.context(files, False))[0]
         return self.security.may_speak_raft(tls), self.security.may_call(tls)
 
@@ -82,7 +82,7 @@ class Doors:
         return protocol, client
 
 
-def test_each_kind_of_certificate_opens_its_own_door(tmp_path: Path) -> None:
+def test_each_kind_of_certificate_grants_only_its_own_access(tmp_path: Path) -> None:
     doors = Doors(tmp_path)
     assert doors.enter(doors.own) == (True, True)
     assert doors.enter(doors.operator.files("client", CertificateSpec("client"))) == (False, True)
@@ -92,7 +92,7 @@ def test_each_kind_of_certificate_opens_its_own_door(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("verify_server_hostname", [True, False])
-def test_a_servers_name_from_the_mesh_makes_no_server(tmp_path: Path, verify_server_hostname: bool) -> None:
+def test_a_mesh_certificate_with_a_server_name_is_not_a_server(tmp_path: Path, verify_server_hostname: bool) -> None:
     doors = Doors(tmp_path, verify_server_hostname)
     assert doors.enter(doors.of_the_mesh(AgentIdentity(DOMAIN, "dc1", "c"), SERVER)) == (False, True)
     assert not doors.enter(doors.of_the_mesh(ServiceIdentity(DOMAIN, "default", "dc1", "web"), SERVER))[0]
@@ -100,8 +100,8 @@ def test_a_servers_name_from_the_mesh_makes_no_server(tmp_path: Path, verify_ser
     assert doors.enter(doors.own)[0]
 
 
-def test_whoever_has_the_meshs_key_is_no_server_either(tmp_path: Path) -> None:
-    """The key can be set with `operator = "write"`: then any certificate can be made, but none of the operator's CA."""
+def test_the_mesh_ca_key_cannot_create_a_server_certificate(tmp_path: Path) -> None:
+    """`operator = "write"` can set the key and so issue any certificate, but none from the operator's CA."""
     doors = Doors(tmp_path)
     key = certificates.generate_key()
     made = (
@@ -118,7 +118,7 @@ def test_whoever_has_the_meshs_key_is_no_server_either(tmp_path: Path) -> None:
     assert not doors.enter(doors.files(certificates.to_pem(made), key))[0]
 
 
-def test_a_resumed_session_proves_too_little_for_raft(tmp_path: Path) -> None:
+def test_a_resumed_session_is_not_enough_for_raft(tmp_path: Path) -> None:
     doors = Doors(tmp_path)
     context = doors.operator.context(doors.own, False)
     first, client = doors.connection(context)

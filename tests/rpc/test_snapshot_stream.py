@@ -1,4 +1,4 @@
-"""The snapshot request of the server port: both ways, refusals, and peers that say something else."""
+"""Snapshot requests on the server port: both directions, refusals, and peers that break the protocol."""
 
 import asyncio
 import contextlib
@@ -48,7 +48,7 @@ class Port:
         await self.listener.stop()
 
 
-async def test_an_archive_goes_out_and_in() -> None:
+async def test_an_archive_can_be_saved_and_restored() -> None:
     async with Port() as port:
         response, saved = await send_request(port.address, SnapshotRequest(datacenter="dc1"), io.BytesIO())
         with saved:
@@ -60,13 +60,13 @@ async def test_an_archive_goes_out_and_in() -> None:
         assert port.given == [b"", STATE]
 
 
-async def test_a_refusal_is_told_and_nothing_follows() -> None:
+async def test_a_refusal_is_reported_and_nothing_follows() -> None:
     async with Port() as port:
         with pytest.raises(RpcError, match="No path to datacenter"):
             await send_request(port.address, SnapshotRequest(datacenter="nowhere", op=RESTORE), io.BytesIO(STATE))
 
 
-async def test_who_may_not_restore_is_told_so_and_leaves_nothing_behind(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_denied_restore_gets_an_error_and_leaves_nothing_behind(monkeypatch: pytest.MonkeyPatch) -> None:
     async def refuse(request: SnapshotRequest) -> None:
         if request.token != "mine":
             raise RpcError("Permission denied")
@@ -93,7 +93,7 @@ def _counting(made: list[int]) -> Callable[..., IO[bytes]]:
     return make
 
 
-async def test_who_wants_an_archive_need_not_end_the_request_and_sends_nothing_else() -> None:
+async def test_a_save_request_needs_no_half_close_and_extra_bytes_are_ignored() -> None:
     async with Port() as port:
         host, _, number = port.address.rpartition(":")
         for more in (b"", STATE):
@@ -129,7 +129,7 @@ async def test_an_archive_beyond_the_limit_is_refused(monkeypatch: pytest.Monkey
         assert port.given == []
 
 
-async def test_nobody_there_is_a_connection_error() -> None:
+async def test_an_unreachable_server_is_a_connection_error() -> None:
     with pytest.raises(ConnectionError):
         await send_request("127.0.0.1:1", SnapshotRequest(datacenter="dc1"), io.BytesIO())
     with pytest.raises(ConnectionError, match="not an address"):

@@ -101,7 +101,7 @@ async def test_without_verify_incoming_plain_and_tls_are_served(tmp_path: Path) 
         assert await port.raft_answer(port.dialer(None)) == b"raft"
 
 
-async def test_verify_incoming_wants_tls_and_a_certificate_of_the_authority(tmp_path: Path) -> None:
+async def test_verify_incoming_requires_tls_and_a_trusted_certificate(tmp_path: Path) -> None:
     async with serving(tmp_path, verify_incoming=True) as port:
         await ping(port, port.dialer(port.client))
         stranger = Authority(tmp_path / "other")
@@ -139,7 +139,7 @@ async def test_raft_reaches_servers_that_do_not_know_its_first_byte(tmp_path: Pa
         host, _, number = port.address.partition(":")
 
         async def relay(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-            """As the first release: Raft's own announcement of TLS is not known, and the connection is closed."""
+            """Act as the first release: close the connection on Raft's own TLS type byte, which it does not know."""
             firsts.append(await reader.readexactly(1))
             if knows or firsts[-1] == b"\x03":
                 inner_reader, inner_writer = await asyncio.open_connection(host, int(number))
@@ -193,7 +193,7 @@ async def test_a_server_without_a_certificate_refuses_tls(tmp_path: Path) -> Non
         await ping(port, port.dialer(None))
 
 
-async def test_new_rules_hold_for_the_next_connection_and_leave_others_alone(tmp_path: Path) -> None:
+async def test_new_settings_apply_only_to_new_connections(tmp_path: Path) -> None:
     async with serving(tmp_path) as port:
         pool = Pool(port.dialer(None))
         await pool.call(port.address, "Status.Ping", Empty())
@@ -204,7 +204,7 @@ async def test_new_rules_hold_for_the_next_connection_and_leave_others_alone(tmp
         await pool.close()
 
 
-async def test_who_says_nothing_or_garbage_is_disconnected(tmp_path: Path) -> None:
+async def test_silent_and_garbage_connections_are_closed(tmp_path: Path) -> None:
     async with serving(tmp_path) as port:
         port.security.handshake_timeout = 0.3
         host, _, number = port.address.partition(":")
@@ -217,7 +217,7 @@ async def test_who_says_nothing_or_garbage_is_disconnected(tmp_path: Path) -> No
             writer.close()
         reader, writer = await port.dialer(port.client).dial(port.address, b"", 5)
         with pytest.raises(ConnectionResetError, match="without close_notify"):
-            await asyncio.wait_for(reader.read(), 60)  # Inside TLS a byte is waited for as well.
+            await asyncio.wait_for(reader.read(), 60)  # The first byte inside TLS times out, too.
         writer.close()
         while port.listener.per_client:
             await asyncio.sleep(0.01)
@@ -241,7 +241,7 @@ async def test_connections_of_one_address_are_limited_and_counted_until_they_end
             writer.close()
 
 
-def test_the_machine_tells_a_farewell_from_a_cut_and_flags_garbage(tmp_path: Path) -> None:
+def test_close_notify_ends_one_direction_and_garbage_raises(tmp_path: Path) -> None:
     authority = Authority(tmp_path)
     server = authority.files("server", CertificateSpec("server"))
     one = Tls(authority.context(server, False), False, "server.dc1.consul")

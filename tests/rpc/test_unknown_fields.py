@@ -1,4 +1,4 @@
-"""Fields of newer clients: refused where they say who may do what, reported elsewhere, and empty ones passed over."""
+"""Fields of newer clients: rejected if they affect authorization, reported otherwise, and ignored if empty."""
 
 import json
 import logging
@@ -23,7 +23,7 @@ def judge(method: str, body: Any) -> None:
 
 
 @pytest.mark.parametrize("empty", ["", 0, False, None, [], {}, {"Name": ""}, ZERO_TIME.to_bytes()])
-def test_a_right_that_is_not_known_is_refused_by_name_and_an_empty_one_is_not(empty: Any) -> None:
+def test_an_unknown_permission_field_is_rejected_by_name_unless_empty(empty: Any) -> None:
     body = {"ACLToken": {**to_wire(ACLToken(description="x")), "Powers": empty}, "Token": "t"}
     judge("ACL.TokenSet", body)
     body["ACLToken"]["Powers"] = [{"Of": "everything"}]
@@ -31,7 +31,7 @@ def test_a_right_that_is_not_known_is_refused_by_name_and_an_empty_one_is_not(em
         judge("ACL.TokenSet", body)
 
 
-def test_a_condition_of_an_intention_that_is_not_known_is_refused() -> None:
+def test_an_unknown_intention_condition_is_rejected() -> None:
     source = SourceIntention(name="web", action="allow", type="consul")
     entry = to_wire(ServiceIntentionsConfigEntry(kind="service-intentions", name="db", sources=[source]))
 
@@ -44,7 +44,7 @@ def test_a_condition_of_an_intention_that_is_not_known_is_refused() -> None:
         judge("ConfigEntry.Apply", body())
 
 
-def test_what_a_read_does_not_know_is_reported_once(
+def test_unknown_fields_of_a_read_are_reported_once(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(unknown_fields, "_reported", set())

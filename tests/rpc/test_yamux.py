@@ -40,7 +40,7 @@ def test_requests_have_the_recorded_bytes() -> None:
     assert list(mine) == [{"Seq": sequence, "ServiceMethod": "Status.Ping"}, {}]
 
 
-def test_a_stream_opens_carries_and_closes() -> None:
+def test_a_stream_opens_carries_data_and_closes() -> None:
     client, server = Yamux(True), Yamux(False)
     number = client.open()
     assert client.send(number, b"hello") == 5
@@ -93,7 +93,7 @@ def test_no_byte_is_lost_and_no_window_is_overrun(sizes: list[int], reads: int) 
         b"\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00",
     ],
 )
-def test_breaches_end_the_session(frame: bytes) -> None:
+def test_protocol_violations_end_the_session(frame: bytes) -> None:
     server = Yamux(False)
     with pytest.raises(YamuxError):
         server.receive(frame)
@@ -115,7 +115,7 @@ async def _dispatch(method: str, args: Any, finish: Any, passed: Any) -> Any:
     return finish(Empty())
 
 
-async def test_calls_over_a_real_socket() -> None:
+async def test_calls_work_over_a_real_socket() -> None:
     listener = Listener(_dispatch, _nothing, _nothing)
     address = f"127.0.0.1:{await listener.start('127.0.0.1', 0)}"
     pool = Pool()
@@ -186,7 +186,7 @@ async def test_garbage_closes_one_connection_and_no_other() -> None:
     await listener.stop()
 
 
-async def test_a_call_that_is_not_answered_in_time_fails_and_a_blocking_one_may_take_its_wait_longer() -> None:
+async def test_calls_time_out_and_blocking_calls_get_their_wait_in_addition() -> None:
     async def late(method: str, args: Any, finish: Any, passed: Any) -> Any:
         await asyncio.sleep(0.5)
         return finish(IndexedDirEntries(index=7))
@@ -203,7 +203,7 @@ async def test_a_call_that_is_not_answered_in_time_fails_and_a_blocking_one_may_
     await listener.stop()
 
 
-async def test_more_calls_wait_than_one_connection_carries(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_more_calls_can_block_than_one_connection_carries(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(yamux, "MAX_STREAMS", 3)
     calls = asyncio.Barrier(10)
 
@@ -221,7 +221,7 @@ async def test_more_calls_wait_than_one_connection_carries(monkeypatch: pytest.M
     await listener.stop()
 
 
-async def test_writes_end_before_the_port_closes() -> None:
+async def test_writes_finish_before_the_port_closes() -> None:
     released = asyncio.Event()
 
     async def dispatch(method: str, args: Any, finish: Any, passed: Any) -> Any:
@@ -249,8 +249,8 @@ async def test_writes_end_before_the_port_closes() -> None:
     await pool.close()
 
 
-async def test_nobody_goes_on_with_a_read_whose_caller_has_gone() -> None:
-    """It may be held for ten minutes. What was to be written is written all the same."""
+async def test_a_read_is_cancelled_when_its_caller_disconnects() -> None:
+    """A read may block for ten minutes. A write still completes."""
     begun, ended, released = set[str](), set[str](), asyncio.Event()
 
     async def dispatch(method: str, args: Any, finish: Any, passed: Any) -> Any:
@@ -283,7 +283,7 @@ async def test_nobody_goes_on_with_a_read_whose_caller_has_gone() -> None:
     await listener.stop()
 
 
-async def test_a_call_to_a_server_that_hangs_ends_soon(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_call_to_a_hung_server_fails_quickly(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pool_module, "LIVENESS_DELAY", 0.05)
     monkeypatch.setattr(session_module, "DOUBT_TIMEOUT", 0.05)
     hanging = asyncio.Event()

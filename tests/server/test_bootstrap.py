@@ -1,4 +1,4 @@
-"""When a cluster may begin, and who must be asked before."""
+"""When a cluster may bootstrap, and which servers must be asked first."""
 
 import asyncio
 import re
@@ -32,7 +32,9 @@ NEW = PeerReport((), "disk")
         ([info(1, expect=0, bootstrap=True)], 1, ""),
     ],
 )
-def test_servers_begin_together_that_expect_the_same(servers: list[ServerInfo], expect: int, reason: str) -> None:
+def test_servers_that_expect_the_same_count_bootstrap_together(
+    servers: list[ServerInfo], expect: int, reason: str
+) -> None:
     found = find_mismatch(servers, expect)
     assert found.startswith(reason) and bool(found) is bool(reason)
 
@@ -50,7 +52,7 @@ def test_servers_begin_together_that_expect_the_same(servers: list[ServerInfo], 
         (ConnectionRefusedError("connection refused"), "cannot ask s2 at 10.0.0.2:8300 .*: connection refused"),
     ],
 )
-def test_nobody_begins_a_cluster_before_all_say_that_there_is_none(answer: PeerReport | Exception, reason: str) -> None:
+def test_bootstrap_waits_until_all_servers_report_no_cluster(answer: PeerReport | Exception, reason: str) -> None:
     found = find_obstacle([info(1), info(2), info(3)], {"s1": NEW, "s2": answer, "s3": NEW})
     assert re.search(reason, found) if reason else found == ""
 
@@ -93,7 +95,7 @@ async def _until(condition: Any) -> None:
             await asyncio.sleep(0.001)
 
 
-async def test_one_server_begins_and_names_the_disks_of_all() -> None:
+async def test_one_server_bootstraps_and_records_all_disks() -> None:
     first, second, others = NewRaft(1), NewRaft(2), Others([])
     waiting = begins(second, others)
     begins(first, others)
@@ -104,18 +106,18 @@ async def test_one_server_begins_and_names_the_disks_of_all() -> None:
 
 
 @pytest.mark.parametrize("expect", [0, 3])
-async def test_nobody_begins_beside_a_cluster_and_its_servers_are_remembered(expect: int) -> None:
+async def test_an_existing_cluster_prevents_bootstrap_and_is_remembered(expect: int) -> None:
     raft, others = NewRaft(1), Others(["10.0.0.2:8300"])
     looking = begins(raft, others, expect)
     await _until(lambda: looking.survivors)
     assert looking.survivors == ["10.0.0.3:8300", "10.0.0.2:8300"]
     asked = others.asked
-    await _until(lambda: others.asked > asked)  # It goes on asking until it is let in.
+    await _until(lambda: others.asked > asked)  # It keeps polling until it is admitted.
     assert raft.is_new
     looking.stop()
 
 
-async def test_who_joins_while_the_others_are_asked_is_not_overlooked() -> None:
+async def test_a_server_that_joins_during_the_poll_is_not_overlooked() -> None:
     raft, others, pool = NewRaft(1), Others([]), [info(1), info(2)]
     looking = Bootstrap(cast("RaftNode", raft), 3, others, lambda: list(pool))
     others.slow.clear()

@@ -1,4 +1,4 @@
-"""Commands that fail as none should: once the server stops, twice in the same way it is the command's result."""
+"""Commands that fail unexpectedly: the first failure stops the server, an identical second one is the result."""
 
 from pathlib import Path
 from typing import Any
@@ -22,25 +22,27 @@ def machine(folder: Path, monkeypatch: pytest.MonkeyPatch, error: Exception) -> 
     return made
 
 
-def test_an_error_of_this_server_alone_is_no_result(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_local_error_never_becomes_a_commands_result(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for _ in range(3):
         with pytest.raises(MemoryError):
             machine(tmp_path, monkeypatch, MemoryError()).kv("set", "a", b"1")
 
 
-def test_what_fails_again_after_a_restart_fails_everywhere(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failure_that_repeats_after_a_restart_becomes_the_result(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     with pytest.raises(KeyError):
         machine(tmp_path, monkeypatch, KeyError("x")).kv("set", "a", b"1")
     again = machine(tmp_path, monkeypatch, KeyError("x"))
     with pytest.raises(RpcError, match="internal error"):
         again.kv("set", "a", b"1")
-    with pytest.raises(KeyError):  # Another command has its own first time.
+    with pytest.raises(KeyError):  # A different command counts separately.
         again.kv("set", "b", b"1")
-    with pytest.raises(TypeError):  # So has another error.
+    with pytest.raises(TypeError):  # So does a different error.
         machine(tmp_path, monkeypatch, TypeError()).kv("set", "a", b"1")
 
 
-def test_a_damaged_note_costs_one_more_stop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_damaged_failure_record_costs_one_more_stop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "failed-commands.json").write_text("[")
     with pytest.raises(KeyError):
         machine(tmp_path, monkeypatch, KeyError("x")).kv("set", "a", b"1")

@@ -87,7 +87,7 @@ def test_replaying_the_log_gives_the_same_state() -> None:
     assert target.getvalue() == first.snapshot()
 
 
-def test_restore_gives_the_same_answers_and_wakes_everybody() -> None:
+def test_restore_gives_the_same_answers_and_wakes_all_watchers() -> None:
     machine, other = filled(), Machine()
     other.kv("set", "old", b"x")
     watch = other.watch(other.store.kv.get, "never")
@@ -105,7 +105,7 @@ def test_restore_gives_the_same_answers_and_wakes_everybody() -> None:
     assert other.store.catalog.service_instances("web")[1] == 1001
 
 
-def test_a_snapshot_is_of_the_moment_when_it_was_captured() -> None:
+def test_a_snapshot_reflects_the_moment_of_its_capture() -> None:
     machine = filled()
     write = machine.fsm.snapshot()
     expected = machine.snapshot()
@@ -118,7 +118,7 @@ def test_a_snapshot_is_of_the_moment_when_it_was_captured() -> None:
 
 @settings(max_examples=60, deadline=None)
 @given(st.integers(0, 2000), st.binary(min_size=1, max_size=3))
-def test_a_damaged_snapshot_is_refused_or_read_but_never_half_taken(at: int, junk: bytes) -> None:
+def test_a_damaged_snapshot_is_rejected_or_read_but_never_half_applied(at: int, junk: bytes) -> None:
     machine = filled()
     data = machine.snapshot()
     broken = data[: at % len(data)] + junk
@@ -194,7 +194,7 @@ def test_a_transaction_is_all_or_nothing() -> None:
     assert watch.count == 1
 
 
-def test_a_restore_replaces_the_state_and_indexes_go_on_above_the_archive() -> None:
+def test_a_restore_replaces_the_state_and_indexes_continue_above_it() -> None:
     old = Machine()
     for number in range(40):
         old.apply(CommandType.KVS, KVSRequest(op="set", dir_ent=DirEntry(key=f"a/{number}", value=b"1")))
@@ -212,7 +212,7 @@ def test_a_restore_replaces_the_state_and_indexes_go_on_above_the_archive() -> N
     written = new.fsm.store.kv.get("new")[0]
     assert written is not None and written.modify_index == 1002
 
-    # A server's own snapshot remembers how its indexes stand to the log's; an archive for others does not.
+    # A server's own snapshot records how its indexes relate to the log's; an archive for others does not.
     own, archive = io.BytesIO(), io.BytesIO()
     new.fsm.snapshot()(own)
     new.fsm.export()(archive)
@@ -241,8 +241,8 @@ def test_what_a_thread_has_decoded_is_not_decoded_again(monkeypatch: pytest.Monk
 
 
 @pytest.mark.parametrize("op", ["upsert", "create"])
-def test_an_intention_beside_many_is_worked_out_by_a_thread(monkeypatch: pytest.MonkeyPatch, op: str) -> None:
-    """The same comes of it as without one, but next to nothing is left to do on the event loop."""
+def test_an_intention_among_many_is_prepared_in_a_thread(monkeypatch: pytest.MonkeyPatch, op: str) -> None:
+    """The result is the same as without a thread, but almost no work is left for the event loop."""
     machine, plain_one, worked = Machine(), Machine(), list[str]()
     few, many = ([SourceIntention(name=f"s{n}", action="allow") for n in range(count)] for count in (3, 200))
     for one in (machine, plain_one):

@@ -1,4 +1,4 @@
-"""What became of the voters, and whose data reaches furthest."""
+"""The state of the voters, and which has the most complete log."""
 
 from model.structs.operator import RaftStats
 from server.outage import LiveServer, VoterState, VoterStatus, assess_voters, find_most_recent, has_quorum, summarize
@@ -16,7 +16,7 @@ def states(found: list[VoterStatus]) -> list[VoterState]:
     return [fate.state for fate in found]
 
 
-def test_a_voter_is_there_with_its_data_without_it_replaced_or_gone() -> None:
+def test_voters_are_classified_as_present_empty_replaced_or_gone() -> None:
     alive = [known("a", 1), known("b", 2, disk="b2"), known("new", 3, index=0), known("d", 4)._replace(stats=None)]
     found = assess_voters(VOTERS, alive)
     assert states(found) == [VoterState.ALIVE, VoterState.EMPTY, VoterState.REPLACED, VoterState.GONE, VoterState.GONE]
@@ -26,14 +26,14 @@ def test_a_voter_is_there_with_its_data_without_it_replaced_or_gone() -> None:
     assert "node-new at 10.0.0.3:8300: its address has a new server without data" in text
 
 
-def test_the_latest_term_counts_before_the_longest_log() -> None:
+def test_the_latest_term_wins_over_the_longest_log() -> None:
     found = assess_voters(VOTERS, [known("a", 1, index=500, term=2), known("b", 2, index=90), known("c", 3, index=91)])
     best = find_most_recent(found)
     assert best is not None and best.server.id == "c"
     assert has_quorum(found) and find_most_recent([]) is None
 
 
-def test_whose_disk_is_not_known_yet_counts_as_there_while_it_has_a_log() -> None:
+def test_a_voter_with_an_unknown_disk_counts_as_present_if_it_has_a_log() -> None:
     voters = [Server("a", "10.0.0.1:8300"), Server("b", "10.0.0.2:8300")]
     assert states(assess_voters(voters, [known("a", 1), known("b", 2, index=0)])) == [
         VoterState.ALIVE,

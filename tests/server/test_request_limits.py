@@ -1,4 +1,4 @@
-"""How many calls a server takes, from all clients and from those that operators slow down."""
+"""How many calls a server accepts, overall and from clients that operators rate-limit."""
 
 import math
 from typing import Any
@@ -27,7 +27,7 @@ def refusal(taken: RequestLimits, is_read: bool, leading: bool = True, method: s
     return ""
 
 
-def test_reads_and_writes_have_a_rate_each() -> None:
+def test_reads_and_writes_have_separate_rates() -> None:
     taken, clock = limits("enforcing", read_rate=1.0, write_rate=0.0)
     assert [refusal(taken, is_read=True) for _ in range(11)] == [""] * 10 + [TOO_MANY_READS]
     clock[0] = 1.0
@@ -38,13 +38,13 @@ def test_reads_and_writes_have_a_rate_each() -> None:
 
 
 @pytest.mark.parametrize(("mode", "rate"), [("disabled", 0.0), ("permissive", 0.0), ("enforcing", math.inf)])
-def test_what_refuses_nothing(mode: str, rate: float) -> None:
+def test_disabled_permissive_and_infinite_limits_reject_nothing(mode: str, rate: float) -> None:
     taken, _ = limits(mode, read_rate=rate, write_rate=rate)
     assert not refusal(taken, is_read=True) and not refusal(taken, is_read=False)
 
 
 def limit(rate: float | None = 1.0, name: str = "slow", index: int = 1, **fields: Any) -> GlobalRateLimitConfigEntry:
-    """An entry that allows so many reads and writes a second, with these fields of a match."""
+    """An entry that allows `rate` reads and writes per second, with these match fields."""
     settings = {key: fields.pop(key) for key in ("exclude_endpoints", "priority") if key in fields}
     end = fields.pop("end", None)
     return GlobalRateLimitConfigEntry(
@@ -107,7 +107,7 @@ def test_an_entry_limits_what_it_matches(fields: dict[str, Any], method: str, ar
     assert is_refused(taken, method, args) is expected
 
 
-def test_an_entry_ends_by_itself_and_goes_on_counting_when_others_change() -> None:
+def test_an_entry_expires_and_keeps_its_count_when_others_change() -> None:
     now = [100.0]
     taken = RequestLimits(now=lambda: now[0], time_of_day=lambda: round(now[0] * 1e9))
     taken.apply_entries([limit(end=103.0)])
@@ -121,7 +121,7 @@ def test_an_entry_ends_by_itself_and_goes_on_counting_when_others_change() -> No
     assert not is_refused(taken, "KVS.Get", KEY)
 
 
-def test_reads_that_no_entry_concerns_need_not_be_counted() -> None:
+def test_reads_that_match_no_entry_need_not_be_counted() -> None:
     taken, _ = limits("disabled")
     assert not taken.must_count_read("KVS.Get", KEY)
     taken.apply_entries([limit(key="app/"), limit(name="host", caller="10.0.0.7")])

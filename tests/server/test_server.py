@@ -102,13 +102,13 @@ async def test_a_cluster_elects_replicates_and_outlives_its_leader(tmp_path: Pat
 
     again = Server(config(servers.index(rest[0]), tmp_path))
     await again.start()
-    await until(lambda: again.raft.last_index > 0)  # All is still there, although there is no quorum to serve it.
+    await until(lambda: again.raft.last_index > 0)  # All data is still there, although there is no quorum to serve it.
     await again.stop()
 
 
 @pytest.mark.system
 async def test_a_call_that_arrives_while_the_disk_is_read_is_held(tmp_path: Path) -> None:
-    """Found under faults: a server that was started again answered its first calls with an internal error."""
+    """A restarted server must not answer its first calls with an internal error."""
     server = Server(replace(config(0, tmp_path), bootstrap_expect=0, bootstrap=True))
     early = [
         asyncio.create_task(server._handle_remote_call("Status.RaftStats", Empty())),
@@ -131,10 +131,10 @@ async def test_a_call_to_a_server_that_does_not_come_up_fails_in_time(tmp_path: 
         await server._handle_remote_call("Status.RaftStats", Empty())
 
 
-async def test_a_server_that_crossed_another_out_in_vain_still_listens_to_it(
+async def test_a_server_accepts_a_leader_whose_removal_was_never_committed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Found under faults: whoever had a removal in its log that was never committed refused the new leader for ever."""
+    """Otherwise an uncommitted removal in its log would make it reject the new leader forever."""
     monkeypatch.setattr("server.server.SubprocessEngine", EmbeddedEngine)  # To get at the core.
     servers = [Server(config(number, tmp_path)) for number in range(3)]
     for server in servers:

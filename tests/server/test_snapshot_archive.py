@@ -1,4 +1,4 @@
-"""The snapshot archive: what is written, here or by a real Consul, is read; everything else is refused in words."""
+"""The snapshot archive: what lictor or a real Consul writes is read; anything else is rejected with a reason."""
 
 import base64
 import gzip
@@ -43,7 +43,7 @@ def parts(state: bytes = STATE, version: int = 1, size: int | None = None) -> li
     return [("meta.json", meta), ("state.bin", state), ("SHA256SUMS", sums.encode())]
 
 
-def test_what_is_written_is_read() -> None:
+def test_an_archive_round_trips() -> None:
     meta, state = read_archive(io.BytesIO(made()))
     with state:
         assert state.read() == STATE
@@ -77,7 +77,7 @@ def test_a_recorded_archive_goes_through_restore_and_save(name: str) -> None:
 
 @pytest.mark.parametrize("tar_format", [tarfile.USTAR_FORMAT, tarfile.PAX_FORMAT, tarfile.GNU_FORMAT])
 @pytest.mark.parametrize("closing", [b"", bytes(1024)])
-def test_other_writers_are_understood(tar_format: int, closing: bytes) -> None:
+def test_archives_of_other_writers_are_read(tar_format: int, closing: bytes) -> None:
     files = parts()
     for order in (files, files[::-1]):
         meta, state = read_archive(io.BytesIO(tar_of(order, closing, tar_format)))
@@ -118,7 +118,7 @@ def test_several_gzip_members_are_one_stream() -> None:
     ],
     ids=range(16),
 )
-def test_what_is_wrong_is_said(archive: bytes, text: str) -> None:
+def test_invalid_archives_are_rejected_with_the_reason(archive: bytes, text: str) -> None:
     with pytest.raises(ArchiveError) as failure:
         read_archive(io.BytesIO(archive))
     assert text in str(failure.value)

@@ -1,4 +1,4 @@
-"""When lictor's servers can go on without Consul's, and which of them is to lead."""
+"""When lictor's servers can continue without Consul's, and which of them should lead."""
 
 import pytest
 
@@ -27,7 +27,7 @@ LEADER = consul("old", leads=True)
         [ours("a"), ours("b"), Member(Server("gone", "gone:8300"), "", MemberKind.GONE, False)],
     ],
 )
-def test_nothing_is_in_the_way(found: list[Member]) -> None:
+def test_a_ready_cluster_has_no_obstacles(found: list[Member]) -> None:
     assert find_obstacles(found) == []
 
 
@@ -40,12 +40,12 @@ def test_nothing_is_in_the_way(found: list[Member]) -> None:
         ([ours("a"), LEADER], "1 of 2 votes are lictor's, and 2 are needed"),
     ],
 )
-def test_what_is_in_the_way_is_named(found: list[Member], said: str) -> None:
+def test_obstacles_are_named(found: list[Member], said: str) -> None:
     (obstacle,) = find_obstacles(found)
     assert said in obstacle
 
 
-def test_whose_log_reaches_furthest_stands_first() -> None:
+def test_the_most_complete_log_campaigns_first() -> None:
     newer = ours("c", 10)._replace(last_term=3)
     found = [ours("a", 100), ours("b", 101), newer, ours("d", 500, voter=False), LEADER]
     assert [one.name for one in find_candidates(found)] == ["c", "b", "a"]

@@ -1,4 +1,4 @@
-"""The WAN pool on real sockets: neighbours are brought in, datacenters sorted, and who is not a server stays out."""
+"""The WAN pool on real sockets: neighbours are joined, datacenters sorted, and non-servers kept out."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def at(pool: WanPool) -> str:
     return f"{pool.gossip.local.address}:{pool.gossip.local.port}"
 
 
-async def test_neighbours_follow_and_calls_find_their_way() -> None:
+async def test_neighbours_are_joined_and_routes_follow_membership() -> None:
     town = Neighbourhood()
     try:
         a, b = await town.server("a", "dc1", 1), await town.server("b", "dc1", 2)
@@ -70,7 +70,7 @@ async def test_neighbours_follow_and_calls_find_their_way() -> None:
         await town.stop()
 
 
-async def test_datacenters_are_sorted_by_the_middle_of_their_distances() -> None:
+async def test_datacenters_are_sorted_by_median_rtt() -> None:
     town = Neighbourhood()
     try:
         a = await town.server("a", "dc1", 5)

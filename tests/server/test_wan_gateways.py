@@ -22,7 +22,7 @@ FAST = replace(LOCAL, probe_interval=0.05, probe_timeout=0.05, gossip_interval=0
 
 
 class Town:
-    """Members of different datacenters at one and the same address; a `Town` is what lies between them."""
+    """Members of different datacenters that share one address; a `Town` is the network between them."""
 
     def __init__(self) -> None:
         self.members: dict[str, Gossip] = {}
@@ -53,7 +53,7 @@ class Town:
         return gossip
 
     async def connect(self, node: str, protocol: str, seconds: float) -> Any:
-        """What gateways do."""
+        """Forward a connection as gateways do."""
         self.packets += protocol == PACKETS_PROTOCOL
         return await asyncio.open_connection(*self.ports[f"{node} {protocol if protocol == PACKETS_PROTOCOL else ''}"])
 
@@ -95,7 +95,7 @@ async def test_a_packet_that_is_too_large_ends_its_connection() -> None:
         await town.stop()
 
 
-async def test_gateways_here_come_first_and_what_seems_ill_last() -> None:
+async def test_local_gateways_come_first_and_unhealthy_ones_last() -> None:
     server = FakeServer()
 
     async def register(name: str, number: int, status: str, **meta: str) -> None:

@@ -1,4 +1,4 @@
-"""An authority for tests, and certificates of it as files."""
+"""A certificate authority for tests, which writes its certificates to files."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class Authority:
         return {"ca_file": self.ca, "cert_file": str(certificate), "key_file": str(key)}
 
     def context(self, files: dict[str, str], server_side: bool, verify: bool = True) -> ssl.SSLContext:
-        """An OpenSSL context with these files; the names in certificates are not looked at."""
+        """An OpenSSL context with these files; the names in certificates are not verified."""
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if server_side else ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname = False
         context.verify_mode = ssl.CERT_REQUIRED if verify else ssl.CERT_NONE

@@ -1,4 +1,4 @@
-"""Three servers on addresses of the loopback, each a real process: what a client with a cluster of its own talks to."""
+"""A cluster of three servers on loopback addresses, each a real process, for tests of clients."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A cable that is slow in one direction: `delay_relay.py SLOW FAST MILLISECONDS` joins two network devices.
+"""A link that is slow in one direction: `delay_relay.py SLOW FAST MILLISECONDS` joins two network devices.
 
 Frames that arrive at SLOW leave at FAST that much later; frames that arrive at FAST leave at SLOW at once. For kernels
 without `tc netem`; runs in the namespace where the two devices are, until it is killed.
@@ -20,7 +20,7 @@ MAX_WAITING = 100_000
 
 
 def open_device(name: str) -> socket.socket:
-    """A raw socket; each frame carries the header that says what of its checksums and its cutting is still to do."""
+    """Open a raw socket; each frame has a header that describes its pending checksums and segmentation."""
     made = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0)
     made.setsockopt(SOL_PACKET, PACKET_VNET_HDR, 1)
     made.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4 << 20)
@@ -30,7 +30,7 @@ def open_device(name: str) -> socket.socket:
 
 
 def frames(device: socket.socket) -> list[bytes]:
-    """What has arrived (not what was sent)."""
+    """Return the frames that were received (not those that were sent)."""
     found: list[bytes] = []
     while True:
         try:
@@ -42,7 +42,7 @@ def frames(device: socket.socket) -> list[bytes]:
 
 
 def put(device: socket.socket, frame: bytes) -> None:
-    """Send a frame; one that does not go is lost, as on any network."""
+    """Send a frame; if that fails it is lost, as on any network."""
     try:
         device.send(frame)
     except OSError:

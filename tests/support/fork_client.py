@@ -111,7 +111,7 @@ def preloaded_command(command: Path) -> Iterator[None]:
             yield
         finally:
             ours.shutdown(socket.SHUT_WR)
-            ours.recv(1)  # Until all are killed that the caller has left running.
+            ours.recv(1)  # Wait until all processes left running by the caller are killed.
             address.unlink()
 
 

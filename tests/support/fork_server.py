@@ -67,7 +67,7 @@ def _serve_commands(listener: socket.socket, caller: socket.socket) -> NoReturn:
 
 
 def _supervise(connection: socket.socket) -> NoReturn:
-    """Run `lictor` for a connected process; kill it if that one ends."""
+    """Run `lictor` for a connected process; kill it if that process ends."""
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     request, descriptors, _, _ = socket.recv_fds(connection, MAX_REQUEST, 4)
     process = os.fork()
@@ -102,7 +102,7 @@ def _run(request: dict[str, object], descriptors: list[int]) -> NoReturn:
     code = main()
     sys.stdout.flush()
     sys.stderr.flush()
-    os._exit(code)  # To take down all modules costs more than most commands.
+    os._exit(code)  # Tearing down all modules costs more than most commands.
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Datacenters on a network where servers reach only the servers of their own one, and mesh gateways those of others."""
+"""Datacenters whose servers reach only each other, and whose mesh gateways reach those of other datacenters."""
 
 from __future__ import annotations
 
@@ -101,7 +101,7 @@ class Datacenter:
 
 
 class Federation(ExitStack):
-    """All of it; ends with the block. `consul` says which datacenters have servers of Consul."""
+    """All datacenters; a context manager. `consul` says which of them have Consul servers."""
 
     def __init__(self, network: Network, folder: Path, authority: Authority) -> None:
         super().__init__()
@@ -122,7 +122,7 @@ class Federation(ExitStack):
         return made
 
     def separate(self) -> None:
-        """Let servers reach those of other datacenters no more."""
+        """Cut the servers off from those of other datacenters."""
         for one in self.datacenters:
             for host in one.hosts:
                 host.cut(far for other in self.datacenters if other is not one for far in other.hosts)
@@ -136,7 +136,7 @@ class Federation(ExitStack):
         for one in self.datacenters:
             for server in one.servers:
                 server.ready()
-            # The tokens and their policies come from the primary datacenter. Before, no gateway can be registered.
+            # No gateway can be registered until the tokens and their policies have come from the primary datacenter.
             one.server.until(lambda one=one: one.server.json("GET", "/v1/agent/self"), 120)
             for host in one.gateways:
                 one.open_gateway(host)
@@ -163,7 +163,7 @@ class Federation(ExitStack):
 
 
 def alive(server: ServerInNamespace) -> int:
-    """How many servers of all datacenters are there, as one of them sees it."""
+    """The number of live servers in all datacenters, as one of them sees it."""
     return sum(row["Status"] == 1 for row in server.json("GET", "/v1/agent/members?wan=1"))
 
 

@@ -1,4 +1,4 @@
-"""A cluster's state as large ones have it, as an archive that `PUT /v1/snapshot` takes."""
+"""The state of a large cluster, as an archive for `PUT /v1/snapshot`."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from server.snapshot_archive import ArchiveMeta, write_archive
 
 
 def archive(keys: int = 50_000, instances: int = 10_000, names: int = 2_000) -> bytes:
-    """So many keys below `app/`; instances of `web` on a thousand nodes, and services of other names."""
+    """An archive with `keys` keys below `app/`; instances of `web` on a thousand nodes, and services of other names."""
     fsm, index = Fsm(), 10
 
     def apply(kind: CommandType, request: object) -> None:

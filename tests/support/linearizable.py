@@ -1,17 +1,18 @@
-"""Whether a history of operations on one register could have come from a single copy of it: linearizability, decided.
+"""A linearizability checker: could a history of operations on one register have come from a single copy of it?
 
 An operation has the time of its call and that of its return; it took effect at one moment between the two. `check`
 looks for moments that explain every answer. The search is Wing and Gong's, with Lowe's memory of the configurations
 that were tried (operations done, state of the register); histories of several keys are checked key by key, which is the
 same as checking them together (Herlihy and Wing: linearizability is local).
 
-An operation whose outcome nobody knows (a time-out, a lost connection) may have taken effect at any moment after its
+An operation with an unknown outcome (a time-out, a lost connection) may have taken effect at any moment after its
 call, or never. Two things keep such operations from blowing up the search:
 
-- Its value was seen later: then it did take effect, before the earliest return of whoever saw it. It is an ordinary
+- Its value was seen later: then it did take effect, before the earliest return of any operation that saw it. It is an
+  ordinary
   operation with that return. (This needs values that are written only once, which `check` insists on.)
 - Its value was never seen: then all it can explain is a cas that was refused although the register seemed to hold what
-  the cas asked for. Such operations are interchangeable but for their calls, so they are only counted.
+  the cas asked for. Such operations are interchangeable except for their call times, so they are only counted.
 
 The register's index (Consul's ModifyIndex) rises with every change. It is known for the values that were read, and
 those must take effect in its order.
@@ -26,7 +27,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 ABSENT: Final = None
-"""What a read of a key that is not there returns; its index is 0."""
+"""What a read of a missing key returns; its index is 0."""
 _UNSEEN: Final = "\0a value that nobody saw"
 DEFAULT_LIMIT: Final = 3_000_000
 
@@ -41,7 +42,7 @@ class UndecidedError(AssertionError):
 
 @dataclass(frozen=True)
 class Write:
-    """A write without conditions. `returned` None: nobody knows whether it took effect."""
+    """An unconditional write. `returned` is None if it is unknown whether it took effect."""
 
     call: float
     returned: float | None
@@ -52,7 +53,7 @@ class Write:
 class Cas:
     """A write that is to happen only while the index is `expected` (0: while the key is absent).
 
-    `done` is the answer; `returned` None (with `done` None): nobody knows.
+    `done` is the answer; `returned` and `done` are None if the outcome is unknown.
     """
 
     call: float
@@ -140,7 +141,7 @@ def _prepare(history: Sequence[Operation]) -> _Prepared:
 
 
 def _writers(history: Sequence[Operation]) -> dict[str, int]:
-    """Who wrote each value, as a position in the history."""
+    """The writer of each value, as a position in the history."""
     writers: dict[str, int] = {}
     for number, operation in enumerate(history):
         if not isinstance(operation, Read):
@@ -151,7 +152,7 @@ def _writers(history: Sequence[Operation]) -> dict[str, int]:
 
 
 def _indexes(history: Sequence[Operation], writers: Mapping[str, int]) -> tuple[dict[str, int], dict[int, str | None]]:
-    """Which value had which index, as far as reads tell."""
+    """Which value had which index, as far as reads show."""
     index_of: dict[str, int] = {}
     value_of: dict[int, str | None] = {0: ABSENT}
     for operation in history:
@@ -238,7 +239,7 @@ class _Search:
         raise NotLinearizableError(self._explanation())
 
     def _candidates(self, configuration: _Configuration) -> tuple[list[int], float]:
-        """The steps that may come next, those that had to be done soonest first, and the soonest of these ends."""
+        """The steps that may come next, earliest deadline first, and the earliest of these deadlines."""
         found: list[int] = []
         soonest = math.inf
         for number in range(configuration.base, len(self._steps)):

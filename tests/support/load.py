@@ -1,4 +1,4 @@
-"""Clients that write, compare-and-set and read keys over HTTP and remember what they were told, for the checker."""
+"""Clients that write, compare-and-set and read keys over HTTP and record the responses, for the checker."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ from tests.support.netns import Host
 
 HTTP_PORT: Final = 8500
 TIMEOUT: Final = 1.0
-"""Seconds after which a client gives a request up."""
+"""Seconds after which a client abandons a request."""
 FAITHFUL: Final = 0.85
-"""How often a client asks its own server, so that a server that hangs holds up its own clients and not all."""
+"""The share of requests that a client sends to its own server, so that a hung server stalls only its clients."""
 
 
 @dataclass
@@ -76,12 +76,12 @@ class Clients:
         ]
 
     def start(self) -> None:
-        """Begin."""
+        """Start the threads."""
         for thread in self._threads:
             thread.start()
 
     def stop(self) -> Record:
-        """End, wait for what is under way, and hand over the record. Raises what went wrong in a client itself."""
+        """Stop, wait for requests in flight, and return the record. Re-raises any exception of a client itself."""
         self._stopping.set()
         for thread in self._threads:
             if thread.ident is not None:

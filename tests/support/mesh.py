@@ -32,10 +32,10 @@ class Service(ThreadingHTTPServer):
 
 class _Handler(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
-    wbufsize = -1  # An answer goes out as a whole: in two pieces the second one waits 40 ms for an acknowledgement.
+    wbufsize = -1  # Send each response whole: a second piece would wait 40 ms for an ACK.
 
     def do_GET(self) -> None:
-        """Answer."""
+        """Respond with the service's name."""
         assert isinstance(self.server, Service)
         self.server.headers = {name.lower(): value for name, value in self.headers.items()}
         body = self.server.name.encode()
@@ -45,7 +45,7 @@ class _Handler(BaseHTTPRequestHandler):
         self.wfile.write(body)
 
     def log_message(self, *_: object) -> None:
-        """Nobody reads it."""
+        """Suppress request logging."""
 
 
 class Mesh(ExitStack):
@@ -115,7 +115,7 @@ def ask(port: int, path: str = "/", **headers: str) -> tuple[int, str]:
 
 
 def answers(port: int, count: int, path: str = "/") -> Counter[str]:
-    """Who answered how many of some requests over one connection."""
+    """Send `count` requests over one connection, and count them by responder."""
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=30)
     found: Counter[str] = Counter()
     try:

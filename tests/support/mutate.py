@@ -1,4 +1,4 @@
-"""Inputs made wrong at random, from a seed: bytes flipped and cut, JSON whose values are what nobody expects."""
+"""Seeded random corruption of inputs: bytes flipped and cut, JSON with unexpected values."""
 
 from __future__ import annotations
 
@@ -32,12 +32,12 @@ RAW = (
     ),
     *(b'"*"', b'"127.0.0.1:99999"', b'"[::1"', b'"unix:///"', b'"a.b.c."', b'"' + b"a." * 200 + b'"'),
 )
-"""What stands in the place of a value, as it is written in JSON."""
+"""Replacement values, as JSON text."""
 _MARK = "\x01here\x01"
 
 
 def wrong_json(chance: random.Random, body: Any) -> bytes:
-    """The JSON of a body with one or two of its parts replaced, or named otherwise."""
+    """The JSON of a body with one or two of its parts replaced, or renamed."""
     body = json.loads(json.dumps(body))
     replacements = []
     for _ in range(chance.choice((1, 1, 1, 2))):
@@ -59,7 +59,7 @@ def wrong_json(chance: random.Random, body: Any) -> bytes:
 
 
 def _places(value: Any) -> Any:
-    """Every place of a value that something else could stand in: what holds it, and where in there."""
+    """Every replaceable position in a value: the container, and the key or index in it."""
     if isinstance(value, dict | list):
         for key, item in value.items() if isinstance(value, dict) else enumerate(value):
             yield value, key

@@ -11,7 +11,7 @@ still reaches a server that the other servers do not:
 
 An `Island` is a namespace alone, without bridge and hosts.
 
-Names carry the process's number, so that runs do not meet; what a killed run left behind is removed by the next one.
+Names contain the process ID, so that runs do not collide; what a killed run left behind is removed by the next one.
 Needs namespaces (root, or `sandbox.py`), iproute2 and nftables; a test is skipped where they are missing.
 """
 
@@ -95,7 +95,7 @@ class Island:
 
     @contextlib.contextmanager
     def inside(self) -> Iterator[None]:
-        """Let the calling thread be there; sockets and processes that it makes stay there."""
+        """Move the calling thread into the namespace; sockets and processes that it creates stay there."""
         with _inside(self._handle):
             yield
 
@@ -138,7 +138,7 @@ class Host:
 
     @contextlib.contextmanager
     def inside(self) -> Iterator[None]:
-        """Let the calling thread be on this host; not to be used around an `await`."""
+        """Move the calling thread to this host; not to be used around an `await`."""
         with _inside(self._handle):
             yield
 
@@ -159,7 +159,7 @@ class Host:
         self._filter()
 
     def delay(self, seconds: float) -> str:
-        """Hold back everything that this host sends; returns by what means."""
+        """Delay everything that this host sends; returns the mechanism used."""
         milliseconds = f"{round(seconds * 1000)}"
         with contextlib.suppress(OSError), self.inside():
             _run("tc", "qdisc", "add", "dev", "eth0", "root", "netem", "delay", f"{milliseconds}ms", "limit", "100000")
@@ -179,7 +179,7 @@ class Host:
         return "relay"
 
     def heal(self) -> None:
-        """Take all faults away."""
+        """Remove all faults."""
         if self._rules:
             self._rules.clear()
             self._filter()
@@ -251,18 +251,18 @@ class Network:
 
     @contextlib.contextmanager
     def inside_hub(self) -> Iterator[None]:
-        """Let the calling thread be where the bridge is."""
+        """Move the calling thread into the bridge's namespace."""
         with _inside(self._handle):
             yield
 
     def heal(self) -> None:
-        """Take all faults of all hosts away."""
+        """Remove all faults of all hosts."""
         for host in self.hosts.values():
             host.heal()
 
 
 def sweep() -> None:
-    """Remove the namespaces of runs whose process is gone, and what they had of /etc."""
+    """Remove the namespaces of runs whose process is gone, and their files in /etc."""
     folder = Path("/run/netns")
     for path in folder.glob(f"{PREFIX}-*-*") if folder.exists() else ():
         number = path.name.split("-")[1]
@@ -312,7 +312,7 @@ class SmallDisk:
 
 @contextlib.contextmanager
 def enter_named(name: str) -> Iterator[None]:
-    """Let the calling thread be in a namespace that somebody made with `ip netns add`."""
+    """Move the calling thread into a namespace created with `ip netns add`."""
     handle = os.open(f"/run/netns/{name}", os.O_RDONLY | os.O_CLOEXEC)
     try:
         with _inside(handle):

@@ -1,4 +1,4 @@
-"""Clients that go on while servers change: each writes its key, reads it back, and tries elsewhere after errors.
+"""Clients that keep working while servers change: each writes its key, reads it back, and tries elsewhere after errors.
 
 Every operation has to succeed in the end, and every read has to return what the client wrote last.
 """
@@ -37,18 +37,18 @@ class PersistentClients:
         self._threads = [threading.Thread(target=self._run, args=(number,)) for number in range(CLIENTS)]
 
     def start(self) -> None:
-        """Begin."""
+        """Start the threads."""
         for thread in self._threads:
             thread.start()
 
     def stop(self) -> None:
-        """End."""
+        """Stop the threads."""
         self._stopping.set()
         for thread in self._threads:
             thread.join(2 * PATIENCE)
 
     def check(self) -> None:
-        """Raise what a client has to complain about."""
+        """Raise any error that a client has recorded."""
         if self._failures:
             raise self._failures[0]
 
@@ -116,7 +116,7 @@ class PersistentClients:
 
 @contextmanager
 def under_load(cluster: Cluster) -> Iterator[PersistentClients]:
-    """Run a cluster, and clients that write through all of its servers. What fails is said with the servers' logs."""
+    """Run a cluster, and clients that write through all of its servers. Failures include the servers' logs."""
     clients = PersistentClients(cluster.clients, [server.host for server in cluster.servers])
     try:
         cluster.start()

@@ -70,7 +70,7 @@ class Agent:
     """A running agent."""
 
     program = (sys.executable, "-m", "agent.cli.main")
-    """What is run as `lictor`; one that is installed elsewhere can take its place before the start."""
+    """The command run as `lictor`; it can be replaced with another installation before the start."""
     preloaded = True
     """Whether the process is forked from one that has imported its modules, unless it has a program of its own."""
 
@@ -156,7 +156,7 @@ class Agent:
 
     @contextmanager
     def running(self, *words: str, **environment: str) -> Iterator[subprocess.Popen[str]]:
-        """A command against this agent that goes on by itself; it ends with the block at the latest."""
+        """Run a command against this agent in the background; it ends with the block at the latest."""
         command, env = self.command(*words, **environment)
         process = subprocess.Popen(command, env=env, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
         try:
@@ -187,7 +187,7 @@ def dev_agent(folder: Path, *words: str, **settings: Any) -> Iterator[Agent]:
 
 @contextmanager
 def denying(folder: Path, acl: dict[str, Any], **settings: Any) -> Iterator[Agent]:
-    """A dev agent in which nobody may do anything without a token."""
+    """A dev agent that denies everything without a token."""
     agent = Agent(folder, ["-dev"], {"acl": {"enabled": True, "default_policy": "deny", **acl}, **settings})
     agent.start()
     try:

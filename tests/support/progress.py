@@ -1,4 +1,4 @@
-"""How far a long run is, a line each minute, and each failure as it happens; `./dev test` uses it instead of dots."""
+"""Reports a long run's progress each minute, and each failure at once; `./dev test` uses it instead of dots."""
 
 from __future__ import annotations
 
@@ -32,19 +32,19 @@ class Progress:
         self._is_over.set()
 
     def _count(self) -> None:
-        """Tell how far it is each minute, also while no test ends."""
+        """Report progress each minute, even while no test finishes."""
         while not self._is_over.wait(SECONDS):
             failed = f", {self._failed} failed" if self._failed else ""
             minutes = (time.monotonic() - self._start) / 60
             self._say(f"{minutes:.0f} min: {self._done} of {self._total or 'all'} tests{failed}")
 
     def pytest_xdist_node_collection_finished(self, ids: list[str]) -> None:
-        """Called when a worker knows all tests."""
+        """Called when a worker has collected all tests."""
         self._total = len(ids)
 
     @pytest.hookimpl(wrapper=True)
     def pytest_report_teststatus(self) -> Generator[None, tuple[str, str, Any], tuple[str, str, Any]]:
-        """Called to have a result's letter, of which there is to be none."""
+        """Called for a result's letter, which is suppressed."""
         category, _, word = yield
         return category, "", word
 

@@ -20,7 +20,7 @@ PORTS = {"http": HTTP_PORT, "dns": -1, "serf_lan": 8301, "server": 8300}
 
 
 class ServerInNamespace(Agent):
-    """A server on a host of its own. What the test itself asks goes over the host's loopback, past all faults."""
+    """A server on its own host. The test's own requests use the host's loopback, bypassing all faults."""
 
     def __init__(self, folder: Path, host: Host, join: Sequence[Host], expect: int = 0, **more: Any) -> None:
         settings: dict[str, Any] = {
@@ -31,7 +31,7 @@ class ServerInNamespace(Agent):
             "retry_join": [other.address for other in join],
             "retry_interval": "300ms",
             "performance": {"raft_multiplier": 1, "leave_drain_time": "1s"},
-            # A server that is cut off for long would be taken out; what is tried here is how it comes back as it was.
+            # A server that is cut off for long would be removed, but these tests are about it returning unchanged.
             "autopilot": {"cleanup_dead_servers": False},
             "ports": dict(PORTS),
             **more,
@@ -63,7 +63,7 @@ class ServerInNamespace(Agent):
 
     @property
     def runs(self) -> bool:
-        """Whether the process is there."""
+        """Whether the process is running."""
         return self.process is not None and self.process.poll() is None
 
     def signal(self, number: int) -> None:
@@ -112,7 +112,7 @@ class Cluster:
         return [other.on for other in self.servers if other is not server]
 
     def leader(self) -> ServerInNamespace | None:
-        """The server that most servers hold to be the leader."""
+        """The server that most servers consider the leader."""
         found: dict[str, int] = {}
         for server in self.servers:
             with contextlib.suppress(OSError, AssertionError):
@@ -126,7 +126,7 @@ class Cluster:
         return None
 
     def known_leader(self) -> ServerInNamespace:
-        """The server that leads, once there is one that most servers know. Raises AssertionError."""
+        """The leader, once most servers agree on one. Raises AssertionError."""
         deadline = time.monotonic() + 60
         while time.monotonic() < deadline:
             if found := self.leader():
@@ -158,7 +158,7 @@ class Cluster:
         return time.monotonic() - began
 
     def logs(self) -> str:
-        """The end of what every server said."""
+        """The end of every server's log."""
         parts = []
         for server in self.servers:
             state = "runs" if server.runs else "does not run"

@@ -99,22 +99,22 @@ REFUSED: dict[str, list[Operation]] = {
 
 
 @pytest.mark.parametrize("name", ACCEPTED)
-def test_what_a_register_could_answer_is_accepted(name: str) -> None:
+def test_linearizable_histories_are_accepted(name: str) -> None:
     check(ACCEPTED[name])
 
 
 @pytest.mark.parametrize("name", REFUSED)
-def test_what_no_register_could_answer_is_refused(name: str) -> None:
+def test_nonlinearizable_histories_are_rejected(name: str) -> None:
     with pytest.raises(NotLinearizableError):
         check(REFUSED[name])
 
 
-def test_the_key_is_named() -> None:
+def test_the_error_names_the_key() -> None:
     with pytest.raises(NotLinearizableError, match="key k2"):
         check_keys({"k1": ACCEPTED["in turn"], "k2": REFUSED["stale read"]})
 
 
-def test_what_is_no_history_is_refused_as_such() -> None:
+def test_malformed_histories_are_rejected_as_such() -> None:
     for history in ([Write(0, 1, "a"), Write(2, 3, "a")], [Write(3, 1, "a")], [Cas(0, 1, 77, "a", True)]):
         with pytest.raises(ValueError):
             check(history)
@@ -226,7 +226,7 @@ def answers_fit(order: tuple[Operation, ...]) -> bool:
 
 
 def garble(random_: random.Random, history: list[Operation]) -> list[Operation]:
-    """Exchange the answers of two reads, or turn a cas's answer round."""
+    """Exchange the answers of two reads, or invert a cas's answer."""
     history = list(history)
     reads = [number for number, operation in enumerate(history) if isinstance(operation, Read)]
     cases = [n for n, operation in enumerate(history) if isinstance(operation, Cas) and operation.done is not None]

@@ -20,12 +20,12 @@ is_quick = False
 
 
 def required() -> bool:
-    """Whether everything must be in place, as where it is decided that a change lands."""
+    """Whether all tools must be installed, as in the run that decides whether a change lands."""
     return bool(os.environ.get("LICTOR_TOOLS_REQUIRED"))
 
 
 def lacking(reason: str) -> None:
-    """Skip the running test because this machine lacks something; fail where everything must be in place."""
+    """Skip the running test because this machine lacks something; fail instead if all tools are required."""
     if required():
         pytest.fail(f"{reason} (LICTOR_TOOLS_REQUIRED is set)")
     pytest.skip(reason)
@@ -44,7 +44,7 @@ def need_program(*names: str) -> str:
 
 
 def need_installed(name: str) -> str:
-    """Return the path of a program that comes from no registry, so that nobody must have it; without it, skip."""
+    """Return the path of a program that is in no registry and therefore optional; skip without it."""
     found = shutil.which(name)
     if not found:
         pytest.skip(f"needs {name} installed")
@@ -52,7 +52,7 @@ def need_installed(name: str) -> str:
 
 
 def only_in_system_tests(what: str) -> None:
-    """Fail a test of plain `./dev test` for everybody, not only for those who lack something."""
+    """Fail a test of plain `./dev test` that needs `what`, even on machines that have it."""
     if is_quick:
         pytest.fail(f"a test that needs {what} must have the marker `system`, and not `smoke`")
 
@@ -87,7 +87,7 @@ def need_namespaces() -> None:
 def need_consul() -> str:
     """The command of a real Consul, which the environment variable CONSUL names; without it the test is skipped.
 
-    It comes from no registry, so nobody must have it.
+    It is in no registry, so it is always optional.
     """
     found = os.environ.get("CONSUL", "")
     if not found:

@@ -27,7 +27,7 @@ def usage(agent: Agent) -> Usage:
 
 
 def unexpected(log: str) -> str:
-    """What a log says of exceptions that nothing expected: each kind once, by the line of code and the exception."""
+    """The unexpected exceptions in a log: each kind once, by line of code and exception."""
     found: dict[str, str] = {}
     lines = log.splitlines()
     for number, line in enumerate(lines):

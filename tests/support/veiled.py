@@ -1,4 +1,4 @@
-"""A dev agent with access control on (`default_policy` deny) and one of everything, whose names all hold "veiled"."""
+"""A dev agent with ACLs on (`default_policy` deny) and one of everything, each with "veiled" in its name."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ ROOT = "10000000-0000-4000-8000-000000000001"
 UNKNOWN = "deadbeef-0000-4000-8000-000000000001"
 """A secret that no token has."""
 SHOWN = "veiled"
-"""What nobody is to see without a right to it."""
+"""The text that must not be visible without permission."""
 NODE, OTHER = "veilednode", "veiledother"
 """The agent's node, and one that was registered from outside."""
 
@@ -35,13 +35,13 @@ class Veiled(NamedTuple):
         return self.agent.request(method, path, body)
 
     def json(self, method: str, path: str, body: Any = None) -> Any:
-        """A request of the management token that has to succeed."""
+        """Make a request with the management token, which must succeed."""
         status, raw = self.ask(method, path, ROOT, body)
         assert status == 200, (method, path, status, raw)
         return json.loads(raw) if raw.strip() else None
 
     def state(self) -> dict[str, Any]:
-        """All that a request could have changed, but for what changes by itself, as the servers' last index does."""
+        """Everything that a request could have changed, except what changes by itself, like the servers' last index."""
         paths = (
             *("/v1/kv/?recurse", "/v1/catalog/nodes", "/v1/internal/ui/nodes", "/v1/session/list", "/v1/config/"),
             *("/v1/query", "/v1/connect/intentions", "/v1/acl/tokens", "/v1/acl/policies", "/v1/acl/roles"),

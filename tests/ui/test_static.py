@@ -12,7 +12,7 @@ MOST_BYTES = 150_000
 @pytest.mark.parametrize(
     "path", ["", "dc1/services", "dc1/nodes/ip-10-0-0-1.ec2.internal", "nodes/a.js", "dc1/kv/app/config.json"]
 )
-def test_names_with_dots_lead_to_the_page(path: str) -> None:
+def test_names_with_dots_serve_the_page(path: str) -> None:
     page = serve_file(path, "/ui/")
     assert page.status == 200 and b'<base href="/ui/">' in page.body
 
@@ -22,13 +22,13 @@ def test_other_files_are_not_found(path: str) -> None:
     assert serve_file(path, "/ui/").status == 404
 
 
-def test_a_foreign_ui_misses_its_files_as_such(tmp_path: Path) -> None:
+def test_missing_assets_of_a_custom_ui_are_not_found(tmp_path: Path) -> None:
     (tmp_path / "index.html").write_text("theirs")
     assert serve_file("assets/gone.js", "/ui/", directory=str(tmp_path)).status == 404
     assert serve_file("dc1/services", "/ui/", directory=str(tmp_path)).body == b"theirs"
 
 
-def test_the_page_knows_the_datacenter_and_its_first_modules() -> None:
+def test_the_page_includes_the_datacenter_and_its_first_modules() -> None:
     body = serve_file("", "/ui/", datacenter='a"b').body.decode()
     assert 'content="a&quot;b"' in body and "{{" not in body
     assert 'modulepreload" href="api.js"' in body and "snapshots.js" not in body
@@ -39,7 +39,7 @@ def test_the_first_load_stays_small() -> None:
     assert sum((ROOT / name).stat().st_size for name in names) < MOST_BYTES
 
 
-def test_a_page_that_is_known_is_not_sent_again() -> None:
+def test_a_matching_etag_gets_not_modified() -> None:
     tag = serve_file("", "/ui/").headers["ETag"]
     for known in (tag, f"W/{tag}", f'"other", W/{tag}', "*"):
         assert serve_file("", "/ui/", known).status == 304, known

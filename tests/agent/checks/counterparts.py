@@ -1,4 +1,4 @@
-"""What checks are run against: certificates, an HTTP server, a gRPC server, a Docker engine without Docker."""
+"""Targets for checks: certificates, an HTTP server, a gRPC server and a fake Docker engine."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def a_check(**fields: Any) -> CheckType:
 
 
 class Files(NamedTuple):
-    """A certificate that signs itself, and its key, as two files and as one."""
+    """A self-signed certificate and its key, as two files and as one combined file."""
 
     certificate: Path
     key: Path
@@ -64,7 +64,7 @@ def certificate_for_loopback(folder: Path, name: str = "db.test") -> Files:
 
 
 def server_context(files: Files, ask_client: bool = False) -> ssl.SSLContext:
-    """TLS for a server; with `ask_client` only the certificate's own holder may come in."""
+    """A server's TLS context; with `ask_client`, clients must present the same certificate."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(files.certificate, files.key)
     if ask_client:
@@ -77,7 +77,7 @@ def server_context(files: Files, ask_client: bool = False) -> ssl.SSLContext:
 async def http_server(
     handler: Callable[[web.Request], Awaitable[web.StreamResponse]], context: ssl.SSLContext | None = None
 ) -> AsyncIterator[str]:
-    """An HTTP server whose every request goes to `handler`; gives its URL."""
+    """Run an HTTP server that passes every request to `handler`; yield its URL."""
     runner = web.ServerRunner(web.Server(handler), shutdown_timeout=0.1)  # type: ignore[arg-type]
     await runner.setup()
     site = web.TCPSite(runner, "127.0.0.1", 0, ssl_context=context)
@@ -92,7 +92,7 @@ async def http_server(
 async def raw_server(
     talk: Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]],
 ) -> AsyncIterator[str]:
-    """A TCP server that talks as it likes; gives its address."""
+    """Run a TCP server that handles connections with `talk`; yield its address."""
     server = await asyncio.start_server(talk, "127.0.0.1", 0)
     async with server:
         yield f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
@@ -102,7 +102,7 @@ async def raw_server(
 async def grpc_server(
     statuses: dict[str, str] | None = None, files: Files | None = None, ask_client: bool = False
 ) -> AsyncIterator[str]:
-    """gRPC's own server with its own health service; gives its address."""
+    """Run the official gRPC server with its health service; yield its address."""
     server = grpc.aio.server()
     if statuses is not None:
         servicer = grpc_health_aio.HealthServicer()

@@ -13,7 +13,7 @@ from agent.checks.probe import ProbeContext
 from tests.agent.checks.counterparts import DockerEngine, a_check, docker_engine, http_server
 
 
-async def test_a_program_in_a_container(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_program_in_a_container_sets_status_and_output(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("DOCKER_HOST", f"unix://{tmp_path / 'docker.sock'}")
     async with docker_engine(tmp_path / "docker.sock") as engine:
         for code, status in ((0, "passing"), (1, "warning"), (3, "critical")):
@@ -36,7 +36,7 @@ async def test_a_program_in_a_container(tmp_path: Path, monkeypatch: pytest.Monk
         ]
 
 
-async def test_containers_that_cannot_run_anything(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_failed_or_slow_exec_is_critical(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("DOCKER_HOST", f"unix://{tmp_path / 'docker.sock'}")
     async with docker_engine(tmp_path / "docker.sock"):
         for container, output in (
@@ -50,7 +50,7 @@ async def test_containers_that_cannot_run_anything(tmp_path: Path, monkeypatch: 
         assert await probe_docker(slow, ProbeContext()) == ("critical", "Docker exec in container web timed out")
 
 
-async def test_an_engine_over_tcp(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_engine_can_be_reached_over_tcp(monkeypatch: pytest.MonkeyPatch) -> None:
     engine = DockerEngine()
     async with http_server(engine.handle) as url:
         monkeypatch.setenv("DOCKER_HOST", url.replace("http", "tcp"))
@@ -58,7 +58,7 @@ async def test_an_engine_over_tcp(monkeypatch: pytest.MonkeyPatch) -> None:
         assert await probe_docker(check, ProbeContext()) == ("passing", "yes\n")
 
 
-async def test_engines_that_are_not_there(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_unreachable_engine_is_critical(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     check = a_check(DockerContainerID="web", Args=["true"])
     failed = 'create exec failed for container "web": '
     for host, output in (
@@ -71,7 +71,7 @@ async def test_engines_that_are_not_there(tmp_path: Path, monkeypatch: pytest.Mo
 
 
 @given(st.lists(st.tuples(st.sampled_from((1, 2)), st.binary(max_size=20))), st.lists(st.integers(1, 7)))
-def test_frames_come_apart_however_they_arrive(frames: list[tuple[int, bytes]], cuts: list[int]) -> None:
+def test_frames_are_parsed_however_the_stream_is_split(frames: list[tuple[int, bytes]], cuts: list[int]) -> None:
     stream = b"".join(bytes((kind, 0, 0, 0)) + len(data).to_bytes(4, "big") + data for kind, data in frames)
     taking, found, at = Demultiplexer(), b"", 0
     while at < len(stream):

@@ -22,7 +22,7 @@ from tests.agent.checks.counterparts import a_check, certificate_for_loopback, g
 SERVICES = {"": "SERVING", "web": "SERVING", "db": "NOT_SERVING"}
 
 
-async def test_statuses_of_a_real_server() -> None:
+async def test_serving_statuses_map_to_check_results() -> None:
     async with grpc_server(SERVICES) as address:
         for target, result in (
             (address, ("passing", f"gRPC check {address}: success")),
@@ -35,14 +35,14 @@ async def test_statuses_of_a_real_server() -> None:
         assert output.startswith("rpc error: code = NotFound desc = ")
 
 
-async def test_a_server_without_the_health_service() -> None:
+async def test_a_server_without_the_health_service_is_critical() -> None:
     async with grpc_server(None) as address:
         status, output = await probe_grpc(a_check(GRPC=address), ProbeContext())
         assert status == "critical"
         assert output.startswith("rpc error: code = Unimplemented desc = ")
 
 
-async def test_tls(tmp_path: Path) -> None:
+async def test_grpc_checks_verify_tls_certificates(tmp_path: Path) -> None:
     files = certificate_for_loopback(tmp_path)
     own = AgentTls(str(files.certificate), "", str(files.certificate), str(files.key))
     async with grpc_server(SERVICES, files, ask_client=True) as address:
@@ -64,7 +64,7 @@ async def test_tls(tmp_path: Path) -> None:
         assert (await probe_grpc(check, ProbeContext()))[0] == "passing"
 
 
-async def test_servers_that_are_not_there_or_not_grpc() -> None:
+async def test_unreachable_and_non_grpc_servers_are_critical() -> None:
     unreachable = "transport: Error while dialing dial tcp 127.0.0.1:1: connect: connection refused"
     assert await probe_grpc(a_check(GRPC="127.0.0.1:1/svc"), ProbeContext()) == (
         "critical",
@@ -100,7 +100,7 @@ async def test_servers_that_are_not_there_or_not_grpc() -> None:
         assert await probe_h2ping(check, ProbeContext()) == ("critical", "HTTP2 ping failed: context deadline exceeded")
 
 
-async def test_h2ping(tmp_path: Path) -> None:
+async def test_h2ping_passes_with_and_without_tls(tmp_path: Path) -> None:
     async with grpc_server(SERVICES) as address:
         check = a_check(H2PING=address, H2PingUseTLS=False)
         assert await probe_h2ping(check, ProbeContext()) == ("passing", "HTTP2 ping was successful")
@@ -116,7 +116,7 @@ async def test_h2ping(tmp_path: Path) -> None:
 
 
 @given(st.text(max_size=300))
-def test_requests_are_what_grpcs_own_code_reads(service: str) -> None:
+def test_the_grpc_library_can_parse_our_requests(service: str) -> None:
     framed = encode_request(service)
     assert framed[0] == 0
     assert int.from_bytes(framed[1:5], "big") == len(framed) - 5
@@ -124,13 +124,13 @@ def test_requests_are_what_grpcs_own_code_reads(service: str) -> None:
 
 
 @given(st.sampled_from(health_pb2.HealthCheckResponse.ServingStatus.values()))
-def test_responses_are_read_as_grpcs_own_code_writes_them(status: int) -> None:
+def test_responses_from_the_grpc_library_are_parsed(status: int) -> None:
     message = health_pb2.HealthCheckResponse(status=status).SerializeToString()
     assert decode_response(b"\0" + len(message).to_bytes(4, "big") + message) == status
 
 
 @given(st.binary(max_size=40))
-def test_no_bytes_make_reading_a_response_fail_in_another_way(data: bytes) -> None:
+def test_arbitrary_response_bytes_raise_no_unexpected_error(data: bytes) -> None:
     for framed in (data, b"\0" + len(data).to_bytes(4, "big") + data):
         try:
             assert decode_response(framed) >= 0
@@ -138,7 +138,7 @@ def test_no_bytes_make_reading_a_response_fail_in_another_way(data: bytes) -> No
             pass
 
 
-def test_unknown_fields_are_passed_over() -> None:
+def test_unknown_fields_are_skipped() -> None:
     message = b"\x12\x03abc" + b"\x08\x01" + b"\x1d1234" + b"\x2112345678"
     assert decode_response(b"\0" + len(message).to_bytes(4, "big") + message) == 1
     for broken in (b"\x12\x09abc", b"\x08", b"\x0b", b"\xff" * 11):
@@ -190,7 +190,9 @@ SERVING = b"\0\0\0\0\2\x08\1"
         ),
     ],
 )
-def test_answers(headers: list[tuple[str, str]], body: bytes, trailers: list[tuple[str, str]], problem: str) -> None:
+def test_each_response_finishes_the_call_with_the_expected_error(
+    headers: list[tuple[str, str]], body: bytes, trailers: list[tuple[str, str]], problem: str
+) -> None:
     call = HealthCall("a:1", "", False, 1.0)
     serve(call, headers, body, trailers)
     assert call.is_finished
@@ -216,7 +218,7 @@ def test_an_answer_that_is_too_long_ends_the_call() -> None:
 
 
 @given(st.binary(max_size=200))
-def test_no_bytes_of_a_server_make_an_exchange_fail_in_another_way(data: bytes) -> None:
+def test_arbitrary_server_bytes_raise_no_unexpected_error(data: bytes) -> None:
     for exchange in (HealthCall("a:1", "s", False, 1.0), PingExchange(b"12345678")):
         exchange.start()
         exchange.receive(data)

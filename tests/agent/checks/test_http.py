@@ -19,7 +19,7 @@ from tests.agent.checks.counterparts import (
 
 
 async def answer(request: web.BaseRequest) -> web.StreamResponse:
-    """What the path asks for."""
+    """Return the response that the path selects."""
     kind, _, rest = request.path.strip("/").partition("/")
     if kind == "status":
         return web.Response(status=int(rest), text="body")
@@ -43,7 +43,7 @@ async def answer(request: web.BaseRequest) -> web.StreamResponse:
     return web.Response(text="?")
 
 
-async def test_statuses() -> None:
+async def test_http_status_codes_map_to_check_statuses() -> None:
     async with http_server(answer) as url:
         for code, reason, status in (
             (200, "OK", "passing"),
@@ -82,7 +82,7 @@ async def test_method_headers_and_body_are_sent_as_they_are() -> None:
         assert "Content-Type" not in output
 
 
-async def test_redirects() -> None:
+async def test_redirects_are_followed_unless_disabled_or_looping() -> None:
     async with http_server(answer) as url:
         assert (await probe_http(a_check(HTTP=f"{url}/to/200"), ProbeContext()))[0] == "passing"
         stopped = await probe_http(a_check(HTTP=f"{url}/to/200", DisableRedirects=True), ProbeContext())
@@ -94,7 +94,7 @@ async def test_redirects() -> None:
         )
 
 
-async def test_what_a_check_says_of_tls_holds_where_a_redirect_leads(tmp_path: Path) -> None:
+async def test_tls_settings_apply_to_the_redirect_target(tmp_path: Path) -> None:
     async with http_server(answer, server_context(certificate_for_loopback(tmp_path))) as secure:
 
         async def moved(request: web.BaseRequest) -> web.StreamResponse:
@@ -105,7 +105,7 @@ async def test_what_a_check_says_of_tls_holds_where_a_redirect_leads(tmp_path: P
             assert (await probe_http(a_check(HTTP=url, TLSSkipVerify=True), ProbeContext()))[0] == "passing"
 
 
-async def test_long_answers_and_answers_without_an_end() -> None:
+async def test_long_and_endless_responses_are_truncated() -> None:
     async with http_server(answer) as url:
         _, output = await probe_http(a_check(HTTP=f"{url}/big"), ProbeContext())
         assert output == f"HTTP GET {url}/big: 200 OK Output: {'x' * 4093}end"
@@ -120,7 +120,7 @@ async def test_long_answers_and_answers_without_an_end() -> None:
         )
 
 
-async def test_failures_are_told_in_gos_words() -> None:
+async def test_failures_use_gos_error_messages() -> None:
     for url, reason in (
         ("http://127.0.0.1:1/", "dial tcp 127.0.0.1:1: connect: connection refused"),
         ("http://localhost:1/", "dial tcp 127.0.0.1:1: connect: connection refused"),
@@ -164,7 +164,7 @@ async def test_a_password_in_the_url_is_used_and_not_shown() -> None:
         assert "//me:xxxxx@" in output
 
 
-async def test_certificates(tmp_path: Path) -> None:
+async def test_server_certificates_are_verified_unless_skipped(tmp_path: Path) -> None:
     files = certificate_for_loopback(tmp_path)
     async with http_server(answer, server_context(files)) as url:
         where = f"{url}/status/200"
@@ -181,7 +181,7 @@ async def test_certificates(tmp_path: Path) -> None:
         assert "other.test" in output
 
 
-async def test_the_agents_certificate_is_shown_to_servers_that_ask_for_one(tmp_path: Path) -> None:
+async def test_the_agents_certificate_is_sent_when_the_server_requests_one(tmp_path: Path) -> None:
     files = certificate_for_loopback(tmp_path)
     own = AgentTls(str(files.certificate), "", str(files.certificate), str(files.key))
     async with http_server(answer, server_context(files, ask_client=True)) as url:

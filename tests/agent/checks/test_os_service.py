@@ -33,7 +33,7 @@ def systemctl(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("systemctl")
-async def test_states() -> None:
+async def test_unit_states_map_to_check_results() -> None:
     for name, result in (
         ("nginx", ("passing", 'OS service "nginx" is healthy')),
         ("cron", ("critical", 'OS service "cron" is unhealthy: failed (failed)')),
@@ -45,14 +45,14 @@ async def test_states() -> None:
     assert slow == ("warning", 'Unable to find the state of OS service "slow": context deadline exceeded')
 
 
-async def test_without_systemd(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_missing_systemctl_is_a_warning(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
     status, output = await probe_os_service(a_check(OSService="nginx"), ProbeContext())
     assert status == "warning"
     assert output.endswith("systemctl: no such file or directory")
 
 
-def test_units_that_are_on_their_way_do_not_run() -> None:
+def test_activating_and_deactivating_units_are_critical() -> None:
     assert parse_state("a", "ActiveState=activating\nSubState=start\n")[0] == "critical"
     assert parse_state("a", "ActiveState=deactivating\n")[0] == "critical"
     assert parse_state("a", "ActiveState=reloading\n")[0] == "passing"

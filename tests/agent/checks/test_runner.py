@@ -25,7 +25,7 @@ Seen = list[tuple[str, str, str]]
 
 
 class HereAndThere(Caller):
-    """This agent's rows, and a cluster that answers from what the test puts there."""
+    """This agent's rows, and a fake cluster that serves the test's data."""
 
     def __init__(self) -> None:
         self.services: dict[str, NodeService] = {}
@@ -58,7 +58,7 @@ class HereAndThere(Caller):
 
 @pytest.fixture
 async def world() -> Any:
-    """A runner, what it saw, and its surroundings."""
+    """A runner, the updates it reported, and its environment."""
     around = HereAndThere()
     seen: Seen = []
     runner = CheckRunner(
@@ -79,7 +79,7 @@ async def until(condition: Any) -> None:
             await asyncio.sleep(0.01)
 
 
-async def test_a_ttl_check_expires_unless_it_is_told(world: Any) -> None:
+async def test_a_ttl_check_expires_unless_it_is_updated(world: Any) -> None:
     runner, seen, _ = world
     runner.add("t", a_check(Interval="", TTL="300ms"), "passing")
     assert runner.is_ttl("t")
@@ -91,16 +91,14 @@ async def test_a_ttl_check_expires_unless_it_is_told(world: Any) -> None:
     assert not runner.is_ttl("t")
 
 
-async def test_what_is_left_of_a_ttl_counts(world: Any) -> None:
+async def test_the_remaining_ttl_is_honoured(world: Any) -> None:
     runner, seen, _ = world
     runner.add("t", a_check(Interval="", TTL="1h"), "passing", remaining_ttl=0.05)
     await until(lambda: seen)
     assert seen == [("t", "critical", "TTL expired (last output before timeout follows): was fine")]
 
 
-async def test_results_change_the_status_after_as_many_as_the_thresholds_say(
-    world: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_the_status_changes_only_when_a_threshold_is_reached(world: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     runner, seen, _ = world
     results = ["critical"] * 4 + ["passing"] * 3
     pauses: list[float] = []
@@ -146,10 +144,10 @@ async def test_no_check_runs_more_often_than_once_a_second(world: Any, monkeypat
     runner.add("c", a_check(TCP="x:1", Interval="10ms"), "critical")
     while len(pauses) < 3:
         await real_sleep(0)
-    assert pauses[1:] == [1.0, 1.0]  # And a probe with a bug is not the end of its check.
+    assert pauses[1:] == [1.0, 1.0]  # A bug in a probe does not stop its check.
 
 
-async def test_an_alias_follows_a_service_here(world: Any) -> None:
+async def test_an_alias_follows_a_local_service(world: Any) -> None:
     runner, seen, around = world
     runner.add("a", from_json(CheckType, {"AliasService": "web"}), "critical")
     await until(lambda: seen)
@@ -161,14 +159,14 @@ async def test_an_alias_follows_a_service_here(world: Any) -> None:
     around.checks = [HealthCheck(check_id="a", service_id="web", status="critical")]
     around.changed.set()
     await until(lambda: seen)
-    assert seen.pop() == ("a", "passing", "No checks found.")  # It does not look at itself.
+    assert seen.pop() == ("a", "passing", "No checks found.")  # The alias ignores itself.
     around.checks.append(HealthCheck(check_id="b", name="disk", service_id="web", status="warning", output="full"))
     around.changed.set()
     await until(lambda: seen)
     assert seen.pop() == ("a", "warning", 'Aliased check "disk" failing: full')
 
 
-async def test_no_service_is_well_on_a_node_that_is_not(world: Any) -> None:
+async def test_a_failing_node_check_fails_a_service_alias(world: Any) -> None:
     runner, seen, around = world
     around.services["web"] = NodeService(id="web")
     here = [HealthCheck(check_id="_node_maintenance", name="Node Maintenance Mode", status="critical", output="reboot")]
@@ -190,7 +188,7 @@ async def test_no_service_is_well_on_a_node_that_is_not(world: Any) -> None:
     assert seen.pop() == ("far", "critical", 'Aliased check "Serf Health Status" failing: failed')
 
 
-async def test_an_alias_of_this_node_by_name_or_id_looks_here(world: Any) -> None:
+async def test_an_alias_of_this_node_by_name_or_id_uses_local_state(world: Any) -> None:
     runner, seen, around = world
     around.checks = [HealthCheck(check_id="n", name="mem", status="critical", output="none")]
     runner.add("a", from_json(CheckType, {"AliasNode": "hERE"}), "critical")
@@ -229,7 +227,7 @@ async def test_an_alias_of_another_node_waits_for_its_changes(world: Any) -> Non
     assert seen.pop() == ("a", "critical", "Failed to watch the aliased service: No cluster leader")
 
 
-async def test_an_alias_of_a_node_that_is_not_there(world: Any) -> None:
+async def test_an_alias_of_an_unknown_node_is_critical(world: Any) -> None:
     runner, seen, around = world
     around.remote_node = None
     runner.add("a", from_json(CheckType, {"AliasNode": "nowhere"}), "critical")
@@ -264,7 +262,7 @@ def test_the_worst_check_decides() -> None:
         ({}, ""),
     ],
 )
-def test_kinds(fields: dict[str, Any], kind: str) -> None:
+def test_the_kind_is_detected_and_requires_an_interval_or_ttl(fields: dict[str, Any], kind: str) -> None:
     check = from_json(CheckType, fields, style="agent")
     assert check_kind(check) == kind
     if kind not in ("ttl", "alias", ""):
@@ -286,18 +284,18 @@ def test_kinds(fields: dict[str, Any], kind: str) -> None:
         ),
     ],
 )
-def test_definitions_that_contradict_themselves(fields: dict[str, Any], problem: str) -> None:
+def test_contradictory_definitions_are_rejected(fields: dict[str, Any], problem: str) -> None:
     assert validate_definition(from_json(CheckType, fields, style="agent")) == problem
 
 
-def test_h2ping_uses_tls_unless_told_otherwise() -> None:
+def test_h2ping_uses_tls_by_default() -> None:
     assert from_json(CheckType, {"H2PING": "x:1"}).h2ping_use_tls
     assert not from_json(CheckType, {"H2PING": "x:1", "H2PingUseTLS": False}).h2ping_use_tls
     assert from_json(CheckType, {"Interval": "1s"}).interval == SECOND
 
 
 @pytest.mark.parametrize(("count", "interval", "spread"), [(2, 60, 0.25), (300, 60, 30), (300, 10, 10)])
-async def test_first_runs_after_a_start_are_spread_by_their_number(
+async def test_first_runs_are_staggered_according_to_the_number_of_checks(
     world: Any, monkeypatch: pytest.MonkeyPatch, count: int, interval: int, spread: float
 ) -> None:
     runner, delays, all_wait = world[0], [], asyncio.Event()

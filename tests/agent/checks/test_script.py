@@ -23,7 +23,7 @@ async def test_a_program_killed_by_a_signal_is_critical() -> None:
     assert (await probe_script(a_check(Args=["sh", "-c", "kill -9 $$"]), ProbeContext()))[0] == "critical"
 
 
-async def test_programs_that_are_not_there() -> None:
+async def test_a_missing_program_is_critical() -> None:
     for program, output in (
         ("nosuch-program", 'exec: "nosuch-program": executable file not found in $PATH'),
         ("/nosuch/program", "fork/exec /nosuch/program: no such file or directory"),
@@ -43,7 +43,7 @@ async def test_the_end_of_a_long_output_is_kept() -> None:
 
 
 @pytest.mark.parametrize("last", ["wait", "exit 0"])
-async def test_when_the_time_is_over_the_program_and_its_children_die(tmp_path: Path, last: str) -> None:
+async def test_a_timeout_kills_the_program_and_its_children(tmp_path: Path, last: str) -> None:
     pids = tmp_path / "pids"
     script = f"echo started; sleep 600 & echo $! > {pids}; echo $$ >> {pids}; {last}"
     check = a_check(Args=["sh", "-c", script], Timeout="300ms")
@@ -60,7 +60,7 @@ async def test_when_the_time_is_over_the_program_and_its_children_die(tmp_path: 
 
 
 def _is_gone(pid: int) -> bool:
-    """Whether a process has ended (an orphan may wait as a zombie for whoever inherited it)."""
+    """Whether a process has exited (an orphan may remain a zombie until its new parent reaps it)."""
     try:
         os.kill(pid, 0)
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] == "Z"
@@ -68,7 +68,7 @@ def _is_gone(pid: int) -> bool:
         return True
 
 
-async def test_a_check_that_is_removed_takes_its_program_along(tmp_path: Path) -> None:
+async def test_removing_a_check_kills_its_program(tmp_path: Path) -> None:
     path = tmp_path / "pid"
     check = a_check(Args=["sh", "-c", f"echo $$ > {path}; exec sleep 600"], Timeout="600s")
     task = asyncio.create_task(probe_script(check, ProbeContext()))
@@ -79,7 +79,7 @@ async def test_a_check_that_is_removed_takes_its_program_along(tmp_path: Path) -
     assert _is_gone(int(path.read_text()))
 
 
-def test_limits_of_outputs() -> None:
+def test_output_is_truncated_to_the_limit() -> None:
     tail = OutputTail(3)
     for piece in (b"ab", b"cd", b""):
         tail.write(piece)

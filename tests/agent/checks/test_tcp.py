@@ -16,7 +16,7 @@ from tests.agent.checks.counterparts import Files, a_check, certificate_for_loop
 
 @asynccontextmanager
 async def listener(files: Files | None, ask_client: bool = False) -> AsyncIterator[str]:
-    """A server that takes connections, with TLS when it has a certificate; gives its address."""
+    """Run a server that accepts connections, with TLS if it has a certificate; yield its address."""
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.read(1)
@@ -34,10 +34,10 @@ async def test_a_connection_suffices_without_tls() -> None:
         port = address.rpartition(":")[2]
         named = f"localhost:{port}"
         assert await probe_tcp(a_check(TCP=named), ProbeContext()) == ("passing", f"TCP connect {named}: Success")
-        assert (await probe_tcp(a_check(TCP=f":{port}"), ProbeContext()))[0] == "passing"  # No host is localhost.
+        assert (await probe_tcp(a_check(TCP=f":{port}"), ProbeContext()))[0] == "passing"  # The default is localhost.
 
 
-async def test_what_cannot_be_reached_is_told_in_gos_words() -> None:
+async def test_connection_failures_use_gos_error_messages() -> None:
     for address, output in (
         ("127.0.0.1:1", "dial tcp 127.0.0.1:1: connect: connection refused"),
         ("[::1]:1", "dial tcp [::1]:1: connect: connection refused"),
@@ -74,7 +74,7 @@ async def test_tls_must_be_trusted(tmp_path: Path, monkeypatch: pytest.MonkeyPat
         assert "other.test" in output
 
 
-async def test_the_agents_own_certificate_opens_doors_when_checks_may_use_it(tmp_path: Path) -> None:
+async def test_the_agents_certificate_is_used_when_enabled_for_checks(tmp_path: Path) -> None:
     files = certificate_for_loopback(tmp_path)
     own = AgentTls(str(files.certificate), "", str(files.certificate), str(files.key), "db.test")
     async with listener(files, ask_client=True) as address:

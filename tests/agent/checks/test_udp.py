@@ -10,7 +10,7 @@ from agent.checks.udp import PAYLOAD, probe_udp
 from tests.agent.checks.counterparts import a_check
 
 
-async def test_an_answer_passes_and_so_does_silence() -> None:
+async def test_both_a_reply_and_silence_pass() -> None:
     received: list[bytes] = []
 
     class Echo(asyncio.DatagramProtocol):
@@ -27,13 +27,13 @@ async def test_an_answer_passes_and_so_does_silence() -> None:
     expected = ("passing", f"UDP connect {address}: Success")
     try:
         assert await probe_udp(a_check(UDP=address), ProbeContext()) == expected
-        assert await probe_udp(a_check(UDP=address, Timeout="50ms"), ProbeContext()) == expected  # Nobody answers now.
+        assert await probe_udp(a_check(UDP=address, Timeout="50ms"), ProbeContext()) == expected  # No reply this time.
         assert received == [PAYLOAD, PAYLOAD]
     finally:
         transport.close()
 
 
-async def test_a_port_at_which_nobody_listens_is_critical() -> None:
+async def test_a_closed_port_is_critical() -> None:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as once:
         once.bind(("127.0.0.1", 0))
         address = f"127.0.0.1:{once.getsockname()[1]}"
@@ -43,7 +43,7 @@ async def test_a_port_at_which_nobody_listens_is_critical() -> None:
     assert output.endswith(f"->{address}: read: connection refused")
 
 
-async def test_addresses_that_are_none() -> None:
+async def test_an_invalid_address_is_critical() -> None:
     for address, output in (
         ("nosuch.invalid:53", "dial udp: lookup nosuch.invalid: no such host"),
         ("no..name:53", "dial udp: lookup no..name: no such host"),

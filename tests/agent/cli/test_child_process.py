@@ -1,4 +1,4 @@
-"""Commands that others run for us, without an agent."""
+"""Running child commands, without an agent."""
 
 import subprocess
 import sys
@@ -8,8 +8,8 @@ import pytest
 from agent.cli import child_process
 
 
-def test_a_command_is_left_to_run_where_no_shell_can_guard_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    """An error here would give the lock back while the command goes on."""
+def test_a_command_keeps_running_if_no_shell_can_supervise_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    """An error here would release the lock while the command is still running."""
 
     def no_shell(*_: object, **__: object) -> None:
         raise FileNotFoundError(2, "No such file or directory", "/bin/sh")

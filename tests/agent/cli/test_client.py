@@ -1,4 +1,4 @@
-"""How commands reach an agent: addresses, environment, and what they say when nobody answers well."""
+"""How commands reach an agent: addresses, environment, and errors for missing or bad responses."""
 
 import base64
 import socket
@@ -21,7 +21,7 @@ OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}"
 
 @contextmanager
 def listener(answer: Callable[[bytes], bytes], family: int = socket.AF_INET, address: Any = None) -> Iterator[Any]:
-    """A socket that answers every request with bytes, and the requests that came."""
+    """A socket that sends fixed bytes for every request, and the requests it received."""
     with socket.socket(family, socket.SOCK_STREAM) as server:
         server.bind(address or ("127.0.0.1", 0))
         server.listen()
@@ -53,7 +53,7 @@ def api(environment: dict[str, str], **given: Any) -> ApiClient:
     return ApiClient(Flags(values, [], []), environment, timeout=60)
 
 
-def test_addresses_of_all_forms() -> None:
+def test_all_address_forms_are_accepted() -> None:
     with listener(lambda data: OK) as ((host, port), asked):
         for form in (f"{host}:{port}", f"http://{host}:{port}", f"http://{host}:{port}/"):
             assert api({"CONSUL_HTTP_ADDR": form}).get("/v1/status/leader") == {}
@@ -63,7 +63,7 @@ def test_addresses_of_all_forms() -> None:
     assert lines == [b"GET /v1/status/leader HTTP/1.1"] * 6 + [b"GET /consul/v1/status/leader HTTP/1.1"]
 
 
-def test_a_unix_socket(tmp_path: Path) -> None:
+def test_an_agent_can_be_reached_over_a_unix_socket(tmp_path: Path) -> None:
     path = tmp_path / "agent.sock"
     with listener(lambda data: OK, socket.AF_UNIX, str(path)) as (_, asked):
         assert api({"CONSUL_HTTP_ADDR": f"unix://{path}"}).get("/v1/kv/a b") == {}
@@ -72,7 +72,7 @@ def test_a_unix_socket(tmp_path: Path) -> None:
         api({"CONSUL_HTTP_ADDR": f"unix://{path}x"}).get("/v1/kv/a")
 
 
-def test_what_goes_with_a_request(tmp_path: Path) -> None:
+def test_requests_carry_the_token_basic_auth_and_tenant(tmp_path: Path) -> None:
     (tmp_path / "token").write_text(" from-file \n")
     everything = {
         "CONSUL_HTTP_TOKEN": "secret",
@@ -98,7 +98,7 @@ def test_what_goes_with_a_request(tmp_path: Path) -> None:
     assert b"X-Consul-Token" not in last and b"Authorization" not in last
 
 
-def test_an_address_without_a_host_is_this_one() -> None:
+def test_an_address_without_a_host_means_localhost() -> None:
     assert api({}, http_addr=":8500").base == "http://127.0.0.1:8500"
 
 
@@ -113,17 +113,17 @@ def test_an_address_without_a_host_is_this_one() -> None:
         ("127.0.0.1:0", "is not an address"),
     ],
 )
-def test_addresses_that_are_none(address: str, reason: str) -> None:
+def test_invalid_addresses_are_rejected(address: str, reason: str) -> None:
     with pytest.raises(CommandError, match=reason):
         api({}, http_addr=address)
 
 
-def test_a_token_file_that_is_not_there() -> None:
+def test_a_missing_token_file_is_an_error() -> None:
     with pytest.raises(CommandError, match="token file: open /nowhere"):
         api({}, token_file="/nowhere")
 
 
-def test_what_is_said_when_nobody_answers_well() -> None:
+def test_missing_or_bad_responses_give_a_clear_error() -> None:
     port = free_ports(1)[0]
     with pytest.raises(ApiError) as caught:
         api({}, http_addr=f"127.0.0.1:{port}").get("/v1/kv/a")
@@ -150,7 +150,7 @@ def test_what_is_said_when_nobody_answers_well() -> None:
         api({}, http_addr="127.0.0.1:1", token="a\nb").get("/v1/kv/a")
 
 
-def test_commands_begin_their_errors_as_consuls_do(capsys: pytest.CaptureFixture[str]) -> None:
+def test_error_messages_have_consuls_prefixes(capsys: pytest.CaptureFixture[str]) -> None:
     where = f"-http-addr=127.0.0.1:{free_ports(1)[0]}"
     for words, beginning in (
         (["members", where], "Error retrieving members: Get "),
@@ -176,7 +176,9 @@ def test_commands_begin_their_errors_as_consuls_do(capsys: pytest.CaptureFixture
         (b'[{"Node": 1}]', "unexpected response from the agent"),
     ],
 )
-def test_something_else_than_an_agent(answer: bytes, reason: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_response_from_a_non_agent_gives_a_one_line_error(
+    answer: bytes, reason: str, capsys: pytest.CaptureFixture[str]
+) -> None:
     raw = b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s" % (len(answer), answer)
     with listener(lambda data: raw) as ((host, port), _):
         assert run(["catalog", "nodes", f"-http-addr={host}:{port}"]) == 1

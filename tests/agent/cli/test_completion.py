@@ -1,4 +1,4 @@
-"""What is offered at Tab: by the table of commands, by the agent, and in real shells."""
+"""Tab completion: from the command table, from the agent, and in real shells."""
 
 import os
 import shutil
@@ -33,7 +33,7 @@ def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:
 
 @pytest.fixture(autouse=True)
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What takes longer than a user would wait is offered all the same: the machine may be busy."""
+    """Extend the completion timeout, because the machine may be busy."""
     monkeypatch.setattr(completion, "REQUEST_TIMEOUT", 60)
 
 
@@ -64,7 +64,7 @@ def offered(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str],
         ("lict", []),
     ],
 )
-def test_what_the_table_knows(
+def test_completions_come_from_the_command_table(
     line: str, expected: list[str], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("CONSUL_HTTP_ADDR", "127.0.0.1:1")
@@ -72,7 +72,7 @@ def test_what_the_table_knows(
 
 
 @pytest.mark.system
-def test_what_the_agent_knows(
+def test_completions_come_from_the_agent(
     agent: Agent, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("CONSUL_HTTP_ADDR", "127.0.0.1:1")
@@ -88,7 +88,7 @@ def test_what_the_agent_knows(
         (f"lictor kv get {where} -datacenter ", ["dc1"]),
         (f"lictor watch {where} -type=event -name=d", ["-name=deploy"]),
         (f"lictor config delete {where} -kind=service-defaults -name=", ["-name=web"]),
-        ("lictor force-leave ", []),  # Nobody answers at the environment's address.
+        ("lictor force-leave ", []),  # No agent listens at the environment's address.
     ):
         assert offered(monkeypatch, capsys, line) == expected, line
 
@@ -105,7 +105,7 @@ def test_names_are_escaped_for_the_shell(
     assert HOSTILE in offered(monkeypatch, capsys, "lictor kv get app/")
 
 
-def test_only_what_the_shell_replaces_is_offered(
+def test_only_the_part_that_the_shell_replaces_is_offered(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     line = "lictor config read -kind=service-d"
@@ -113,7 +113,9 @@ def test_only_what_the_shell_replaces_is_offered(
     assert offered(monkeypatch, capsys, "lictor version -format=", "lictor", "", "=") == ["json", "pretty"]
 
 
-def test_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+def test_file_names_are_completed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
     (tmp_path / "web.hcl").touch()
     (tmp_path / "work dir").mkdir()
     monkeypatch.chdir(tmp_path)
@@ -133,7 +135,7 @@ def test_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.C
         ("", [""]),
     ],
 )
-def test_lines_become_words(line: str, words: list[str]) -> None:
+def test_lines_are_split_into_words(line: str, words: list[str]) -> None:
     assert split_line(line) == words
 
 
@@ -177,7 +179,7 @@ def shell(name: str, script: str, environment: dict[str, str]) -> str:
 
 
 @pytest.mark.system
-def test_in_bash(shell_environment: dict[str, str]) -> None:
+def test_completion_works_in_bash(shell_environment: dict[str, str]) -> None:
     script = """
 source <(lictor completion bash)
 at() { COMP_LINE=$1; COMP_POINT=${#1}; _lictor lictor "$2" "$3" 2>/dev/null; printf '<%s>' "${COMPREPLY[@]}"; echo; }
@@ -194,13 +196,13 @@ complete -p lictor
 
 
 @pytest.mark.system
-def test_in_fish(shell_environment: dict[str, str]) -> None:
+def test_completion_works_in_fish(shell_environment: dict[str, str]) -> None:
     script = 'lictor completion fish | source; complete -C "lictor kv e"; complete -C "lictor kv get app/o"'
     assert shell("fish", script, shell_environment).split() == ["export", "app/one"]
 
 
 @pytest.mark.system
-def test_in_zsh(shell_environment: dict[str, str]) -> None:
+def test_completion_works_in_zsh(shell_environment: dict[str, str]) -> None:
     script = r"""
 zmodload zsh/zpty
 zpty inner zsh -f -i
@@ -216,7 +218,7 @@ zpty -d inner
 
 
 @pytest.mark.system
-def test_install_and_uninstall(shell_environment: dict[str, str], tmp_path: Path) -> None:
+def test_completion_can_be_installed_and_uninstalled(shell_environment: dict[str, str], tmp_path: Path) -> None:
     def lictor(*words: str) -> subprocess.CompletedProcess[str]:
         env = {**shell_environment, "XDG_CONFIG_HOME": str(tmp_path / "config")}
         program = str(tmp_path / "bin" / "lictor")

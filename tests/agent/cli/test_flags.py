@@ -1,4 +1,4 @@
-"""How words become flags: Go's forms, and errors that name the flag and the reason."""
+"""Flag parsing: Go's syntax, and errors that name the flag and the reason."""
 
 from typing import Any
 
@@ -40,7 +40,7 @@ KNOWN = (
         ([], "on", True),
     ],
 )
-def test_forms(words: list[str], name: str, value: Any) -> None:
+def test_gos_flag_syntax_is_accepted(words: list[str], name: str, value: Any) -> None:
     assert parse(words, KNOWN)[name] == value
 
 
@@ -65,13 +65,13 @@ def test_forms(words: list[str], name: str, value: Any) -> None:
         (["argument", "-off"], "flags must come before arguments: -off"),
     ],
 )
-def test_what_does_not_fit_is_named(words: list[str], reason: str) -> None:
+def test_errors_name_the_invalid_flag(words: list[str], reason: str) -> None:
     with pytest.raises(UsageError) as caught:
         parse(words, KNOWN)
     assert reason in str(caught.value)
 
 
-def test_where_flags_end() -> None:
+def test_flags_end_at_the_first_argument_or_a_double_dash() -> None:
     assert parse(["-off", "a", "-"], KNOWN).arguments == ["a", "-"]
     assert parse(["-off", "--", "b"], KNOWN).arguments == ["b"]
     assert parse(["key", "-5", "--- x"], KNOWN).arguments == ["key", "-5", "--- x"]
@@ -88,7 +88,7 @@ def test_maps_and_lists_are_not_shared_between_commands() -> None:
     assert parse([], KNOWN)["list"] == [] and parse([], KNOWN)["map"] == {}
 
 
-def test_columns_are_aligned_and_end_without_blanks() -> None:
+def test_columns_are_aligned_without_trailing_spaces() -> None:
     assert format_columns([["Node", "ID"], ["a-long-name", ""], ["b", "1"]]) == [
         "Node         ID",
         "a-long-name",

@@ -1,4 +1,4 @@
-"""`-h` of everything, and docs/cli.md, which is made from the same words."""
+"""`-h` of every command, and docs/cli.md, which is generated from the same text."""
 
 import importlib
 import re
@@ -15,7 +15,7 @@ DOCUMENT = Path(__file__).parents[3] / "docs" / "cli.md"
 
 
 @pytest.mark.parametrize("name", sorted(COMMANDS))
-def test_every_command_explains_itself(name: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_every_command_has_help(name: str, capsys: pytest.CaptureFixture[str]) -> None:
     command = COMMANDS[name]
     texts = set()
     for word in ("-h", "--help", "-help"):
@@ -52,7 +52,7 @@ def test_every_subcommand_has_a_group() -> None:
         assert all(" ".join(words[:length]) in GROUPS for length in range(1, len(words))), name
 
 
-def test_alone_it_lists_the_commands(capsys: pytest.CaptureFixture[str]) -> None:
+def test_no_arguments_lists_the_commands(capsys: pytest.CaptureFixture[str]) -> None:
     for words in ([], ["help"], ["nosuch"], ["license"], ["namespace", "list"]):
         assert run(words) == 127
         shown = capsys.readouterr()
@@ -65,7 +65,7 @@ def test_alone_it_lists_the_commands(capsys: pytest.CaptureFixture[str]) -> None
         assert capsys.readouterr().out.startswith("Consul v1.16")
 
 
-def test_help_of_a_command_is_that_commands(capsys: pytest.CaptureFixture[str]) -> None:
+def test_help_with_a_command_name_shows_that_commands_help(capsys: pytest.CaptureFixture[str]) -> None:
     for words in ("kv put", "kv", "operator raft"):
         assert run([*words.split(), "-h"]) == 0
         asked = capsys.readouterr().out
@@ -92,22 +92,20 @@ def test_the_overview_has_every_command_once() -> None:
         ("kv sing", ""),
     ],
 )
-def test_an_unknown_command_is_named_with_a_similar_one(
-    words: str, suggestion: str, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_an_unknown_command_gets_a_suggestion(words: str, suggestion: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(words.split()) != 0
     first_line = capsys.readouterr().err.partition("\n")[0]
     assert first_line.endswith(f'" (did you mean {suggestion}?).' if suggestion else f'"{words}".')
 
 
-def test_defaults_are_told() -> None:
+def test_help_shows_defaults() -> None:
     shown = " ".join(format_command_help("kv get", COMMANDS["kv get"]).split())
     assert 'The default is "/".' in shown and "The default is false." in shown
     assert "The default is 2m0s." in format_command_help("debug", COMMANDS["debug"])
     assert "Can be repeated." in " ".join(format_command_help("event", COMMANDS["services register"]).split())
 
 
-def test_wrong_words_show_the_usage(capsys: pytest.CaptureFixture[str]) -> None:
+def test_invalid_arguments_show_the_usage(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["members", "-datacenter=dc1"]) == 1
     shown = capsys.readouterr()
     assert shown.out == "" and shown.err.startswith(

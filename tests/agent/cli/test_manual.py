@@ -24,7 +24,7 @@ def test_text_is_shown_unchanged() -> None:
     assert _format_markup(".hidden `a-b` c:\\d…\n'x") == "\\&.hidden \\fBa\\-b\\fR c:\\ed\\[u2026]\n\\&'x"
 
 
-def test_troff_has_nothing_to_say(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_troff_reports_no_warnings(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("sys.argv", ["manual", str(tmp_path)])
     assert main() == 0
     command = [need_program("groff"), "-man", "-ww", "-Tutf8", *sorted(map(str, tmp_path.iterdir()))]

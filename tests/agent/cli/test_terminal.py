@@ -1,4 +1,4 @@
-"""Text that others wrote cannot control a terminal."""
+"""Untrusted text cannot control a terminal."""
 
 import json
 

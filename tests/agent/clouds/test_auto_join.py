@@ -1,4 +1,4 @@
-"""Clouds that are asked for the machines to join: local stand-ins answer as the clouds' HTTP APIs do."""
+"""Cloud auto-join, against local fakes of the clouds' HTTP APIs."""
 
 import base64
 import json
@@ -20,7 +20,7 @@ from gossip.driver import JoinError
 
 
 class Cloud:
-    """A cloud on a port of 127.0.0.1. `answer(method, path, query, headers, body)` gives what it says."""
+    """A cloud on a port of 127.0.0.1. `answer(method, path, query, headers, body)` returns its response."""
 
     def __init__(self) -> None:
         self.answer: Callable[..., Any] = lambda *_: None
@@ -42,7 +42,7 @@ class Cloud:
             do_GET = do_POST = do_PUT = reply
 
             def log_message(self, *_: Any) -> None:
-                """Silent."""
+                """Suppress logging."""
 
         self._server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
         self.host = f"127.0.0.1:{self._server.server_port}"
@@ -65,7 +65,7 @@ def instance(private: str, public: str = "") -> str:
     return f"<item><privateIpAddress>{private}</privateIpAddress><ipAddress>{public}</ipAddress></item>"
 
 
-def test_ec2_is_asked_page_by_page_as_the_machine_itself(cloud: Cloud) -> None:
+def test_ec2_is_paginated_using_instance_credentials(cloud: Cloud) -> None:
     pages = {"": (instance("10.0.0.1", "1.1.1.1"), "more"), "more": (instance("10.0.0.2"), "")}
 
     def answer(method: str, path: str, query: dict[str, str], headers: dict[str, str], body: str) -> Any:
@@ -92,7 +92,7 @@ def test_ec2_is_asked_page_by_page_as_the_machine_itself(cloud: Cloud) -> None:
     assert find_addresses(f"{question} addr_type=public_v4", env) == ["1.1.1.1"]
 
 
-def test_ecs_tasks(cloud: Cloud) -> None:
+def test_ecs_task_addresses_are_found(cloud: Cloud) -> None:
     def answer(method: str, path: str, query: dict[str, str], headers: dict[str, str], body: str) -> Any:
         action, wanted = headers["x-amz-target"].partition(".")[2], json.loads(body)
         if action == "ListClusters":
@@ -109,7 +109,7 @@ def test_ecs_tasks(cloud: Cloud) -> None:
     assert find_addresses(question, {}) == ["10.0.0.1", "10.0.0.2"]
 
 
-def test_gce_with_a_service_account(cloud: Cloud, tmp_path: Path) -> None:
+def test_gce_is_queried_with_a_service_account(cloud: Cloud, tmp_path: Path) -> None:
     def answer(method: str, path: str, query: dict[str, str], headers: dict[str, str], body: str) -> Any:
         if path == "/token":
             assert parse_qs(body)["assertion"][0].count(".") == 2
@@ -137,14 +137,14 @@ def test_gce_with_a_service_account(cloud: Cloud, tmp_path: Path) -> None:
     assert find_addresses(f"{question} zone_pattern=us-west1-.*", env) == ["10.0.0.1"]
 
 
-def test_gce_as_the_machine_itself(cloud: Cloud) -> None:
+def test_gce_is_queried_with_instance_credentials(cloud: Cloud) -> None:
     said = {"project/project-id": "p", "instance/service-accounts/default/token": {"access_token": "t"}}
     cloud.answer = lambda method, path, *_: said.get(path.removeprefix("/computeMetadata/v1/"), {"items": {}})
     env = {"GCE_METADATA_HOST": cloud.host, "CLOUDSDK_API_ENDPOINT_OVERRIDES_COMPUTE": cloud.url}
     assert find_addresses("provider=gce tag_value=consul", env) == []
 
 
-def test_azure_by_tag_and_by_scale_set(cloud: Cloud, tmp_path: Path) -> None:
+def test_azure_machines_are_found_by_tag_and_by_scale_set(cloud: Cloud, tmp_path: Path) -> None:
     def interface(address: str, **tags: str) -> dict[str, Any]:
         return {"tags": tags, "properties": {"ipConfigurations": [{"properties": {"privateIPAddress": address}}]}}
 
@@ -169,7 +169,7 @@ def test_azure_by_tag_and_by_scale_set(cloud: Cloud, tmp_path: Path) -> None:
     assert find_addresses(f"provider=azure resource_group=g vm_scale_set=set {account}", env) == ["10.0.1.1"]
 
 
-def test_pods_of_kubernetes(cloud: Cloud, tmp_path: Path) -> None:
+def test_kubernetes_pod_addresses_are_found(cloud: Cloud, tmp_path: Path) -> None:
     def pod(address: str, phase: str = "Running", port: str = "") -> dict[str, Any]:
         notes = {"consul.hashicorp.com/auto-join-port": port} if port else {}
         ports = [{"name": "serf", "containerPort": 8301, "hostPort": 9301}]
@@ -212,27 +212,27 @@ def test_pods_of_kubernetes(cloud: Cloud, tmp_path: Path) -> None:
         ("provider=", "cannot read 'provider'"),
     ],
 )
-def test_questions_that_cannot_be_asked(question: str, reason: str) -> None:
+def test_invalid_provider_queries_are_rejected_with_a_reason(question: str, reason: str) -> None:
     assert is_provider_query(question)
     with pytest.raises(CloudError) as refused:
         find_addresses(question, {})
     assert reason in str(refused.value) and "a=b" not in str(refused.value)
 
 
-def test_settings_that_nobody_knows_are_no_reason_to_stop(caplog: pytest.LogCaptureFixture) -> None:
-    """Consul's cloud auto-join passes over them."""
+def test_unknown_settings_are_ignored(caplog: pytest.LogCaptureFixture) -> None:
+    """Consul's cloud auto-join ignores them too."""
     with pytest.raises(CloudError, match="tag_value is required"):
         find_addresses("provider=gce team=payments", {})
     assert "ignoring unknown settings of retry_join: provider=gce settings=team" in caplog.text
 
 
-def test_values_in_quotes() -> None:
+def test_quoted_values_are_parsed() -> None:
     found = parse_query(r"""provider=k8s  label_selector="app = \"x\"" field_selector='a=b' """)
     assert found == {"provider": "k8s", "label_selector": 'app = "x"', "field_selector": "a=b"}
     assert not is_provider_query("provider.example")
 
 
-async def test_an_agent_asks_anew_whenever_it_tries_to_join(cloud: Cloud, tmp_path: Path) -> None:
+async def test_the_provider_is_queried_on_every_join_attempt(cloud: Cloud, tmp_path: Path) -> None:
     pods: list[dict[str, Any]] = []
     cloud.answer = lambda *_: {"items": pods}
     context = {"name": "c", "context": {"cluster": "c", "user": "c"}}

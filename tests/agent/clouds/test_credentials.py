@@ -33,13 +33,13 @@ def home(tmp_path: Path) -> Path:
 
 
 def machine(method: str, path: str, *_: Any) -> Any:
-    """The service of a machine that has a role."""
+    """The metadata service of an instance that has a role."""
     if path.endswith("security-credentials/"):
         return "role"
     return {**KEYS, "AccessKeyId": "ASIAMACHINE"} if path.endswith("/role") else None
 
 
-def test_a_pod_of_eks_shows_the_token_that_it_has_in_a_file(cloud: Cloud, home: Path) -> None:
+def test_an_eks_pod_presents_its_token_file(cloud: Cloud, home: Path) -> None:
     cloud.answer = lambda method, path, query, headers, body: (
         KEYS if headers.get("authorization") == "the-pods-token" else None
     )
@@ -53,7 +53,7 @@ def test_a_pod_of_eks_shows_the_token_that_it_has_in_a_file(cloud: Cloud, home: 
     assert api_requests.is_local_url("http://[fd00:ec2::23]/v1/credentials")
 
 
-def test_a_profile_with_a_role(cloud: Cloud, home: Path) -> None:
+def test_a_profile_can_assume_a_role(cloud: Cloud, home: Path) -> None:
     def sts(method: str, path: str, query: Any, headers: dict[str, str], body: str) -> str | None:
         asked = {name: values[0] for name, values in parse_qs(body).items()}
         if "Credential=AKIABASE/" not in headers["authorization"] or asked["RoleArn"] != "arn:aws:iam::1:role/join":
@@ -73,7 +73,7 @@ def test_a_profile_with_a_role(cloud: Cloud, home: Path) -> None:
     assert aws_account.find_region(env) == "eu-west-1"
 
 
-def test_what_else_a_profile_may_have(home: Path) -> None:
+def test_a_profile_can_hold_static_keys_or_a_credential_process(home: Path) -> None:
     config, env = home / ".aws/config", {"HOME": str(home), "AWS_EC2_METADATA_DISABLED": "true"}
     config.write_text("[default]\naws_access_key_id = AKIACONFIG\naws_secret_access_key = s\n")
     assert find_credentials(env, "").key == "AKIACONFIG"
@@ -95,9 +95,7 @@ def test_what_else_a_profile_may_have(home: Path) -> None:
         ("credential_process = false", "exit status 1"),
     ],
 )
-def test_no_other_identity_takes_the_place_of_the_one_that_was_named(
-    cloud: Cloud, home: Path, text: str, reason: str
-) -> None:
+def test_a_named_identity_never_falls_back_to_another(cloud: Cloud, home: Path, text: str, reason: str) -> None:
     cloud.answer = machine
     (home / ".aws/config").write_text(f"[profile me]\n{text}\n")
     env = {"HOME": str(home), "AWS_PROFILE": "me", "AWS_EC2_METADATA_SERVICE_ENDPOINT": cloud.url}
@@ -107,7 +105,7 @@ def test_no_other_identity_takes_the_place_of_the_one_that_was_named(
         find_credentials({**env, "AWS_PROFILE": "you"}, "")
 
 
-def test_a_machine_without_tokens_is_asked_without_one(cloud: Cloud, home: Path) -> None:
+def test_metadata_is_read_without_a_token_if_tokens_are_unsupported(cloud: Cloud, home: Path) -> None:
     cloud.answer = machine  # It answers PUT with 404.
     env = {"HOME": str(home), "AWS_EC2_METADATA_SERVICE_ENDPOINT": cloud.url}
     assert find_credentials(env, "").key == "ASIAMACHINE"
@@ -115,7 +113,7 @@ def test_a_machine_without_tokens_is_asked_without_one(cloud: Cloud, home: Path)
         find_credentials({**env, "AWS_EC2_METADATA_V1_DISABLED": "true"}, "")
 
 
-def test_regions_of_all_partitions() -> None:
+def test_regions_of_all_partitions_map_to_their_domains() -> None:
     for region, domain in (
         ("eu-west-1", "amazonaws.com"),
         ("us-gov-west-1", "amazonaws.com"),
@@ -130,7 +128,7 @@ def test_regions_of_all_partitions() -> None:
     assert not is_region("s3") and not is_region("eu-west-1.evil.test")
 
 
-def test_a_pod_of_aks_shows_its_token(cloud: Cloud, tmp_path: Path) -> None:
+def test_an_aks_pod_presents_its_token(cloud: Cloud, tmp_path: Path) -> None:
     def answer(method: str, path: str, query: Any, headers: dict[str, str], body: str) -> Any:
         if path == "/t/oauth2/token":
             return {"access_token": "x"} if parse_qs(body)["client_assertion"] == ["a.b.c"] else None
@@ -152,13 +150,13 @@ def test_a_pod_of_aks_shows_its_token(cloud: Cloud, tmp_path: Path) -> None:
     assert find_addresses("provider=azure subscription_id=s tag_name=a tag_value=b", env) == []
 
 
-def test_google_takes_tokens_of_other_systems(cloud: Cloud, tmp_path: Path) -> None:
+def test_external_tokens_are_exchanged_for_google_credentials(cloud: Cloud, tmp_path: Path) -> None:
     def answer(method: str, path: str, query: dict[str, str], headers: dict[str, str], body: str) -> Any:
         if path == "/v1/token":
             return {"access_token": "federated"} if parse_qs(body)["subject_token"] == ["a.b.c"] else None
         if path == "/impersonate":
             return {"accessToken": "x"} if headers["authorization"] == "Bearer federated" else None
-        # Metadata is not asked for, and a zone that is down takes the others with it unless this is said.
+        # Metadata must not be requested; without `returnPartialSuccess`, one failed zone fails the whole request.
         is_asked_well = "metadata" not in query["fields"] and query["returnPartialSuccess"] == "true"
         machine = {"tags": {"items": ["consul"]}, "networkInterfaces": [{"networkIP": "10.0.0.1"}]}
         found = {"items": {"zones/a": {"instances": [machine]}, "zones/b": {"warning": {"code": "UNREACHABLE"}}}}
@@ -195,7 +193,7 @@ def test_google_takes_tokens_of_other_systems(cloud: Cloud, tmp_path: Path) -> N
         (b"[" * 100_000, ""),
     ],
 )
-def test_why_a_cloud_refuses(answer: bytes, reason: str) -> None:
+def test_error_messages_are_extracted_from_cloud_responses(answer: bytes, reason: str) -> None:
     assert api_requests.extract_error_message(answer) == reason
 
 

@@ -1,4 +1,4 @@
-"""The agent's cache: what is a hit, what is asked again, and what is kept up."""
+"""The agent's cache: hits, refetches and background refresh."""
 
 import asyncio
 from typing import Any
@@ -15,7 +15,7 @@ class Reply(Meta, frozen=True):
 
 
 class Servers:
-    """Answers reads; a blocking one waits until the index is another."""
+    """Serves reads; a blocking read waits until the index changes."""
 
     def __init__(self) -> None:
         self.index = 5
@@ -51,7 +51,7 @@ async def cache(servers: Servers) -> Any:
     made.close()
 
 
-async def test_plain_answers_are_as_old_as_the_caller_accepts(cache: Cache, servers: Servers) -> None:
+async def test_plain_entries_respect_the_callers_max_age(cache: Cache, servers: Servers) -> None:
     first = await cache.plain("Q", Query(), CacheControl())
     servers.now += 30
     again = await cache.plain("Q", Query(allow_stale=True), CacheControl(max_age=60))
@@ -64,7 +64,7 @@ async def test_plain_answers_are_as_old_as_the_caller_accepts(cache: Cache, serv
     assert not (await cache.plain("Q", Query(), CacheControl())).hit
 
 
-async def test_old_answers_serve_while_servers_are_away(cache: Cache, servers: Servers) -> None:
+async def test_stale_entries_are_served_while_servers_are_down(cache: Cache, servers: Servers) -> None:
     await cache.plain("Q", Query(), CacheControl())
     servers.down = True
     servers.now += 30
@@ -75,13 +75,13 @@ async def test_old_answers_serve_while_servers_are_away(cache: Cache, servers: S
         await cache.plain("Other", Query(), CacheControl(stale_if_error=60))
 
 
-async def test_those_who_ask_the_same_at_once_share_one_call(cache: Cache, servers: Servers) -> None:
+async def test_concurrent_identical_requests_share_one_call(cache: Cache, servers: Servers) -> None:
     answers = await asyncio.gather(*(cache.plain("Q", Query(), CacheControl()) for _ in range(5)))
     assert len(servers.calls) == 1
     assert sorted(answer.hit for answer in answers) == [False, True, True, True, True]
 
 
-async def test_fresh_answers_are_kept_up(cache: Cache, servers: Servers) -> None:
+async def test_entries_are_refreshed_in_the_background(cache: Cache, servers: Servers) -> None:
     assert not (await cache.fresh("Q", Query(), 300, 600)).hit
     assert (await cache.fresh("Q", Query(), 300, 600)).hit
     waiting = asyncio.create_task(cache.fresh("Q", Query(min_query_index=5), 300, 600))
@@ -92,7 +92,7 @@ async def test_fresh_answers_are_kept_up(cache: Cache, servers: Servers) -> None
     assert (await cache.fresh("Q", Query(), 300, 600)).reply.index == 6
 
 
-async def test_a_wait_ends_in_time(cache: Cache) -> None:
+async def test_a_blocking_read_times_out(cache: Cache) -> None:
     await cache.fresh("Q", Query(), 300, 600)
     asked = Query(min_query_index=5, max_query_time=1_000_000)
     answer = await asyncio.wait_for(cache.fresh("Q", asked, 300, 600), 60)
@@ -111,7 +111,7 @@ async def test_lost_contact_shows_as_age(cache: Cache, servers: Servers) -> None
     assert answer.hit and answer.age == 7
 
 
-async def test_an_error_is_not_kept(cache: Cache, servers: Servers) -> None:
+async def test_errors_are_not_cached(cache: Cache, servers: Servers) -> None:
     servers.down = True
     with pytest.raises(RpcError):
         await cache.fresh("Q", Query(), 300, 600)

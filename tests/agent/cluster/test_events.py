@@ -1,4 +1,4 @@
-"""User events as they arrive from others."""
+"""User events received from other members."""
 
 import uuid
 
@@ -25,13 +25,13 @@ def gossiped(payload: bytes, name: str = "consul:event:deploy") -> UserEvent:
         {"ID": str(uuid.uuid4()), "n": "deploy", "v": "x"},
     ],
 )
-async def test_what_is_no_event_is_not_kept(body: object) -> None:
+async def test_invalid_events_are_dropped(body: object) -> None:
     events = Events("node1", list)
     events.on_gossip(gossiped(msgpack.packb(body)))
     assert await events.list_blocking("", 0, 0.0) == ([], 1)
 
 
-async def test_an_event_comes_as_it_was_sent() -> None:
+async def test_an_event_arrives_unchanged() -> None:
     sent = Event(str(uuid.uuid4()), "deploy", b"\xff\x00")
     assert decode(gossiped(b"\xc1")) is None
     events = Events("node1", list)

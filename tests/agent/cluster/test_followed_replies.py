@@ -1,4 +1,4 @@
-"""What a client agent follows for being asked for often, and what it asks for each time."""
+"""A client agent watches frequently requested replies, and fetches the others each time."""
 
 import asyncio
 import math
@@ -19,7 +19,7 @@ METHOD = "Health.ServiceNodes"
 
 
 class World:
-    """A client agent's cache, and the server that it asks; `asked` counts calls that do not block."""
+    """A client agent's cache and its server; `asked` counts non-blocking calls."""
 
     def __init__(self) -> None:
         self.server = FakeServer()
@@ -48,7 +48,7 @@ class World:
         )
 
     async def follow(self, name: str = "web") -> FollowedReply:
-        """Ask until the reply is followed."""
+        """Repeat the request until its reply is watched."""
         for _ in range(OFTEN - 1):
             assert await self.read(name) is None
         reply = await self.read(name)
@@ -70,7 +70,7 @@ async def world() -> AsyncIterator[World]:
     made.cache.close()
 
 
-async def test_what_is_asked_for_often_is_followed_and_changes_show(world: World) -> None:
+async def test_frequent_requests_are_watched_and_reflect_changes(world: World) -> None:
     reply = await world.follow()
     for _ in range(100):
         assert await world.read() is reply
@@ -81,7 +81,7 @@ async def test_what_is_asked_for_often_is_followed_and_changes_show(world: World
     assert world.asked == 1
 
 
-async def test_names_that_somebody_invents_cost_no_blocking_query(world: World) -> None:
+async def test_made_up_names_start_no_blocking_query(world: World) -> None:
     for number in range(300):
         for _ in range(OFTEN + 1):
             reply = await world.read(f"x{number}")
@@ -89,9 +89,7 @@ async def test_names_that_somebody_invents_cost_no_blocking_query(world: World) 
     assert not len(world.cache) and world.server.store.watches.waiting_reads == 0
 
 
-async def test_those_that_are_followed_stay_when_there_are_too_many(
-    world: World, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_existing_watches_stay_when_the_limit_is_reached(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "MAX_FOLLOWED", 1)
     reply = await world.follow()
     await world.register("n1", "db")
@@ -101,7 +99,7 @@ async def test_those_that_are_followed_stay_when_there_are_too_many(
     assert await world.read() is reply
 
 
-async def test_who_writes_through_this_agent_asks_for_a_moment(world: World) -> None:
+async def test_a_write_through_this_agent_briefly_bypasses_the_cache(world: World) -> None:
     assert world.cache.is_current(math.inf)
     world.written = world.now
     assert not world.cache.is_current(math.inf)
@@ -109,11 +107,11 @@ async def test_who_writes_through_this_agent_asks_for_a_moment(world: World) -> 
     assert world.cache.is_current(math.inf)
 
 
-async def test_who_may_not_be_behind_asks_each_time(world: World) -> None:
+async def test_reads_that_allow_too_little_staleness_bypass_the_cache(world: World) -> None:
     assert not world.cache.is_current(-1.0) and not world.cache.is_current(WAIT)
 
 
-async def test_while_the_servers_cannot_be_asked_nothing_is_taken_for_fresh(world: World) -> None:
+async def test_nothing_counts_as_fresh_while_servers_are_unreachable(world: World) -> None:
     reply = await world.follow()
     world.problem = RpcError("No cluster leader")
     world.cache.ask_again()
@@ -124,10 +122,10 @@ async def test_while_the_servers_cannot_be_asked_nothing_is_taken_for_fresh(worl
     assert await world.nodes() == ["n1"]
 
 
-async def test_what_nobody_asks_for_is_given_up(world: World) -> None:
+async def test_unused_watches_are_dropped(world: World) -> None:
     reply = await world.follow()
     world.now += KEEP_FOLLOWED + 1
-    reply.used = True  # As DNS notes it, which looks at nothing else.
+    reply.used = True  # DNS sets only this flag.
     await world.register("n2")
     await until(lambda: not reply.is_valid)
     assert len(world.cache) == 1

@@ -1,4 +1,4 @@
-"""Joining at start, and telling the cluster where this agent is."""
+"""Joining at startup, and reporting this agent's coordinate."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.support.process import Agent
 
 
 class Joins:
-    """Fails so often, then works."""
+    """Fails a given number of times, then succeeds."""
 
     def __init__(self, failures: int) -> None:
         self.failures = failures
@@ -42,21 +42,21 @@ async def test_joining_is_tried_until_it_works() -> None:
     assert nothing.asked == []
 
 
-async def test_after_the_last_attempt_it_is_over(caplog: pytest.LogCaptureFixture) -> None:
+async def test_joining_stops_after_the_last_attempt(caplog: pytest.LogCaptureFixture) -> None:
     joins = Joins(99)
     assert not await join_pool(Plan("WAN", ["b"], 0.001, 2), joins)
     assert len(joins.asked) == 3
     assert "max join retry exhausted, exiting: cluster=WAN" in caplog.text and "nobody there" in caplog.text
 
 
-def test_early_attempts_take_nothing_from_those_that_were_promised() -> None:
-    """`retry_max` 5 with an interval of 30 s lasts for 150 s, however often was tried before the first 30 were over."""
+def test_early_attempts_do_not_count_towards_retry_max() -> None:
+    """`retry_max` 5 with an interval of 30 s lasts 150 s, however many attempts fall in the first 30 s."""
     found = list(islice(pauses_between(30.0), 20))
     ends = [at for at, (_, is_over) in enumerate(found) if is_over]
     assert ends[0] >= 3 and found[0][0] < 2
     assert sum(pause for pause, _ in found[: ends[0] + 1]) == pytest.approx(30)
     assert found[ends[0] + 1 :] == [(30.0, True)] * (19 - ends[0])
-    assert found != list(islice(pauses_between(30.0), 20))  # Agents that start together ask at different times.
+    assert found != list(islice(pauses_between(30.0), 20))  # Agents that start together retry at different times.
     assert list(islice(pauses_between(0.001), 2)) == [(0.001, True)] * 2
 
 
@@ -73,7 +73,7 @@ def test_an_agent_that_cannot_join_exits_with_1(tmp_path: Path, key: str) -> Non
 
 
 class Caller:
-    """Takes calls down; the first is refused."""
+    """Records calls and refuses the first."""
 
     def __init__(self) -> None:
         self.calls: list[tuple[str, Any]] = []
@@ -84,7 +84,7 @@ class Caller:
             raise RpcError("No cluster leader")
 
 
-async def test_the_coordinate_is_reported_again_and_again(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_coordinate_is_reported_periodically(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(coordinates, "LEAST_INTERVAL", 0.001)
     caller = Caller()
     known: list[CoordinateVector | None] = [None, CoordinateVector(error=1.0), CoordinateVector(error=0.5)]
@@ -102,7 +102,7 @@ async def test_the_coordinate_is_reported_again_and_again(monkeypatch: pytest.Mo
     assert (caller.calls[0][1].node, caller.calls[0][1].datacenter) == ("node1", "dc1")
 
 
-async def test_who_knows_no_server_any_more_joins_again() -> None:
+async def test_an_agent_that_lost_all_servers_rejoins() -> None:
     joins, looks = Joins(1), [True, False, True]
     over = asyncio.Event()
 
@@ -117,7 +117,7 @@ async def test_who_knows_no_server_any_more_joins_again() -> None:
     assert joins.asked == [["b"], ["b"]], "as often as it takes, and only while there is none"
 
 
-def test_only_living_servers_elsewhere_count() -> None:
+def test_only_live_servers_outside_excluded_datacenters_count() -> None:
     def member(status: Status, datacenter: str = "dc1") -> Member:
         return Member("s", "10.0.0.1", 8301, server_tags("id", datacenter, "1.16.4", 8300, 8302, False, 0), status)
 

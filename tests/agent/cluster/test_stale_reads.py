@@ -1,4 +1,4 @@
-"""Reads that any server may answer: who is asked, how long for, and what is given when nobody answers."""
+"""Stale reads: which servers are tried, for how long, and the fallback when none responds."""
 
 import asyncio
 import random
@@ -20,7 +20,7 @@ KEY = KeyRequest(key="k", allow_stale=True)
 
 
 class Servers:
-    """Servers by address: each answers with what it has, raises it, or says nothing for None."""
+    """Servers by address: each returns or raises its value, or hangs if the value is None."""
 
     def __init__(self, **answers: Any) -> None:
         self.answers = answers
@@ -53,7 +53,7 @@ async def read(reads: StaleReads, args: KeyRequest = KEY) -> Any:
         return await reads.read("KVS.Get", args)
 
 
-async def test_silent_dead_and_leaderless_servers_do_not_keep_a_living_one_from_answering() -> None:
+async def test_hung_dead_and_leaderless_servers_do_not_block_a_live_one() -> None:
     servers = Servers(a=None, b=ConnectionRefusedError(), c=RpcError(NO_LEADER), d=holding(b"1"))
     reads = StaleReads(servers.router, servers.ask, 1.0)
     assert (await read(reads)).entries[0].value == b"1"
@@ -79,14 +79,14 @@ async def test_without_servers_the_last_answer_is_given_with_its_age(gone: Excep
     reads.close()
 
 
-async def test_what_was_never_asked_is_tried_again_and_then_fails() -> None:
+async def test_an_uncached_read_is_retried_and_then_fails() -> None:
     servers = Servers(a=ConnectionRefusedError("refused"))
     with pytest.raises(ConnectionRefusedError):
         await read(StaleReads(servers.router, servers.ask, 0.05))
     assert len(servers.asked) > 1
 
 
-async def test_a_refusal_is_an_answer() -> None:
+async def test_a_refusal_counts_as_a_response() -> None:
     servers = Servers(a=holding(b"1"))
     reads = StaleReads(servers.router, servers.ask, 60.0)
     await read(reads)
@@ -111,8 +111,8 @@ async def test_a_blocking_read_does_not_spin_on_the_last_answer() -> None:
 
 
 @pytest.mark.parametrize("stale", [False, True])
-async def test_after_a_lost_connection_an_index_means_nothing(stale: bool) -> None:
-    """A server that came back without its disk would hold the question until its new state is as old."""
+async def test_the_index_is_reset_after_a_lost_connection(stale: bool) -> None:
+    """A server that restarted without its disk would block the query until its new index caught up."""
     client = Client(ClientConfig("c", "c0000000-0000-0000-0000-000000000000"))
     client.router.update(["a"])
     outcomes: list[Any] = [RpcError(NO_LEADER), ConnectionResetError("reset"), holding(b"new", index=3)]
@@ -132,7 +132,7 @@ async def test_after_a_lost_connection_an_index_means_nothing(stale: bool) -> No
     assert indexes == [40, 40, 0]
 
 
-async def test_who_gives_up_takes_the_question_back() -> None:
+async def test_cancelling_the_caller_cancels_the_query() -> None:
     servers = Servers(a=None)
     waiting = asyncio.create_task(read(StaleReads(servers.router, servers.ask, 60.0)))
     before = len(asyncio.all_tasks())
@@ -152,7 +152,7 @@ async def test_the_memory_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     assert reads.last is not None and 10 < len(reads.last.entries) < 100 and reads.last.bytes <= 100_000
 
 
-async def test_an_answer_without_an_index_is_remembered_like_any_other() -> None:
+async def test_a_reply_without_an_index_is_cached_like_any_other() -> None:
     servers = Servers(a=["dc1", "dc2"])
     reads = StaleReads(servers.router, servers.ask, 60.0)
     args = DatacentersRequest(allow_stale=True)

@@ -1,4 +1,4 @@
-"""WAN addresses for what is in another datacenter."""
+"""WAN address translation for nodes and services in another datacenter."""
 
 from agent.cluster.wan_addresses import translate_addresses
 from model.structs.catalog import CheckServiceNode, Node, NodeService, NodeServices, ServiceAddress, ServiceNode
@@ -13,13 +13,13 @@ WEB = NodeService(id="web", service="web", address="10.0.0.2", port=80, tagged_a
 PLAIN = NodeService(id="api", service="api", port=81)
 
 
-def test_nodes() -> None:
+def test_remote_nodes_get_their_wan_address() -> None:
     found = translate_addresses(IndexedNodes(nodes=[FAR, NEAR], index=7), "dc1")
     assert [node.address for node in found.nodes] == ["51.0.0.1", "10.0.0.1"] and found.index == 7
     assert found.nodes[0].tagged_addresses == TAGGED
 
 
-def test_instances() -> None:
+def test_remote_instances_get_their_wan_address_and_port() -> None:
     rows = [CheckServiceNode(node=FAR, service=WEB), CheckServiceNode(node=FAR, service=PLAIN)]
     rows.append(CheckServiceNode(node=NEAR, service=WEB))
     for reply in (IndexedCheckServiceNodes(nodes=rows), PreparedQueryExecuteResponse(nodes=rows, datacenter="dc2")):
@@ -28,7 +28,7 @@ def test_instances() -> None:
         assert shown == [("51.0.0.1", "52.0.0.2", 443), ("51.0.0.1", "", 81), ("10.0.0.1", "10.0.0.2", 80)]
 
 
-def test_the_catalogs_forms() -> None:
+def test_catalog_replies_are_translated() -> None:
     row = ServiceNode(
         address="10.0.0.1",
         datacenter="dc2",
@@ -49,11 +49,11 @@ def test_the_catalogs_forms() -> None:
     assert translate_addresses(IndexedNodeServices(), "dc1").node_services is None
 
 
-def test_dns_sees_the_families_of_the_wan() -> None:
+def test_dns_gets_the_wan_address_for_each_ip_family() -> None:
     (found,) = translate_addresses(IndexedNodes(nodes=[FAR]), "dc1", for_dns=True).nodes
     assert found.address == "51.0.0.1" and found.tagged_addresses["lan_ipv4"] == "51.0.0.1"
 
 
-def test_what_has_no_wan_address_stays() -> None:
+def test_an_address_without_a_wan_equivalent_is_unchanged() -> None:
     node = Node(node="n", address="10.0.0.1", datacenter="dc2")
     assert translate_addresses(IndexedNodes(nodes=[node]), "dc1").nodes == [node]

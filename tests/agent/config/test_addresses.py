@@ -15,7 +15,7 @@ def _host(monkeypatch: pytest.MonkeyPatch, *texts: str) -> None:
     monkeypatch.setattr(addresses, "_host_addresses", lambda: found)
 
 
-def test_templates_stand_wherever_addresses_do(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_templates_are_accepted_in_every_address_setting(monkeypatch: pytest.MonkeyPatch) -> None:
     _host(monkeypatch, "10.0.0.5/24", "192.168.1.1/24", "51.15.1.2/29")
     text = """
         bind_addr = "{{ GetInterfaceIP \\"eth0\\" }}"
@@ -35,7 +35,7 @@ def test_templates_stand_wherever_addresses_do(monkeypatch: pytest.MonkeyPatch) 
     assert config.recursors == ["192.168.1.1", "8.8.8.8"]
 
 
-def test_the_nodes_addresses_by_network_and_family(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_tagged_addresses_are_set_by_network_and_family(monkeypatch: pytest.MonkeyPatch) -> None:
     _host(monkeypatch)
     config, _ = load_config(["-dev"])
     assert config.tagged_addresses == dict.fromkeys(("lan", "lan_ipv4", "wan", "wan_ipv4"), "127.0.0.1")
@@ -73,7 +73,9 @@ def test_the_nodes_addresses_by_network_and_family(monkeypatch: pytest.MonkeyPat
         (("2a00::1/64", "2a00::2/64"), 'bind_addr = "::"', "Multiple public IPv6 addresses found"),
     ],
 )
-def test_wrong_addresses(monkeypatch: pytest.MonkeyPatch, host: tuple[str, ...], text: str, problem: str) -> None:
+def test_invalid_addresses_are_rejected(
+    monkeypatch: pytest.MonkeyPatch, host: tuple[str, ...], text: str, problem: str
+) -> None:
     _host(monkeypatch, *host)
     with pytest.raises(ConfigError) as caught:
         load_config(["-dev", "-hcl", text])

@@ -1,4 +1,4 @@
-"""Files that ran with Consul mean here what they meant there."""
+"""Configuration files that worked with Consul have the same meaning here."""
 
 import json
 from pathlib import Path
@@ -28,7 +28,7 @@ def test_a_port_of_zero_or_less_is_off(tmp_path: Path, port: int | str) -> None:
     assert load_config(["-dev", "-http-port=0", "-dns-port=0"])[0].ports.http == -1
 
 
-def test_grpc_with_tls_is_on_where_somebody_can_ask_for_it(tmp_path: Path) -> None:
+def test_grpc_tls_defaults_to_on_for_servers_and_with_certificates(tmp_path: Path) -> None:
     files = {"cert_file": "a.pem", "key_file": "a.key"}
     assert _config(tmp_path, {})[0].ports.grpc_tls == -1
     assert _config(tmp_path, {}, "-server")[0].ports.grpc_tls == 8503
@@ -44,14 +44,14 @@ def test_grpc_with_tls_is_on_where_somebody_can_ask_for_it(tmp_path: Path) -> No
         {"tls": {"grpc": {"cert_file": "a.pem", "key_file": "a.key"}}, "ports": {"grpc": 8502}},
     ],
 )
-def test_a_grpc_port_that_spoke_tls_is_never_plain(tmp_path: Path, tls: dict[str, Any]) -> None:
+def test_a_grpc_port_that_used_tls_never_becomes_plaintext(tmp_path: Path, tls: dict[str, Any]) -> None:
     ports = tls.get("ports") or {"grpc": 8502, "https": 8501}
     with pytest.raises(ConfigError, match=r"ports\.grpc no longer speaks TLS.*ports\.grpc_tls"):
         _config(tmp_path, {**tls, "ports": ports}, "-server")
     assert _config(tmp_path, {**tls, "ports": {**ports, "grpc_tls": 8503}}, "-server")[0].ports.grpc == 8502
 
 
-def test_null_is_not_given(tmp_path: Path) -> None:
+def test_null_counts_as_unset(tmp_path: Path) -> None:
     assert _config(tmp_path, dict.fromkeys(SCHEMA))[0] == _config(tmp_path, {})[0]
     (tmp_path / "later.json").write_text('{"ports": {"http": null}, "acl": {"default_policy": null, "tokens": null}}')
     earlier = {"ports": {"http": 1}, "acl": {"default_policy": "deny", "tokens": {"default": "x"}}}
@@ -73,17 +73,17 @@ def test_null_is_not_given(tmp_path: Path) -> None:
         {"gossip_lan": {"gossip_nodes": 0, "suspicion_mult": 0, "retransmit_mult": 0, "probe_interval": "0s"}},
     ],
 )
-def test_what_a_template_left_empty_is_not_given(tmp_path: Path, settings: dict[str, Any]) -> None:
+def test_an_empty_templated_value_counts_as_unset(tmp_path: Path, settings: dict[str, Any]) -> None:
     assert _config(tmp_path, settings)[0] == _config(tmp_path, {})[0]
 
 
 @pytest.mark.parametrize("key", ["allow_write_http_from", "serf_lan_allowed_cidrs"])
-def test_an_empty_text_does_not_let_everybody_in(tmp_path: Path, key: str) -> None:
+def test_an_empty_string_does_not_allow_all_access(tmp_path: Path, key: str) -> None:
     with pytest.raises(ConfigError, match=r"(?i)invalid cidr"):
         _config(tmp_path, {key: [""]})
 
 
-def test_a_single_server_may_say_so_twice(tmp_path: Path) -> None:
+def test_a_single_server_may_set_both_bootstrap_options(tmp_path: Path) -> None:
     config, warnings = _config(tmp_path, {"server": True, "bootstrap": True, "bootstrap_expect": 1})
     assert config.bootstrap and "bootstrap = true: do not enable unless necessary" in warnings
     assert (
@@ -93,7 +93,7 @@ def test_a_single_server_may_say_so_twice(tmp_path: Path) -> None:
         _config(tmp_path, {"server": True, "bootstrap": True, "bootstrap_expect": 3})
 
 
-def test_lists_around_single_values(tmp_path: Path) -> None:
+def test_single_element_lists_are_unwrapped(tmp_path: Path) -> None:
     settings = {"log_level": ["warn"], "server": [True], "ports": [{"http": [8000]}], "node_name": []}
     config = _config(tmp_path, settings)[0]
     assert (config.log_level, config.server, config.ports.http) == ("WARN", True, 8000)
@@ -101,7 +101,7 @@ def test_lists_around_single_values(tmp_path: Path) -> None:
         _config(tmp_path, {"log_level": ["warn", "info"]})
 
 
-def test_an_interface_that_is_missing_leaves_what_is_bound(tmp_path: Path) -> None:
+def test_a_missing_interface_falls_back_to_the_bind_address(tmp_path: Path) -> None:
     template = '{{ GetInterfaceIP "nowhere9" }}'
     config, warnings = _config(tmp_path, {"advertise_addr": template, "advertise_addr_wan": template})
     assert (config.advertise_addr, config.advertise_addr_wan) == ("127.0.0.1", "127.0.0.1")
@@ -113,11 +113,11 @@ def test_tagged_addresses_do_not_hide_the_advertised_one(tmp_path: Path) -> None
     assert (config.tagged_addresses["lan"], config.tagged_addresses["home"]) == ("127.0.0.1", "10.0.0.8")
 
 
-def test_an_early_end_of_memory_is_taken(tmp_path: Path) -> None:
+def test_a_short_reconnect_timeout_is_accepted(tmp_path: Path) -> None:
     assert _config(tmp_path, {"reconnect_timeout": "5h"})[0].gossip.lan.timing.reap_failed == 5 * 3600
 
 
-def test_skipped_files_are_named(tmp_path: Path) -> None:
+def test_skipped_files_are_reported(tmp_path: Path) -> None:
     for name in ("B.JSON", "a.json", "c.conf"):
         (tmp_path / name).write_text(json.dumps({"data_dir": str(tmp_path), "bind_addr": "127.0.0.1"}))
     for warnings in (load_config([f"-config-dir={tmp_path}"])[1], read_files([("config-dir", str(tmp_path))], "")[1]):
@@ -128,7 +128,7 @@ def test_skipped_files_are_named(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_files_as_windows_saves_them(tmp_path: Path, encoding: str) -> None:
+def test_files_saved_on_windows_are_accepted(tmp_path: Path, encoding: str) -> None:
     (tmp_path / "a.json").write_text('{"node_name": "ü"}', encoding)
     assert read_sources([("config-file", f"{tmp_path}/a.json")], "").parsed[0][1] == {"node_name": "ü"}
 

@@ -1,4 +1,4 @@
-"""Old names of settings: they hold like new ones, source by source."""
+"""Deprecated setting names work like the new ones, per source."""
 
 import json
 from pathlib import Path
@@ -58,7 +58,7 @@ def test_an_old_name_in_a_later_file_wins(tmp_path: Path) -> None:
     assert (config.primary_datacenter, config.ui_path) == ("a", "/a/")
 
 
-def test_within_one_file_the_new_name_wins_and_lists_add_up(tmp_path: Path) -> None:
+def test_within_one_file_the_new_name_wins_and_lists_are_merged(tmp_path: Path) -> None:
     config = _config(
         tmp_path,
         {
@@ -76,13 +76,13 @@ def test_the_old_name_of_the_primary_datacenter_turns_access_control_on(tmp_path
     assert not _config(tmp_path, {"acl_datacenter": "dc1"}, {"acl": {"enabled": False}}).acl.enabled
 
 
-def test_a_text_that_a_template_left_empty_lifts_no_denial(tmp_path: Path) -> None:
+def test_an_empty_templated_value_does_not_override_deny(tmp_path: Path) -> None:
     for empty in ({"acl_default_policy": ""}, {"acl": {"default_policy": "", "down_policy": ""}}):
         config = _config(tmp_path, {"acl": {"default_policy": "deny", "down_policy": "deny"}}, empty)
         assert (config.acl.default_policy, config.acl.down_policy) == ("deny", "deny"), empty
 
 
-def test_the_old_demand_for_certificates_leaves_grpc_out(tmp_path: Path) -> None:
+def test_the_old_client_certificate_setting_does_not_apply_to_grpc(tmp_path: Path) -> None:
     tls = _config(tmp_path, {"verify_incoming": True}).tls
     assert (tls.https.verify_incoming, tls.internal_rpc.verify_incoming, tls.grpc.verify_incoming) == (
         True,

@@ -1,4 +1,4 @@
-"""docs/configuration.md, the tables in the code, and the flags agree; and the help tells of every flag."""
+"""docs/configuration.md, the tables in the code, and the flags agree; and the help covers every flag."""
 
 import re
 from pathlib import Path
@@ -38,7 +38,7 @@ KEYS_OF = {
     "tls": ("tls.", "server_name", *(old for old, new in REPLACEMENTS.items() if new.startswith("tls."))),
     "watches": ("watches.",),
 }
-"""The keys behind the settings that a reload takes over, where their names differ."""
+"""The keys of reloadable settings, where the names differ."""
 FLAGS_OF_CONSUL = (
     *("advertise", "advertise-wan", "alt-domain", "auto-reload-config", "bind", "bootstrap"),
     *("bootstrap-expect", "check_output_max_size", "client", "config-dir", "config-file", "config-format"),
@@ -100,7 +100,7 @@ def test_the_table_names_the_flags() -> None:
     assert of_table == {name: key for name, (key, _, _) in FLAGS.items() if key}
 
 
-def test_every_flag_of_consul_is_taken_and_described() -> None:
+def test_every_consul_flag_is_accepted_and_described() -> None:
     described = format_agent_help()
     for flag in FLAGS_OF_CONSUL:
         assert f"\n  -{flag}\n     " in described or f"\n  -{flag} " in described or f"\n  -{flag}=" in described, flag
@@ -150,7 +150,7 @@ def test_defaults_in_the_table_are_the_defaults() -> None:
         assert shown[key] == f"{seconds:g}s", key
 
 
-def test_old_names_point_to_keys_that_are_there() -> None:
+def test_old_names_point_to_existing_keys() -> None:
     leaves = _leaves(SCHEMA)
     for old, new in REPLACEMENTS.items():
         assert old in leaves, old

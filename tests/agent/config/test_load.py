@@ -11,7 +11,7 @@ from agent.config.settings import ConfigError
 from rpc.contexts import can_choose_groups
 
 
-def test_dev_needs_nothing() -> None:
+def test_dev_mode_needs_no_configuration() -> None:
     config, warnings = load_config(["-dev"])
     assert config.server and config.bootstrap and config.ui and config.bind_addr == "127.0.0.1"
     assert config.ports.http == 8500 and not warnings
@@ -103,7 +103,7 @@ def test_unknown_keys_are_named_with_a_suggestion(tmp_path: Path) -> None:
     assert "invalid config key ports.htp" in str(caught.value)
 
 
-def test_malformed_files_name_the_place(tmp_path: Path) -> None:
+def test_errors_in_malformed_files_give_the_position(tmp_path: Path) -> None:
     path = tmp_path / "a.json"
     path.write_text('{"node_name": \n "x",,}')
     with pytest.raises(ConfigError, match="line 2"):
@@ -122,7 +122,7 @@ def test_keys_without_effect_are_warned_about() -> None:
     ]
 
 
-def test_files_for_later_versions_of_consul_are_taken() -> None:
+def test_files_for_later_consul_versions_are_accepted() -> None:
     text = """
     enable_xds_load_balancing = true
     http_config { read_timeout = "60s" }
@@ -139,7 +139,7 @@ def test_files_for_later_versions_of_consul_are_taken() -> None:
     assert not config.tls.verify_server_hostname
 
 
-def test_groups_for_the_key_exchange_go_to_each_interface() -> None:
+def test_key_exchange_groups_apply_to_each_interface() -> None:
     stanza = 'defaults { tls_ecdh_curves = "X25519MLKEM768, X25519" } https { tls_ecdh_curves = "P-384" }'
     config, warnings = load_config(["-dev", "-hcl", f"tls {{ {stanza} }}"])
     assert config.tls.internal_rpc.groups == ["X25519MLKEM768", "X25519"] and config.tls.https.groups == ["P-384"]
@@ -147,7 +147,7 @@ def test_groups_for_the_key_exchange_go_to_each_interface() -> None:
     assert len(ignored) == (0 if can_choose_groups(config.tls.grpc.groups) else 2)
 
 
-def test_what_only_a_start_finds_passes_validation(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_errors_detected_only_at_startup_pass_validation(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     from agent.cli.run import run
 
     path = tmp_path / "a.hcl"
@@ -158,12 +158,12 @@ def test_what_only_a_start_finds_passes_validation(tmp_path: Path, capsys: pytes
         load_config([f"-config-file={path}"])
 
 
-def test_addresses_of_recursors() -> None:
+def test_recursors_accept_ipv4_and_ipv6_with_optional_ports() -> None:
     for text in ("8.8.8.8", "8.8.8.8:5353", "::1", "[::1]:53"):
         assert load_config(["-dev", f"-recursor={text}"])[0].recursors == [text]
 
 
-def test_repeated_blocks_add_up() -> None:
+def test_repeated_blocks_are_merged() -> None:
     text = """
         services {
           name = "web"
@@ -189,7 +189,7 @@ def test_repeated_blocks_add_up() -> None:
     assert db.name == "db" and db.tagged_addresses and db.tagged_addresses["lan"].port == 5
 
 
-def test_a_place_in_hcl_has_line_and_column(tmp_path: Path) -> None:
+def test_hcl_errors_give_line_and_column(tmp_path: Path) -> None:
     path = tmp_path / "a.hcl"
     path.write_text('server = true\nservice {\n  name = "web\n}\n')
     with pytest.raises(ConfigError, match=r"a\.hcl: line 3, column 10: the text is not closed"):

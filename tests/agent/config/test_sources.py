@@ -1,4 +1,4 @@
-"""Files: how they are laid on top of each other, which keys they may have, and what is refused unread."""
+"""Configuration files: how they are merged, which keys they may have, and which are rejected unread."""
 
 import json
 from pathlib import Path
@@ -16,7 +16,7 @@ def _files(folder: Path, **texts: str) -> list[str]:
     return ["-dev", f"-config-dir={folder}"]
 
 
-def test_files_are_merged_deep(tmp_path: Path) -> None:
+def test_files_are_deep_merged(tmp_path: Path) -> None:
     words = _files(
         tmp_path,
         a_json=json.dumps(
@@ -141,7 +141,7 @@ def test_many_unknown_keys_are_one_bounded_error() -> None:
         (b'{"node_name": "x"', "line 1"),
     ],
 )
-def test_files_that_are_no_configuration(tmp_path: Path, content: bytes, problem: str) -> None:
+def test_non_configuration_files_are_rejected(tmp_path: Path, content: bytes, problem: str) -> None:
     path = tmp_path / "a.json"
     path.write_bytes(content)
     with pytest.raises(ConfigError) as caught:
@@ -149,13 +149,13 @@ def test_files_that_are_no_configuration(tmp_path: Path, content: bytes, problem
     assert problem in str(caught.value) and str(path) in str(caught.value)
 
 
-def test_a_device_is_no_configuration(tmp_path: Path) -> None:
+def test_a_device_file_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "a.json").symlink_to("/dev/zero")
     with pytest.raises(ConfigError, match="neither a file nor a pipe"):
         load_config(["-dev", f"-config-file={tmp_path}/a.json"])
 
 
-def test_hcl_as_people_write_it(tmp_path: Path) -> None:
+def test_common_hcl_styles_are_accepted(tmp_path: Path) -> None:
     text = """
         # a comment
         // another
@@ -200,7 +200,7 @@ def test_old_names_work_and_are_warned_about(tmp_path: Path) -> None:
     assert config.ui_path == "/new/"
 
 
-def test_validate_says_what_an_agent_would_warn_of(tmp_path: Path) -> None:
+def test_validate_prints_the_agents_warnings(tmp_path: Path) -> None:
     path = tmp_path / "a.hcl"
     path.write_text(
         f'data_dir = "{tmp_path}" bind_addr = "127.0.0.1" server = true bootstrap_expect = 2 node_name = "under_score"'
@@ -210,7 +210,7 @@ def test_validate_says_what_an_agent_would_warn_of(tmp_path: Path) -> None:
     assert 'Node name "under_score" will not be discoverable via DNS' in warnings
 
 
-def test_settings_that_consul_keeps_to_itself_are_taken_without_effect(tmp_path: Path) -> None:
+def test_consuls_internal_settings_are_accepted_and_ignored(tmp_path: Path) -> None:
     words = _files(tmp_path, a_json=json.dumps({"version": "1.15.2", "revision": "abc", "ae_interval": "1s"}))
     config, warnings = load_config(words)
     assert config == load_config(["-dev"])[0]

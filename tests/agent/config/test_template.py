@@ -1,4 +1,4 @@
-"""Templates for addresses, over a list of interfaces that is handed in."""
+"""Address templates, evaluated over a given list of interfaces."""
 
 import ipaddress
 
@@ -85,7 +85,7 @@ HOST = [
         ('{{ GetPrivateInterfaces | include "name" "nothing" | attr "address" }}', ""),
     ],
 )
-def test_what_templates_give(template: str, result: str) -> None:
+def test_templates_evaluate_to_the_expected_addresses(template: str, result: str) -> None:
     assert render(template, HOST) == result
 
 
@@ -125,7 +125,7 @@ def test_wrong_templates_are_refused_with_the_reason(template: str, problem: str
     assert problem in str(caught.value)
 
 
-def test_trimming_takes_the_blanks_beside_a_template() -> None:
+def test_trim_markers_remove_adjacent_whitespace() -> None:
     assert render("a {{- GetPrivateIP -}} b", HOST) == "a10.1.2.3b"
     assert render("a {{- GetPrivateIP }}", HOST) == "a10.1.2.3"
     assert render("a {{- /* nothing */ -}} b", HOST) == "ab"

@@ -1,4 +1,4 @@
-"""URLs as they are shown, and that what is shown of a watch's handler is not a secret."""
+"""URLs are displayed without secrets, including those of watch handlers."""
 
 import pytest
 from aiohttp import web

@@ -83,14 +83,14 @@ def test_a_healthy_cluster_has_one_good_line_for_each_subject() -> None:
         ),
     ],
 )
-def test_what_is_wrong_is_named_with_its_cure(facts: dict[str, Any], result: str, text: str, advice: str) -> None:
+def test_each_problem_is_reported_with_advice(facts: dict[str, Any], result: str, text: str, advice: str) -> None:
     findings = judge(Facts(**{**WELL, **facts}))
     problem = next(finding for finding in findings if text in finding.text)
     assert problem.result == result and advice in problem.advice
     assert is_well(findings) is (result == "warning")
 
 
-def test_offsets_in_words() -> None:
+def test_clock_offsets_are_human_readable() -> None:
     assert [describe_offset(seconds) for seconds in (0.4, 61, -7200, 86400 * 3.1)] == [
         "0 seconds ahead",
         "1 minute ahead",
@@ -99,7 +99,7 @@ def test_offsets_in_words() -> None:
     ]
 
 
-def test_a_host_before_the_installation() -> None:
+def test_host_preinstall_findings_have_a_severity_and_advice() -> None:
     good = HostFacts(
         "web1", "10.0.0.1", free_disk=50 << 30, disk="/var/lib", free_memory=1 << 30, reachable=["10.0.0.2"]
     )
@@ -119,7 +119,7 @@ def test_a_host_before_the_installation() -> None:
     assert all(finding.advice for finding in findings)
 
 
-def test_a_kubernetes_cluster_before_the_installation() -> None:
+def test_kubernetes_preinstall_checks_version_nodes_and_permissions() -> None:
     assert {finding.result for finding in judge_kubernetes(KubernetesFacts((1, 30), (1, 28), 3))} == {Result.OK}
     findings = list(judge_kubernetes(KubernetesFacts((1, 9), (1, 28), 1, ["Namespace"])))
     assert [finding.result for finding in findings] == ["fault", "warning", "fault"]

@@ -1,4 +1,4 @@
-"""What `lictor top` makes of the servers' reports."""
+"""How `lictor top` summarizes the servers' reports."""
 
 from agent.diagnostics.load import summarize
 from model.structs.operator import LoadReport, LoadRow
@@ -15,7 +15,7 @@ REPORTS = {
 }
 
 
-def test_shares_are_of_all_servers_that_respond() -> None:
+def test_shares_are_relative_to_all_responding_servers() -> None:
     load = summarize(REPORTS)
     assert load["Servers"][2] == {"Name": "n3", "Error": "does not respond"}
     assert (load["CPU"], load["RequestsPerSecond"], load["BytesPerSecond"]) == (1.0, 16.0, 2600)
@@ -34,5 +34,5 @@ def test_columns_can_be_left_out() -> None:
     assert load["Callers"][0]["CPUShare"] == 0.5
 
 
-def test_without_any_report() -> None:
+def test_no_reports_give_no_callers() -> None:
     assert summarize({"n1": "has failed"})["Callers"] == []

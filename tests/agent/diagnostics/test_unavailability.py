@@ -56,10 +56,10 @@ CLIENT = Member("c", "10.0.0.9", 8301, client_tags("id9", "dc1", "1.16.4"), Stat
         ),
     ],
 )
-def test_every_reason_has_its_cure(outlook: Outlook, text: str) -> None:
+def test_every_reason_comes_with_advice(outlook: Outlook, text: str) -> None:
     assert explain_unavailability(outlook) == text
 
 
-def test_servers_that_are_all_here_elect() -> None:
+def test_an_election_is_expected_when_all_servers_are_present() -> None:
     text = explain_unavailability(Outlook([server(1), server(2), server(3)]))
     assert text.startswith("the servers are about to elect a leader")

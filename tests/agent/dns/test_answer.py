@@ -62,7 +62,7 @@ def rows(section: list[Any]) -> list[Row]:
 
 
 @pytest.mark.parametrize("kind", ["A", "ANY", "TXT"])
-def test_addresses_of_a_service_come_alone(agent: Agent, kind: str) -> None:
+def test_address_queries_return_no_additional_records(agent: Agent, kind: str) -> None:
     answer = ask(agent, "plain.service.consul", kind)
     assert rows(answer.rr) == [("plain.service.consul.", "A", "10.2.0.1")]
     assert not answer.ar
@@ -84,7 +84,7 @@ def test_labels_that_name_no_port_are_a_tag_as_before(agent: Agent) -> None:
     assert ask(agent, "v2.port.own4.service.consul").header.rcode == RCODE.NXDOMAIN
 
 
-def test_targets_keep_the_letters_and_zone_of_the_question(agent: Agent) -> None:
+def test_targets_keep_the_case_and_zone_of_the_query(agent: Agent) -> None:
     assert rows(ask(agent, "plain.service.CONSUL", "SRV").rr)[0][2].endswith("n4.node.dc1.CONSUL.")
     assert rows(ask(agent, "plain.service.alt.test", "SRV").rr)[0][2].endswith("n4.node.dc1.alt.test.")
     assert rows(ask(agent, "nothing.service.alt.test").auth)[0][0] == "alt.test."
@@ -108,24 +108,24 @@ def test_host_names_are_followed_within_the_zone(agent: Agent) -> None:
     ]
 
 
-def test_loops_of_host_names_end(agent: Agent) -> None:
+def test_cname_loops_terminate(agent: Agent) -> None:
     assert len(ask(agent, "a.node.consul", tcp=True).rr) == 4
     assert len(ask(agent, "loop.service.consul", "SRV", tcp=True).rr) == 2
 
 
-def test_tagged_addresses_by_family(agent: Agent) -> None:
+def test_tagged_addresses_are_chosen_by_ip_family(agent: Agent) -> None:
     assert rows(ask(agent, "tagged.service.consul").rr)[0][2] == "192.0.2.31"
     assert rows(ask(agent, "tagged.service.consul", "AAAA").rr)[0][2] == "2001:db8::31"
     assert "20010db8000000000000000000000031.addr" in rows(ask(agent, "tagged.service.consul", "SRV").rr)[0][2]
 
 
-def test_one_place_is_answered_once(agent: Agent) -> None:
+def test_duplicate_addresses_are_returned_once(agent: Agent) -> None:
     assert len(ask(agent, "same.service.consul", "SRV").rr) == 1
     assert len(ask(agent, "same.service.consul").rr) == 1
 
 
 @pytest.mark.parametrize("kind", ["A", "SRV"])
-def test_what_does_not_fit_is_told(agent: Agent, kind: str) -> None:
+def test_truncated_responses_set_the_tc_bit(agent: Agent, kind: str) -> None:
     answer = ask(agent, "many.service.consul", kind)
     assert (len(answer.rr), answer.header.tc) == (3, 1)
     for more in ({"tcp": True}, {"edns": 4096}):
@@ -134,7 +134,7 @@ def test_what_does_not_fit_is_told(agent: Agent, kind: str) -> None:
 
 
 @pytest.mark.parametrize("kind", ["A", "AAAA", "SRV", "TXT", "ANY"])
-def test_virtual_addresses(agent: Agent, kind: str) -> None:
+def test_virtual_names_resolve_to_virtual_addresses(agent: Agent, kind: str) -> None:
     assert rows(ask(agent, "native.virtual.consul", kind).rr)[0][2].startswith("240.0.0.")
     answer = ask(agent, "native.virtual.other.consul", kind)
     assert (answer.header.rcode, len(answer.rr), len(answer.auth)) == (0, 0, 0)
@@ -143,13 +143,13 @@ def test_virtual_addresses(agent: Agent, kind: str) -> None:
 @pytest.mark.parametrize(
     ("name", "status"), [("zz.addr", "NOERROR"), ("c000020.addr", "NOERROR"), ("zz00020a.addr", "NXDOMAIN")]
 )
-def test_no_address(agent: Agent, name: str, status: str) -> None:
+def test_names_without_an_address_get_an_empty_answer(agent: Agent, name: str, status: str) -> None:
     answer = ask(agent, f"{name}.consul")
     assert RCODE.get(answer.header.rcode) == status
     assert not answer.rr
 
 
-def test_addresses_to_names(agent: Agent) -> None:
+def test_reverse_lookups_return_names(agent: Agent) -> None:
     assert rows(ask(agent, "10.2.0.192.in-addr.arpa", "PTR").rr)[0][2] == "own4.service.dc1.consul."
     answer = ask(agent, "9.9.9.9.in-addr.arpa", "PTR")
     assert (RCODE.get(answer.header.rcode), answer.header.ra, answer.header.aa) == ("SERVFAIL", 1, 0)
@@ -170,7 +170,7 @@ def test_queries_sort_by_the_clients_address(agent: Agent) -> None:
         assert answer.ar[0].rdata[0].data[3] == 32
 
 
-def test_labels_that_are_no_text(agent: Agent) -> None:
+def test_non_text_labels_return_nxdomain(agent: Agent) -> None:
     packet = bytes(DNSRecord.question("xy.node.consul").pack()).replace(b"xy", b"\xff\xfe")
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as client:
         client.settimeout(60)
@@ -178,7 +178,7 @@ def test_labels_that_are_no_text(agent: Agent) -> None:
         assert client.recv(512)[3] & 15 == RCODE.NXDOMAIN
 
 
-def test_names_that_cannot_be_written_do_no_harm(agent: Agent) -> None:
+def test_unencodable_names_do_no_harm(agent: Agent) -> None:
     register(agent, "l" * 70, "10.2.0.9", "long-node", Port=1)
     register(agent, "n9", "10.2.0.8", "long-host", Address="h" * 70 + ".example", Port=1)
     assert ask(agent, "long-node.service.consul").rr
@@ -188,22 +188,22 @@ def test_names_that_cannot_be_written_do_no_harm(agent: Agent) -> None:
     assert ask(agent, "9.0.2.10.in-addr.arpa", "PTR").header.rcode == RCODE.SERVFAIL
 
 
-def test_answers_from_the_cache(tmp_path: Path) -> None:
+def test_answers_are_served_from_the_cache(tmp_path: Path) -> None:
     with dev_agent(tmp_path, dns_config={"use_cache": True, "cache_max_age": "1h"}) as agent:
         register(agent, "c1", "10.4.0.1", "cached", Port=1)
         agent.json("POST", "/v1/query", {"Name": "cached", "Service": {"Service": "cached"}})
         for zone in ("service", "query"):
             assert [str(row.rdata) for row in ask(agent, f"cached.{zone}.consul").rr] == ["10.4.0.1"]
             assert RCODE.get(ask(agent, f"cached.{zone}.dc9.consul").header.rcode) == "SERVFAIL"
-        assert [len(ask(agent, "cached.service.consul").rr) for _ in range(3)] == [1, 1, 1]  # Now its packet is kept.
+        assert [len(ask(agent, "cached.service.consul").rr) for _ in range(3)] == [1, 1, 1]  # Now its packet is cached.
         register(agent, "c2", "10.4.0.2", "cached", Port=1)
-        agent.until(lambda: len(ask(agent, "cached.service.consul").rr) == 2)  # It is kept up in the background.
-        assert len(ask(agent, "cached.query.consul").rr) == 1  # It is kept for an hour.
+        agent.until(lambda: len(ask(agent, "cached.service.consul").rr) == 2)  # Refreshed in the background.
+        assert len(ask(agent, "cached.query.consul").rr) == 1  # It is cached for an hour.
         assert RCODE.get(ask(agent, "none.query.consul").header.rcode) == "NXDOMAIN"
         assert RCODE.get(ask(agent, "c1.node.dc9.consul").header.rcode) == "NXDOMAIN"
 
 
-def test_addresses_in_every_form_that_go_reads(agent: Agent) -> None:
+def test_every_address_form_that_go_parses_is_served(agent: Agent) -> None:
     mapped, dotted = "::ffff:10.4.0.3", "64:ff9b::192.0.2.1"
     register(agent, "f1", "10.4.0.1", "forms", Port=1)
     register(agent, "f2", mapped, "forms", Port=2)
@@ -222,7 +222,7 @@ def test_addresses_in_every_form_that_go_reads(agent: Agent) -> None:
     }
 
 
-def test_an_address_leads_to_its_name_however_it_is_written(agent: Agent) -> None:
+def test_reverse_lookups_match_any_spelling_of_an_address(agent: Agent) -> None:
     register(agent, "long6", "2001:DB8::00a1", "six", Port=1, Address="2001:0db8:0::a2")
     for last, name in (("1", "long6.node.dc1.consul."), ("2", "six.service.dc1.consul.")):
         reverse = f"{last}.a.{'0.' * 22}8.b.d.0.1.0.0.2.ip6.arpa"
@@ -237,7 +237,7 @@ class _Socket:
         self.sent.append(data)
 
 
-async def test_who_asks_what_fails_is_told_so() -> None:
+async def test_a_failing_query_returns_servfail() -> None:
     async def fail(*_: Any) -> bytes:
         raise ValueError
 

@@ -1,4 +1,4 @@
-"""What names under the domain ask for."""
+"""Parsing of names under the domain."""
 
 import pytest
 
@@ -53,5 +53,5 @@ from agent.dns.names import Asked, parse
         ("virtual", Asked("")),
     ],
 )
-def test_names(name: str, asked: Asked) -> None:
+def test_names_are_parsed_into_lookups(name: str, asked: Asked) -> None:
     assert parse(name.split(".") if name else [], "dc1") == asked

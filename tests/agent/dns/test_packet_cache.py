@@ -1,4 +1,4 @@
-"""Kept DNS responses: never other than fresh ones, whatever is written; and what is kept at all."""
+"""Cached DNS responses always equal fresh ones, after any writes; and which responses are cached."""
 
 import asyncio
 from collections import Counter
@@ -27,7 +27,7 @@ ROOM = EDNS0(udp_len=4096)
 
 
 class Direct:
-    """The way to a server's endpoints; `calls` counts who takes it."""
+    """Calls a server's endpoints directly; `calls` counts the calls."""
 
     def __init__(self, server: FakeServer) -> None:
         self.server = server
@@ -39,18 +39,18 @@ class Direct:
 
 
 class World:
-    """A server of one with DNS over it that opens no port."""
+    """A single server with a DNS layer that opens no port."""
 
     def __init__(self, server: FakeServer | None = None, **dns: Any) -> None:
         self.server = server or FakeServer()
         self.token = ""
-        """DNS's own."""
+        """The DNS token."""
         self.caller = Direct(self.server)
         self.config = Config("node1", dns=DnsConfig(**dns))
         self.kept = PacketCache(self.server.replies, self.caller, lambda: self.token, self.config)
 
     async def ask(self, packet: bytes) -> bytes:
-        """A response, from memory if it is there."""
+        """Return a response, from the cache if possible."""
         found = self.kept.find(packet) or await self.kept.respond(packet, True, "127.0.0.1")
         assert found is not None
         return found
@@ -88,7 +88,7 @@ def question(name: str, kind: str = "A", *more: Any, number: int = 1) -> bytes:
 
 
 def said(response: bytes) -> tuple[Any, ...]:
-    """What a response says, whatever the order and the time of day."""
+    """A response's content, ignoring record order and the current time."""
     record = DNSRecord.parse(response)
     for row in record.auth:
         if row.rtype == QTYPE.SOA:
@@ -118,7 +118,7 @@ QUESTIONS = [
 
 @settings(max_examples=30, deadline=None)
 @given(st.lists(WRITE, min_size=1, max_size=12), st.booleans())
-def test_a_kept_response_says_what_a_fresh_one_says_after_any_writes(
+def test_a_cached_response_equals_a_fresh_one_after_any_writes(
     writes: list[tuple[Any, ...]], only_passing: bool
 ) -> None:
     async def run() -> None:
@@ -133,7 +133,7 @@ def test_a_kept_response_says_what_a_fresh_one_says_after_any_writes(
     asyncio.run(run())
 
 
-async def test_a_hot_question_is_answered_without_being_read_until_something_changes() -> None:
+async def test_a_hot_query_is_answered_unparsed_until_something_changes() -> None:
     world = World()
     await world.register("n1", "web", "10.0.0.1")
     packet = question("Web.service.consul", number=7)
@@ -181,7 +181,7 @@ def addresses_quickly(response: bytes) -> list[str]:
     return [str(response[len(response) - 16 * number - 1]) for number in range(count)]
 
 
-async def test_what_a_question_brings_is_in_its_response() -> None:
+async def test_a_cached_response_echoes_the_querys_own_fields() -> None:
     world = World()
     await world.register("n1", "web", "10.0.0.1")
     subnet = EDNS0(udp_len=1232, opts=[EDNSOption(8, b"\0\1\x18\0\xc0\0\2")])
@@ -192,7 +192,7 @@ async def test_what_a_question_brings_is_in_its_response() -> None:
     assert response.ar[0].rclass == 1232 and response.ar[0].rdata[0].data == b"\0\1\x18\0\xc0\0\2"
 
 
-async def test_the_serial_is_the_present_second(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_serial_is_the_current_time_in_seconds(monkeypatch: pytest.MonkeyPatch) -> None:
     now = 1_700_000_000.5
     monkeypatch.setattr("time.time", lambda: now)
     world = World()
@@ -203,7 +203,7 @@ async def test_the_serial_is_the_present_second(monkeypatch: pytest.MonkeyPatch)
         now += 1
 
 
-async def test_settings_and_rights_that_change_are_heeded() -> None:
+async def test_changed_settings_and_permissions_take_effect() -> None:
     world = World()
     await world.register("n1", "web", "10.0.0.1")
     packet = question("web.service.consul")
@@ -215,7 +215,7 @@ async def test_settings_and_rights_that_change_are_heeded() -> None:
     assert world.kept.find(packet) is None
 
 
-async def test_rights_that_change_show_in_the_next_response() -> None:
+async def test_changed_permissions_apply_to_the_next_response() -> None:
     server = await acl_server()
     world = World(server)
     await world.register("n1", "web", "10.0.0.1", token=ROOT)
@@ -229,7 +229,7 @@ async def test_rights_that_change_show_in_the_next_response() -> None:
     assert addresses(await world.ask(packet)) == []
 
 
-async def test_who_does_not_lead_answers_as_long_as_it_may_be_behind() -> None:
+async def test_a_follower_uses_its_cache_only_within_the_allowed_staleness() -> None:
     world = World(max_stale=5.0)
     await world.register("n1", "web", "10.0.0.1")
     packet = question("web.service.consul")
@@ -248,7 +248,7 @@ async def test_who_does_not_lead_answers_as_long_as_it_may_be_behind() -> None:
     assert strict.kept.find(packet) is None
 
 
-async def test_what_strangers_ask_does_not_push_out_what_is_hot(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_one_off_queries_do_not_evict_hot_entries(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "MAX_BYTES", 40_000)
     world = World()
     replies = world.server.replies.kept = ClockCache(100_000)

@@ -1,4 +1,4 @@
-"""Whose records are given, and what is written in them."""
+"""Which records are returned, and their contents."""
 
 from collections import Counter
 from typing import Any
@@ -15,7 +15,7 @@ from tests.server.endpoints.fake import FakeServer
 
 
 class Here:
-    """A server of one with a node n1, where web runs."""
+    """A single server with a node n1 that runs web."""
 
     def __init__(self) -> None:
         self.server = FakeServer()
@@ -38,24 +38,24 @@ async def response(name: str, kind: str = "A", **config: Any) -> DNSRecord:
     "name", ["web.service.inner.dc1.test", "web.service.dc1.inner.dc1.test", "web.service.dc1.test"]
 )
 @pytest.mark.parametrize("domains", [("dc1.test", "inner.dc1.test"), ("inner.dc1.test", "dc1.test")])
-async def test_one_domain_may_be_in_the_other(name: str, domains: tuple[str, str]) -> None:
+async def test_one_domain_may_be_nested_in_the_other(name: str, domains: tuple[str, str]) -> None:
     found = await response(name, domain=domains[0], alt_domain=domains[1])
     assert [str(row.rdata) for row in found.rr] == ["10.0.0.1"]
 
 
 @pytest.mark.parametrize("key", ["web", "WEB", "We*"])
-async def test_times_to_live_are_by_names_without_capitals(key: str) -> None:
+async def test_ttls_are_looked_up_by_lowercase_name(key: str) -> None:
     found = await response("Web.service.consul", dns=DnsConfig(service_ttl={"*": 7, key: 11}))
     assert [row.ttl for row in found.rr] == [11]
 
 
-def test_names_of_attributes_end_where_they_should() -> None:
+def test_attribute_names_in_txt_records_are_escaped() -> None:
     meta = {"a=b": "c=d", "e`": "f", " g ": "h", "rfc1035-x": "i=j"}
     found = [row.data[1:] for row in meta_records((b"n1",), Node(meta=meta), 0)]
     assert found == [b"` g` =h", b"a`=b=c=d", b"e``=f", b"i=j"]
 
 
-def test_meta_that_no_response_has_room_for_costs_only_itself() -> None:
+def test_oversized_meta_is_dropped_without_affecting_other_records() -> None:
     meta = {"a": "x" * 70_000, "b": "y" * 300, "rfc1035-c": ""}
     found = [row.data for row in meta_records((b"n1",), Node(meta=meta), 0)]
     assert found == [b"\xffb=" + b"y" * 253 + b"\x2f" + b"y" * 47, b"\0"]

@@ -1,4 +1,4 @@
-"""Host names elsewhere are looked up by the type that was asked for, and over TCP where UDP does not carry it all."""
+"""External host names are resolved with the requested type, and over TCP if the UDP response is truncated."""
 
 import asyncio
 import ipaddress
@@ -12,8 +12,10 @@ from agent.dns.recursors import addresses
 
 
 def answers(data: bytes, tcp: bool) -> list[bytes]:
-    """What a resolver says: `big` does not fit into UDP, `six` has no IPv4 address, and for `late` a stray answer comes
-    first."""
+    """A fake resolver.
+
+    `big` does not fit into UDP, `six` has no IPv4 address, and for `late` a stray answer comes first.
+    """
     question = DNSRecord.parse(data)
     name, kind = str(question.q.qname), QTYPE.get(question.q.qtype)
     reply = question.reply()

@@ -56,7 +56,7 @@ async def serve(host: str, echo: Echo) -> AsyncIterator[int]:
         pytest.param("::", "::1", marks=NEEDS_IPV6),
     ],
 )
-async def test_a_response_comes_from_the_address_that_was_asked(bind: str, asked: str, query: bytes) -> None:
+async def test_a_response_comes_from_the_address_that_was_queried(bind: str, asked: str, query: bytes) -> None:
     family, source = (socket.AF_INET6, "::1") if ":" in asked else (socket.AF_INET, "127.0.0.1")
     async with serve(bind, Echo()) as port:
         with socket.socket(family, socket.SOCK_DGRAM) as client:

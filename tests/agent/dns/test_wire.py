@@ -25,7 +25,7 @@ def pack(question: Question, reply: Reply, compress: bool = True) -> bytes:
     return wire.pack(question, reply, wire.MAX_TCP, 0, compress)
 
 
-def test_a_question_is_taken_apart() -> None:
+def test_a_query_is_parsed() -> None:
     question = parse(asked(kind="SRV"))
     assert (question.name, question.kind, question.klass) == (NAME, 33, 1)
     assert question.recursion_desired
@@ -39,7 +39,7 @@ def test_labels_need_not_be_text() -> None:
     assert b"\x02\xff\xfe" in pack(parse(packet), Reply())
 
 
-def test_edns_and_the_clients_subnet() -> None:
+def test_edns_and_client_subnet_are_parsed() -> None:
     subnet = EDNSOption(8, struct.pack("!HBB", 1, 24, 0) + bytes((192, 0, 2)))
     question = parse(asked("a.consul", "A", EDNSOption(10, b"12345678"), subnet, size=4096))
     assert question.size == 4096
@@ -70,7 +70,7 @@ def test_edns_and_the_clients_subnet() -> None:
         asked("a.consul", "A", EDNSOption(8, b"\0\1\x21\0" + b"1" * 4), size=512),
     ],
 )
-def test_refused(packet: bytes) -> None:
+def test_malformed_queries_are_rejected(packet: bytes) -> None:
     with pytest.raises(Malformed):
         parse(packet)
     answer = echo_error(packet, 1)
@@ -81,7 +81,7 @@ def test_refused(packet: bytes) -> None:
 
 
 @given(st.binary(min_size=12, max_size=80))
-def test_garbage_is_malformed_or_a_question(packet: bytes) -> None:
+def test_garbage_is_either_rejected_or_parsed_as_a_query(packet: bytes) -> None:
     try:
         question = parse(packet)
     except Malformed:
@@ -103,7 +103,7 @@ def filled(count: int, kind: str, name: str = "c40.service.consul") -> tuple[Que
     return question, reply
 
 
-def test_targets_are_written_whole_and_pointed_at() -> None:
+def test_targets_are_uncompressed_and_used_by_later_pointers() -> None:
     question, reply = filled(1, "SRV")
     packet = pack(question, reply)
     # Header, question, SRV with a whole target, and an address whose owner is two bytes.
@@ -129,7 +129,9 @@ def test_targets_are_written_whole_and_pointed_at() -> None:
         ("SRV", 40, 0, False, 3, True, 40),
     ],
 )
-def test_how_much_fits(kind: str, count: int, edns: int, udp: bool, limit: int, compress: bool, left: int) -> None:
+def test_responses_are_truncated_to_the_size_limit(
+    kind: str, count: int, edns: int, udp: bool, limit: int, compress: bool, left: int
+) -> None:
     question, reply = filled(count, kind)
     question = question._replace(size=edns)
     packet = wire.pack(question, reply, wire.room(question, udp), limit, compress, set_tc=True)

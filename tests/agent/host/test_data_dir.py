@@ -1,4 +1,4 @@
-"""The data directory: one agent at a time, the same node for ever, and no server that was away for too long."""
+"""The data directory: one agent at a time, a stable node ID, and no restart of a server that was down too long."""
 
 import json
 import time
@@ -32,10 +32,10 @@ def test_the_configuration_may_choose_the_id_of_a_new_node_only(tmp_path: Path) 
     assert chosen.node_id == ID
     with pytest.raises(ConfigError, match=f"belongs to node {ID}, not to {OTHER}"):
         DataDir(_config(tmp_path, node_id=OTHER))
-    DataDir(_config(tmp_path))  # What was refused does not hold the lock.
+    DataDir(_config(tmp_path))  # The failed attempt released the lock.
 
 
-def test_a_second_agent_is_refused_until_the_first_lets_go(tmp_path: Path) -> None:
+def test_a_second_agent_is_refused_until_the_first_releases_the_lock(tmp_path: Path) -> None:
     first = DataDir(_config(tmp_path))
     with pytest.raises(ConfigError, match="is in use by another agent"):
         DataDir(_config(tmp_path))
@@ -45,7 +45,7 @@ def test_a_second_agent_is_refused_until_the_first_lets_go(tmp_path: Path) -> No
 
 
 @pytest.mark.parametrize("held", ["garbage", "\udcff", "x" * 10_000])
-def test_a_file_that_holds_no_id_is_named(tmp_path: Path, held: str) -> None:
+def test_an_invalid_id_file_is_named_in_the_error(tmp_path: Path, held: str) -> None:
     (tmp_path / "data").mkdir()
     (tmp_path / "data" / "node-id").write_bytes(held.encode("utf-8", "surrogateescape"))
     with pytest.raises(ConfigError, match=r"node-id does not hold a node ID") as caught:
@@ -53,14 +53,14 @@ def test_a_file_that_holds_no_id_is_named(tmp_path: Path, held: str) -> None:
     assert len(str(caught.value)) < 500
 
 
-def test_what_is_in_the_way_is_told(tmp_path: Path) -> None:
+def test_a_file_in_place_of_the_directory_is_an_error(tmp_path: Path) -> None:
     (tmp_path / "data").write_text("a file")
     with pytest.raises(ConfigError, match=r"data_dir .*: "):
         DataDir(_config(tmp_path))
 
 
 @pytest.mark.parametrize(("away", "server", "refused"), [(50, True, False), (200, True, True), (200, False, False)])
-def test_a_server_that_was_away_for_too_long_does_not_come_back(
+def test_a_server_that_was_down_too_long_refuses_to_start(
     tmp_path: Path, away: float, server: bool, refused: bool
 ) -> None:
     config = _config(tmp_path, server=server, server_rejoin_age_max=100.0)
@@ -74,7 +74,7 @@ def test_a_server_that_was_away_for_too_long_does_not_come_back(
         DataDir(config)
 
 
-def test_an_agent_for_development_keeps_nothing(tmp_path: Path) -> None:
+def test_a_dev_agent_persists_nothing(tmp_path: Path) -> None:
     data = DataDir(_config(tmp_path, dev=True))
     assert data.path is None and uuid.UUID(data.node_id)
     assert not (tmp_path / "data").exists()

@@ -1,4 +1,4 @@
-"""What systemd hears: from a whole agent through its life, and from the parts alone."""
+"""Notifications to systemd: from a whole agent over its lifetime, and from the components alone."""
 
 import os
 import signal
@@ -22,7 +22,7 @@ def notifications(tmp_path: Path) -> Iterator[socket.socket]:
         yield notifications
 
 
-def test_systemd_hears_of_the_start_of_reloads_and_of_the_end(
+def test_systemd_is_notified_of_start_reload_and_stop(
     tmp_path: Path, notifications: socket.socket, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "notify"))
@@ -58,7 +58,7 @@ def test_an_agent_that_has_not_joined_is_not_ready(
     assert heard == {b"WATCHDOG=1"}
 
 
-def test_the_environment_is_for_the_agent_alone() -> None:
+def test_the_notification_variables_are_removed_from_the_environment() -> None:
     environment = {"NOTIFY_SOCKET": "@none", "WATCHDOG_USEC": "30000000", "WATCHDOG_PID": str(os.getpid()), "A": "b"}
     assert SystemdNotifier(environment).watchdog_timeout == 30
     assert environment == {"A": "b"}
@@ -68,7 +68,7 @@ def test_the_environment_is_for_the_agent_alone() -> None:
     )
 
 
-def test_abstract_sockets_and_a_reload_before_the_start_is_over() -> None:
+def test_abstract_sockets_work_and_an_early_reload_sends_nothing() -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notifications:
         notifications.bind(f"\0lictor-test-{os.getpid()}")
         notifications.settimeout(60)
@@ -82,6 +82,6 @@ def test_abstract_sockets_and_a_reload_before_the_start_is_over() -> None:
             notifications.recv(99)
 
 
-def test_a_missing_socket_stops_nobody(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_missing_socket_is_not_fatal(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     SystemdNotifier({"NOTIFY_SOCKET": str(tmp_path / "nowhere")}).notify_ready()
     assert "cannot notify systemd: state=READY=1" in caplog.text

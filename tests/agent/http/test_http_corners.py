@@ -1,4 +1,4 @@
-"""Corners of the HTTP API that clients meet: empty parameters, numbers that are too large, garbage in bodies."""
+"""Edge cases of the HTTP API: empty parameters, numbers that are too large, garbage in bodies."""
 
 import http.client
 from collections.abc import Iterator
@@ -51,7 +51,7 @@ def test_ids_of_queries_ignore_case(agent: Agent) -> None:
         ("connect=yes", 500, "Error parsing 'connect' value: strconv.ParseBool: parsing \"yes\": invalid syntax"),
     ],
 )
-def test_parameters_of_queries(agent: Agent, query: str, status: int, text: str) -> None:
+def test_prepared_query_parameters_are_validated(agent: Agent, query: str, status: int, text: str) -> None:
     agent.request("POST", "/v1/query", {"Name": "limited", "Service": {"Service": "consul"}})
     assert agent.request("GET", f"/v1/query/limited/execute?{query}") == (status, text.encode())
     assert agent.request("GET", "/v1/query/limited/execute?limit=")[0] == 200
@@ -66,12 +66,12 @@ def test_parameters_of_queries(agent: Agent, query: str, status: int, text: str)
         ("PUT", "/v1/agent/service/register", '{"Name": "n", "Port": %s}'),
     ],
 )
-def test_numbers_that_do_not_fit(agent: Agent, method: str, path: str, body: str, number: str) -> None:
+def test_out_of_range_numbers_return_400(agent: Agent, method: str, path: str, body: str, number: str) -> None:
     status, text = agent.request(method, path, (body % number).encode())
     assert status == 400 and b"cannot unmarshal number" in text and b"of type int" in text
 
 
-def test_numbers_in_entries(agent: Agent) -> None:
+def test_out_of_range_numbers_in_config_entries_return_400(agent: Agent) -> None:
     body = b'{"Kind": "service-defaults", "Name": "x", "MaxInboundConnections": 99999999999999999999}'
     status, text = agent.request("PUT", "/v1/config", body)
     assert status == 400 and b"MaxInboundConnections" in text
@@ -81,7 +81,7 @@ def test_numbers_in_entries(agent: Agent) -> None:
     ("delay", "kept"),
     [("true", 15_000_000_000), ("[1]", 15_000_000_000), ("null", 15_000_000_000), ('"7s"', 7_000_000_000)],
 )
-def test_lock_delays_of_other_kinds_are_passed_over(agent: Agent, delay: str, kept: int) -> None:
+def test_lock_delays_of_other_types_are_ignored(agent: Agent, delay: str, kept: int) -> None:
     session = agent.json("PUT", "/v1/session/create", f'{{"LockDelay": {delay}}}'.encode())["ID"]
     assert agent.json("GET", f"/v1/session/info/{session}")[0]["LockDelay"] == kept
 
@@ -101,7 +101,7 @@ def test_lock_delays_of_other_kinds_are_passed_over(agent: Agent, delay: str, ke
         ({"NodeChecks": None}, None, None),
     ],
 )
-def test_sessions_hang_on_their_node_unless_it_is_left_out(
+def test_sessions_depend_on_node_checks_unless_excluded(
     agent: Agent, given: dict[str, Any], node_checks: list[str] | None, checks: list[str] | None
 ) -> None:
     for check in ("serfHealth", "own"):
@@ -113,7 +113,7 @@ def test_sessions_hang_on_their_node_unless_it_is_left_out(
 
 
 @pytest.mark.parametrize(("value", "left"), [("=1", 2), ("=false", 2), ("=true", 1), ("", 1)])
-def test_checks_go_only_when_that_is_said_clearly(agent: Agent, value: str, left: int) -> None:
+def test_existing_checks_are_replaced_only_on_explicit_request(agent: Agent, value: str, left: int) -> None:
     def checks(*names: str) -> list[dict[str, str]]:
         return [{"Name": name, "CheckID": name, "TTL": "1h", "Status": "warning"} for name in names]
 
@@ -124,7 +124,7 @@ def test_checks_go_only_when_that_is_said_clearly(agent: Agent, value: str, left
     assert len(rows) == left, "statuses are compared without capitals"
 
 
-def test_text_that_is_no_utf8(agent: Agent) -> None:
+def test_invalid_utf8_becomes_replacement_characters(agent: Agent) -> None:
     agent.json("PUT", "/v1/catalog/register", b'{"Node": "bad-\xff\\ud800", "Address": "10.9.9.9"}')
     assert "bad-\ufffd\ufffd" in [node["Node"] for node in agent.json("GET", "/v1/catalog/nodes")]
 
@@ -136,7 +136,7 @@ def test_large_transactions_name_their_setting(agent: Agent) -> None:
     assert status == 413 and text.endswith(b"#kv_max_value_size.")
 
 
-def test_reads_refused_before_they_look_know_no_index(agent: Agent) -> None:
+def test_reads_rejected_before_execution_have_no_index(agent: Agent) -> None:
     status, body = agent.request("PUT", "/v1/txn", [{"KV": {"Verb": "get"}}])
     assert status == 409
     assert b'"Index":0' in body and b'"KnownLeader":false' in body
@@ -158,7 +158,7 @@ def test_the_configuration_of_the_ca_changes_when_it_has_a_root(agent: Agent) ->
     assert config["CreateIndex"] < config["ModifyIndex"]
 
 
-def test_what_a_provider_keeps_is_shown_and_can_only_be_read(agent: Agent) -> None:
+def test_provider_state_is_shown_and_read_only(agent: Agent) -> None:
     path = "/v1/connect/ca/configuration"
     before = agent.json("GET", path)
     assert before["State"] is None
@@ -166,7 +166,7 @@ def test_what_a_provider_keeps_is_shown_and_can_only_be_read(agent: Agent) -> No
     assert agent.request("PUT", path, settings) == (200, b"")
     shown = agent.json("GET", path)
     assert shown["State"] == {"foo": "bar"}
-    # A client that changes what it read gives the state back.
+    # A client that does a read-modify-write sends the state back.
     assert agent.request("PUT", path, shown) == (200, b"")
     assert agent.request("PUT", path, {**shown, "State": {"foo": "other"}})[0] == 400
     assert agent.request("PUT", path, {"Provider": "consul", "Config": before["Config"]}) == (200, b"")
@@ -181,7 +181,7 @@ def test_a_deregistration_may_name_the_address(agent: Agent) -> None:
     assert "leaver" not in [one["Node"] for one in agent.json("GET", "/v1/catalog/nodes")]
 
 
-def test_roots_as_pem_come_with_what_was_signed_for_them(agent: Agent) -> None:
+def test_pem_roots_include_their_intermediates(agent: Agent) -> None:
     settings = {"Provider": "consul", "Config": {"PrivateKeyType": "ec", "PrivateKeyBits": 384}}
     assert agent.request("PUT", "/v1/connect/ca/configuration", settings) == (200, b"")
     roots = agent.json("GET", "/v1/connect/ca/roots")["Roots"]
@@ -205,19 +205,21 @@ def test_roots_as_pem_come_with_what_was_signed_for_them(agent: Agent) -> None:
         ("PUT", "/v1/session/renew/%ff", None, 404),
     ],
 )
-def test_bytes_that_are_no_text(agent: Agent, method: str, path: str, body: bytes | None, status: int) -> None:
+def test_non_text_bytes_get_the_expected_status(
+    agent: Agent, method: str, path: str, body: bytes | None, status: int
+) -> None:
     assert agent.request(method, path, body)[0] == status
 
 
 @pytest.mark.parametrize("bits", ["x", [1], {"a": 1}, 1e400])
-def test_key_lengths_that_are_no_numbers(agent: Agent, bits: Any) -> None:
+def test_non_numeric_key_lengths_are_rejected(agent: Agent, bits: Any) -> None:
     settings = {"Provider": "consul", "Config": {"PrivateKeyType": "ec", "PrivateKeyBits": bits}}
     status, text = agent.request("PUT", "/v1/connect/ca/configuration", settings)
     assert status in (400, 500)
     assert text != b"internal error"
 
 
-def test_the_list_of_events_is_no_read_of_the_cluster(agent: Agent) -> None:
+def test_listing_events_is_not_a_cluster_read(agent: Agent) -> None:
     connection = http.client.HTTPConnection("127.0.0.1", agent.ports["http"], timeout=60)
     try:
         connection.request("GET", "/v1/event/list?name=none")
@@ -249,7 +251,7 @@ def test_tenants_are_refused_where_they_would_mean_something(
     assert agent.request("GET", f"/v1/{path}?partition=team")[0] == partition
 
 
-def test_no_option_is_passed_over(agent: Agent) -> None:
+def test_malformed_query_options_are_never_ignored(agent: Agent) -> None:
     agent.json("PUT", "/v1/kv/option", b"one")
     for query in ("cas=0;x=1", "x=1;cas=0", ";", "cas=0&a=%zz"):
         status, reason = agent.request("PUT", f"/v1/kv/option?{query}", b"two")
@@ -262,5 +264,5 @@ def test_no_option_is_passed_over(agent: Agent) -> None:
 @pytest.mark.parametrize(
     "path", ["agent/services", "agent/checks", "agent/members", "catalog/nodes", "health/state/any"]
 )
-def test_an_empty_filter_leaves_everything(agent: Agent, path: str) -> None:
+def test_an_empty_filter_matches_everything(agent: Agent, path: str) -> None:
     assert agent.json("GET", f"/v1/{path}?filter=") == agent.json("GET", f"/v1/{path}")

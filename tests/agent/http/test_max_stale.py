@@ -1,4 +1,4 @@
-"""`?max_stale` holds also for replies that do not tell their age: the leader is asked."""
+"""`?max_stale` also applies to replies that do not report their age: these are fetched from the leader."""
 
 from types import SimpleNamespace
 from typing import Any

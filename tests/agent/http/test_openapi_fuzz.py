@@ -1,8 +1,8 @@
-"""What `/v1/openapi.json` says, against an agent: requests made from it, and answers judged by it (schemathesis).
+"""Fuzz an agent with requests generated from `/v1/openapi.json`, and validate the responses (schemathesis).
 
-Consul answers many a bad request with 500, so a status is not a fault by itself; one that is not declared is, and so is
+Consul answers many bad requests with 500, so a status is not a fault by itself; one that is not declared is, and so is
 an answer of another form, an exception that nothing in the agent expects, an answer that does not come, and memory,
-tasks or descriptors that are not given back.
+tasks or descriptors that leak.
 
     LICTOR_FUZZ_REQUESTS=10000 LICTOR_FUZZ_SEED=7 .venv/bin/python -m pytest tests/agent/http/test_openapi_fuzz.py
 """
@@ -43,19 +43,19 @@ SEED = int(os.environ.get("LICTOR_FUZZ_SEED", "1"))
 LEFT_OUT = frozenset(
     (
         "PUT /v1/agent/leave",  # Ends the agent.
-        "GET /v1/agent/monitor",  # Has no end; test_monitor.py has it.
+        "GET /v1/agent/monitor",  # Never ends; covered by test_monitor.py.
         "GET /v1/agent/metrics/stream",  # The same.
     )
 )
 CHECKS = [status_code_conformance, content_type_conformance, response_schema_conformance]
 NAMES = ("node1", "web", "web-1", "consul", "global", "service-defaults", "any", "passing", "dc1", "_agent", "alice")
-"""What a path's part is now and then, so that something is found there."""
+"""Values sometimes used for path parameters, so that lookups find something."""
 MOSTLY_WRONG = ("dc", "filter", "peer", "near")
-"""Query parameters that hardly any text fits; most requests go without them, to get further."""
+"""Query parameters that random text rarely satisfies; most requests omit them to get further."""
 OFF = ("/v1/acl/", "/v1/peering")
-"""Features that are off and refuse whatever is asked: one request in a round is enough."""
+"""Disabled features, which reject everything: one request per round is enough."""
 MAX_GROWTH = 48 << 20
-"""Bytes by which the agent may grow after the first tenth; what the requests store is among them."""
+"""Bytes by which the agent may grow after the first tenth, including what the requests store."""
 
 
 @schemathesis.serializer("application/x-gzip")
@@ -71,13 +71,13 @@ class Round:
         self.problems: dict[str, str] = {}
         self.statuses: Counter[int] = Counter()
         self.cached = 0
-        """How many answers came by way of the agent's cache, which keeps each question up in a task for a while."""
+        """The number of responses from the agent's cache, which runs a refresh task for each query for a while."""
         self._random = random.Random(SEED * 1000 + number)
         self._session = requests.Session()
         self._base = f"http://127.0.0.1:{agent.ports['http']}"
 
     def run(self, operation: Any, mode: Any, count: int, number: int) -> None:
-        """So many requests to an operation."""
+        """Send `count` requests to an operation."""
 
         @seed(SEED * 1000 + number)
         @settings(
@@ -125,7 +125,7 @@ class Round:
 
 @pytest.fixture(scope="module")
 def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:
-    # What is registered may name addresses anywhere: nothing gets out of here.
+    # Registrations may contain arbitrary addresses, so no traffic may leave the test.
     with Island() as island, island.inside():
         settings: dict[str, Any] = {"default_query_time": "20ms", "max_query_time": "20ms", "log_level": "WARN"}
         with dev_agent(tmp_path_factory.mktemp("agent"), **settings) as running:
@@ -145,7 +145,7 @@ def _clean(agent: Agent) -> None:
 
 @pytest.mark.system
 @pytest.mark.timeout(max(600, REQUESTS // 5))
-def test_answers_are_as_described(agent: Agent, tmp_path: Path) -> None:
+def test_responses_match_the_openapi_document(agent: Agent, tmp_path: Path) -> None:
     load_all_checks()
     document = agent.json("GET", "/v1/openapi.json")
     operations = [found.ok() for found in schemathesis.openapi.from_dict(document).get_all_operations()]
@@ -178,7 +178,7 @@ def test_answers_are_as_described(agent: Agent, tmp_path: Path) -> None:
     assert "Traceback" not in log, unexpected(log)
     assert not problems, f"{len(problems)} operations:\n\n" + "\n\n".join(list(problems.values())[:20])
     assert sum(statuses.values()) >= REQUESTS and statuses[200] > REQUESTS / 4, statuses
-    # What was under way when the last answer came ends a little later.
+    # Work in flight at the last response finishes a little later.
     assert early is not None
     deadline = time.monotonic() + 60
     while (now := usage(agent)).tasks > early.tasks + cached + 5 or now.descriptors > early.descriptors + 5:

@@ -12,7 +12,7 @@ from model.structs.catalog_rpc import IndexedNodeServiceList, NodeServiceList
 
 
 class Catalog:
-    """Has one proxy on the node `worker`. Blocking questions wait for ever."""
+    """Has one proxy on the node `worker`. Blocking queries never return."""
 
     def __init__(self) -> None:
         self.waiting: set[str] = set()
@@ -30,7 +30,7 @@ class Catalog:
 
 
 @pytest.mark.parametrize(("node", "followed_on"), [("worker", True), ("made-up", False)])
-async def test_a_node_is_followed_on_for_what_the_catalog_has(node: str, followed_on: bool) -> None:
+async def test_a_node_stays_watched_only_for_proxies_in_the_catalog(node: str, followed_on: bool) -> None:
     catalog = Catalog()
     proxies = CatalogProxies(catalog, "dc1", lambda key: None)
     async with asyncio.timeout(60):
@@ -44,7 +44,7 @@ async def test_a_node_is_followed_on_for_what_the_catalog_has(node: str, followe
     proxies.close()
 
 
-async def test_nobody_asks_with_the_token_of_a_dataplane_that_has_logged_out() -> None:
+async def test_the_token_of_a_logged_out_dataplane_is_no_longer_used() -> None:
     catalog = Catalog()
     forgotten: list[str] = []
     proxies = CatalogProxies(catalog, "dc1", forgotten.append)

@@ -20,7 +20,7 @@ from tests.mesh.snapshot.world import World
 
 
 class Tokens:
-    """A token is good for the service of its name."""
+    """Each token is valid for the service of the same name."""
 
     def __init__(self) -> None:
         self.deleted: set[str] = set()
@@ -55,7 +55,7 @@ class Node:
         self.changes += 1
 
     def shown(self) -> list[str] | None:
-        """The proxies that Envoy is to be."""
+        """The proxies that Envoy should run."""
         nobody: Any = None
         found = self.proxies.snapshots(nobody)
         return list(found) if found is not None else None
@@ -65,7 +65,7 @@ def pod(name: str, token: str = "") -> PodProxy:
     return PodProxy(name, "n1-virtual", token or name, Network(f"/run/netns/{name}"))
 
 
-async def test_each_has_what_its_own_token_allows() -> None:
+async def test_each_proxy_gets_only_what_its_own_token_allows() -> None:
     node, tokens, world = Node(), Tokens(), World()
     node.proxies.declare([pod("web", token="shop"), pod("shop")])
     assert node.shown() is None, "nobody has judged them"
@@ -80,7 +80,9 @@ async def test_each_has_what_its_own_token_allows() -> None:
     assert node.shown() == [] and node.changes > before
 
 
-async def test_a_pod_that_ends_goes_on_and_one_that_is_unknown_holds_up_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_terminating_pod_keeps_running_and_an_unknown_one_blocks_no_other(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     node, tokens, world = Node(), Tokens(), World()
     node.kept["web"].update(await world.compose(await world.sidecar("web")))
     node.proxies.declare([pod("web"), pod("shop"), pod("gone")])
@@ -95,7 +97,7 @@ async def test_a_pod_that_ends_goes_on_and_one_that_is_unknown_holds_up_nobody(m
     assert node.shown() == []
 
 
-async def test_an_envoy_loses_nothing_to_a_server_that_knows_nothing_yet(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_envoy_loses_nothing_when_a_server_has_not_caught_up(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "START_TIMEOUT", -1.0)
     node, tokens, world = Node(), Tokens(), World()
     node.proxies.declare([pod("web"), pod("shop")])
@@ -103,7 +105,7 @@ async def test_an_envoy_loses_nothing_to_a_server_that_knows_nothing_yet(monkeyp
     await node.proxies.recheck_tokens(tokens)
     assert node.shown() is None, "one that begins would take the place of one that serves"
     tokens.error = None
-    tokens.deleted.add("shop")  # Or not heard of.
+    tokens.deleted.add("shop")  # Or not known yet.
     await node.proxies.recheck_tokens(tokens)
     node.kept["web"].update(await world.compose(await world.sidecar("web")))
     assert node.shown() == ["web"] and node.proxies.undecided == {"shop"}
@@ -116,7 +118,7 @@ async def test_an_envoy_loses_nothing_to_a_server_that_knows_nothing_yet(monkeyp
     assert node.shown() == ["web"] and not node.proxies.undecided, "now it is known to be deleted"
 
 
-async def test_a_pod_that_says_it_is_another_one_does_not_take_its_place() -> None:
+async def test_a_pod_cannot_displace_another_by_claiming_its_name() -> None:
     node, tokens, world = Node(), Tokens(), World()
     node.kept["web"].update(await world.compose(await world.sidecar("web")))
     evil = PodProxy("web", "n1-virtual", "shop", Network("/run/netns/evil"))
@@ -126,7 +128,7 @@ async def test_a_pod_that_says_it_is_another_one_does_not_take_its_place() -> No
         assert node.shown() == ["web"] and node.proxies.networks["web"].path == "/run/netns/web"
 
 
-async def test_changes_that_touch_many_pods_are_told_together(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_changes_to_many_pods_are_batched(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "DEBOUNCE", 0.0)
     served: list[PodProxiesStream] = []
     node: Any = SimpleNamespace(
@@ -153,12 +155,12 @@ DEEP = b'P[{"x":' + b"[" * 100_000
 
 
 @pytest.mark.parametrize("message", [b"", b"X", b"P{", b'P[{"proxy_id": 1}]', b"P" + b"[" * 100_000, DEEP])
-def test_nonsense_is_refused(message: bytes) -> None:
+def test_malformed_input_is_rejected(message: bytes) -> None:
     with pytest.raises(ValueError):
         pod_proxies.decode_message(message)
 
 
-def test_what_a_relay_says_is_understood_and_its_tokens_are_not_shown() -> None:
+def test_relay_messages_are_parsed_and_their_tokens_hidden() -> None:
     assert pod_proxies.decode_message(pod_proxies.wrap_envoy_message(b"anything")) == b"anything"
     assert pod_proxies.decode_message(pod_proxies.encode_proxies([pod("web", "secret")])) == [pod("web", "secret")]
     assert "secret" not in repr(pod("web", "secret"))

@@ -1,4 +1,4 @@
-"""Snapshots that follow the cluster: real endpoints answer, whose state changes under the keeper."""
+"""Proxy snapshots track the cluster: real endpoints serve a state that changes during the test."""
 
 import asyncio
 import gc
@@ -92,7 +92,7 @@ async def test_a_snapshot_follows_the_cluster() -> None:
     agent.keeper.close()
 
 
-async def test_what_thousands_followed_for_a_proxy_ends_in_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_thousands_of_watches_of_one_proxy_are_cancelled_in_batches(monkeypatch: pytest.MonkeyPatch) -> None:
     agent, ended = Agent(), list[str]()
     upstreams = [{"DestinationName": f"far-{number}", "LocalBindPort": 9000 + number} for number in range(20)]
     await agent.put("client", "10.0.0.1", Upstreams=upstreams)
@@ -114,7 +114,7 @@ async def test_what_thousands_followed_for_a_proxy_ends_in_pieces(monkeypatch: p
     agent.keeper.close()
 
 
-async def test_what_was_followed_leaves_no_garbage() -> None:
+async def test_ended_watches_leave_no_garbage() -> None:
     """Sidecars come and go all day, each with hundreds of answers."""
     agent = Agent()
     await agent.put("web", "10.0.0.2")
@@ -136,7 +136,7 @@ async def test_what_was_followed_leaves_no_garbage() -> None:
     agent.keeper.close()
 
 
-async def test_the_proxies_of_an_agent_that_leaves_keep_what_they_know() -> None:
+async def test_proxies_keep_their_snapshots_when_the_agent_leaves() -> None:
     agent = Agent()
     await agent.put("client", "10.0.0.1")
     with agent.keeper.track("client-sidecar-proxy") as kept:
@@ -164,7 +164,7 @@ async def test_proxies_share_what_they_need() -> None:
     agent.keeper.close()
 
 
-async def test_what_a_peer_exports_is_not_asked_for_at_each_change(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_peers_exports_are_not_refetched_on_every_change(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ImportedServices, "min_interval", 600.0)
     agent = Agent()
     await agent.put("client", "10.0.0.1", Mode="transparent")
@@ -180,7 +180,7 @@ async def test_what_a_peer_exports_is_not_asked_for_at_each_change(monkeypatch: 
     agent.keeper.close()
 
 
-async def test_nothing_is_lost_while_the_servers_cannot_be_asked(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_nothing_is_lost_while_servers_are_unreachable(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "REPLY_TIMEOUT", 0.05)
     agent = Agent()
     await agent.put("client", "10.0.0.1", Upstreams=[{"DestinationName": "web", "LocalBindPort": 80}])
@@ -232,7 +232,7 @@ async def test_a_sidecar_that_takes_long_is_composed_by_a_thread(monkeypatch: py
     agent.keeper.close()
 
 
-async def test_not_every_answer_makes_a_composition(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_not_every_reply_triggers_a_composition(monkeypatch: pytest.MonkeyPatch) -> None:
     agent, real, composed = Agent(), module.compose, list[None]()
     monkeypatch.setattr(module, "compose", lambda *args: composed.append(None) or real(*args))
     monkeypatch.setattr(module, "DEBOUNCE", 60.0)
@@ -245,7 +245,7 @@ async def test_not_every_answer_makes_a_composition(monkeypatch: pytest.MonkeyPa
     agent.keeper.close()
 
 
-async def test_what_nobody_wants_is_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_unused_snapshots_are_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "SNAPSHOT_TTL", 0.05)
     agent = Agent()
     await agent.put("client", "10.0.0.1")

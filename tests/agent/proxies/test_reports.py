@@ -49,7 +49,7 @@ async def test_a_service_must_speak_its_protocol(protocol: AppProtocol, response
     assert closed == PortTest(f"127.0.0.1:{port}", "admin", "connection", "connection refused")
 
 
-async def test_a_service_that_does_not_respond(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_unresponsive_service_is_reported_as_silent(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reports, "CONNECT_TIMEOUT", 0.1)
 
     async def wait(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

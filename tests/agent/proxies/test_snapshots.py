@@ -1,4 +1,4 @@
-"""The snapshot that an agent gives to the built-in proxy, with settings that nobody judged when it was registered."""
+"""The snapshot that an agent gives to the built-in proxy, with settings that were not validated at registration."""
 
 import time
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""What takes long to translate is translated beside the event loop."""
+"""Slow translations run off the event loop."""
 
 import asyncio
 import threading
@@ -41,7 +41,7 @@ async def snapshot() -> Snapshot:
 
 
 @pytest.mark.parametrize("is_shared", [False, True])
-async def test_a_thread_makes_what_takes_long(monkeypatch: pytest.MonkeyPatch, is_shared: bool) -> None:
+async def test_a_slow_translation_runs_in_a_thread(monkeypatch: pytest.MonkeyPatch, is_shared: bool) -> None:
     long, there, wanted = Long(monkeypatch), asyncio.Event(), await snapshot()
     translator = Translator(there.set, is_shared=is_shared)
     assert translator.translate("web", wanted, ()) is None
@@ -54,7 +54,7 @@ async def test_a_thread_makes_what_takes_long(monkeypatch: pytest.MonkeyPatch, i
     assert (long.broken_off, long.made) == (1, 1)
 
 
-async def test_what_is_no_longer_wanted_is_made_anew(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_outdated_translation_is_redone(monkeypatch: pytest.MonkeyPatch) -> None:
     long, there, wanted = Long(monkeypatch), asyncio.Event(), await snapshot()
     translator, taps = Translator(there.set), (TapFilter(),)
     assert translator.translate("web", wanted, ()) is None
@@ -67,7 +67,7 @@ async def test_what_is_no_longer_wanted_is_made_anew(monkeypatch: pytest.MonkeyP
     assert long.made == 2
 
 
-async def test_what_was_prepared_is_not_made_again(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_prepared_translation_is_not_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
     long, wanted = Long(monkeypatch), await snapshot()
     translator = Translator(lambda: None)
     await asyncio.to_thread(translator.prepare, "web", wanted)

@@ -1,4 +1,4 @@
-"""What an Envoy, or somebody who poses as one, hears at the agent's gRPC port."""
+"""What an Envoy, or a client posing as one, receives from the agent's gRPC port."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ RULES = 'service "%s" { policy = "write" } service_prefix "" { policy = "read" }
 
 @pytest.fixture(scope="module")
 def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:
-    """One with access control and a service `web` that has a sidecar."""
+    """An agent with ACLs and a service `web` that has a sidecar."""
     pytest.importorskip("envoy.service.discovery.v3.discovery_pb2", reason="needs the extra `envoy`")
     acl = {"enabled": True, "default_policy": "deny", "tokens": {"initial_management": ROOT, "agent": ROOT}}
     made = Agent(tmp_path_factory.mktemp("envoys"), ["-dev"], {"acl": acl, "ports": {"grpc": free_ports(1)[0]}})
@@ -104,7 +104,7 @@ class Caller:
         await self._channel.close()
 
 
-async def test_who_may_write_the_service_gets_its_clusters(agent: Agent) -> None:
+async def test_a_token_with_service_write_gets_its_clusters(agent: Agent) -> None:
     caller = Caller(agent, token_for(agent, "web")[1], "web-sidecar-proxy")
     answer = await caller.ask(CLUSTER)
     assert [one.name for one in answer.resources] == ["local_app"]
@@ -112,7 +112,7 @@ async def test_who_may_write_the_service_gets_its_clusters(agent: Agent) -> None
 
 
 @pytest.mark.parametrize("token", ["", "other", "11111111-2222-3333-4444-555555555555"])
-async def test_others_get_nothing(agent: Agent, token: str) -> None:
+async def test_other_tokens_get_nothing(agent: Agent, token: str) -> None:
     caller = Caller(agent, token_for(agent, "api")[1] if token == "other" else token, "web-sidecar-proxy")
     assert await caller.ask(CLUSTER) is None
     code, text = await caller.end()
@@ -132,7 +132,7 @@ async def test_a_stream_ends_when_its_token_is_deleted(agent: Agent) -> None:
     await caller.close()
 
 
-async def test_an_envoy_may_come_before_its_proxy_is_registered(agent: Agent) -> None:
+async def test_an_envoy_may_connect_before_its_proxy_is_registered(agent: Agent) -> None:
     caller = Caller(agent, ROOT, "late-sidecar-proxy")
     asked = asyncio.create_task(caller.ask(CLUSTER))
     await asyncio.sleep(0.5)
@@ -142,7 +142,7 @@ async def test_an_envoy_may_come_before_its_proxy_is_registered(agent: Agent) ->
     await caller.close()
 
 
-async def test_extensions_may_be_for_some_versions_of_envoy(agent: Agent) -> None:
+async def test_extensions_can_be_limited_to_envoy_versions(agent: Agent) -> None:
     where = {"ResourceType": "cluster", "TrafficDirection": "inbound"}
     patch = {"ResourceFilter": where, "Op": "add", "Path": "/alt_stat_name", "Value": "patched"}
     extension = {"Name": "builtin/property-override", "EnvoyVersion": ">= 1.40", "Arguments": {"Patches": [patch]}}
@@ -164,7 +164,7 @@ async def test_an_envoy_older_than_the_minimum_is_refused(agent: Agent) -> None:
     await caller.close()
 
 
-async def test_what_an_envoy_is_too_old_for_is_a_problem_of_its_proxy(agent: Agent) -> None:
+async def test_features_an_envoy_is_too_old_for_are_reported_on_its_proxy(agent: Agent) -> None:
     extension = {"Name": "lictor/tracing", "Arguments": {"OpenTelemetry": "127.0.0.1:1"}}
     entry = {"Kind": "service-defaults", "Name": "traced", "Protocol": "http", "EnvoyExtensions": [extension]}
     agent.json("PUT", f"/v1/config?token={ROOT}", entry)
@@ -176,7 +176,7 @@ async def test_what_an_envoy_is_too_old_for_is_a_problem_of_its_proxy(agent: Age
     await caller.close()
 
 
-async def test_bytes_that_are_no_request_are_an_invalid_argument(agent: Agent) -> None:
+async def test_a_malformed_request_is_an_invalid_argument(agent: Agent) -> None:
     async with grpc.aio.insecure_channel(f"127.0.0.1:{agent.ports['grpc']}") as channel:
         call = channel.stream_stream(METHOD)(metadata=[("x-consul-token", ROOT)], timeout=60)
         await call.write(b"\xff\xff")
@@ -186,7 +186,7 @@ async def test_bytes_that_are_no_request_are_an_invalid_argument(agent: Agent) -
         )
 
 
-async def test_a_caller_without_a_name_is_told_so(agent: Agent) -> None:
+async def test_a_caller_without_a_name_gets_an_error(agent: Agent) -> None:
     caller = Caller(agent, ROOT, "")
     assert await caller.ask(CLUSTER) is None
     assert await caller.end() == (grpc.StatusCode.INVALID_ARGUMENT, "node.id: must be the ID of a proxy service")
@@ -213,7 +213,7 @@ def in_catalog(agent: Agent, port: int, token: str = ROOT, node: str = "worker-v
         agent.json("PUT", f"/v1/catalog/register?token={token}", body)
 
 
-async def test_a_proxy_without_an_agent_is_served_as_the_catalog_has_it(agent: Agent) -> None:
+async def test_an_agentless_proxy_is_served_from_the_catalog(agent: Agent) -> None:
     in_catalog(agent, 8080)
     caller = Caller(agent, token_for(agent, "pod")[1], "pod-proxy", node="worker-virtual")
     first = await caller.ask(CLUSTER)
@@ -226,7 +226,7 @@ async def test_a_proxy_without_an_agent_is_served_as_the_catalog_has_it(agent: A
     await caller.close()
 
 
-async def test_a_dataplane_gets_names_to_resolve_once_an_operator_wants_that(agent: Agent) -> None:
+async def test_a_dataplane_gets_names_to_resolve_only_when_enabled(agent: Agent) -> None:
     upstreams = [{"DestinationName": "web", "LocalBindPort": 9191}]
     in_catalog(agent, 8080, node="worker-names", Mode="transparent", Upstreams=upstreams)
     caller = Caller(agent, token_for(agent, "pod")[1], "pod-proxy", node="worker-names")
@@ -246,7 +246,7 @@ async def test_a_dataplane_gets_names_to_resolve_once_an_operator_wants_that(age
 
 
 async def test_a_server_needs_no_token_for_the_proxies_of_other_nodes(agent: Agent) -> None:
-    """Theirs decide: consul-dataplane starts before anybody has given the servers a token."""
+    """The proxies' own tokens are used: consul-dataplane starts before the servers have been given a token."""
     in_catalog(agent, 8080, node="worker-early")
     agent.json("PUT", f"/v1/agent/token/agent?token={ROOT}", {"Token": "11111111-2222-3333-4444-555555555555"})
     try:
@@ -257,7 +257,7 @@ async def test_a_server_needs_no_token_for_the_proxies_of_other_nodes(agent: Age
         agent.json("PUT", f"/v1/agent/token/agent?token={ROOT}", {"Token": ROOT})
 
 
-async def test_nobody_else_gets_what_is_for_a_proxy_without_an_agent(agent: Agent) -> None:
+async def test_other_callers_cannot_get_an_agentless_proxys_configuration(agent: Agent) -> None:
     in_catalog(agent, 8080)
     caller = Caller(agent, token_for(agent, "web")[1], "pod-proxy", node="worker-virtual")
     assert await caller.ask(CLUSTER) is None
@@ -276,7 +276,7 @@ def test_requests_are_not_read_from_a_host_without_an_envoy() -> None:
 
 async def test_many_proxies_in_one_envoy_are_translated_one_after_the_other(monkeypatch: pytest.MonkeyPatch) -> None:
     pytest.importorskip("mesh.envoy.translate", reason="needs the extra `envoy`")
-    monkeypatch.setattr(module, "TIME_SLICE", 0.0)  # Time for one in each turn of the loop.
+    monkeypatch.setattr(module, "TIME_SLICE", 0.0)  # One per loop iteration.
     world, kept = World(), {name: ProxySnapshotHandle() for name in ("a", "b", "c")}
     for name, one in kept.items():
         one.update(await world.compose(await world.sidecar(name)))
@@ -294,7 +294,7 @@ async def test_many_proxies_in_one_envoy_are_translated_one_after_the_other(monk
     assert turns == 4 and set(stream.snapshots) == set(kept)
 
 
-async def test_what_was_refused_is_tried_again_however_busy_the_stream_is(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_rejected_resources_are_retried_however_busy_the_stream_is(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "ACK_TIMEOUT", 0.2)
     nobody: Any = None
     call: Any = SimpleNamespace(client="10.0.0.1:4711", metadata={})
@@ -312,7 +312,7 @@ async def test_what_was_refused_is_tried_again_however_busy_the_stream_is(monkey
     stream.on_close()
 
 
-async def test_an_envoy_that_is_busy_is_not_taken_for_one_that_waits(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_busy_envoy_is_not_mistaken_for_a_waiting_one(monkeypatch: pytest.MonkeyPatch) -> None:
     """It would lose its new clusters, and get them again, for ever."""
     monkeypatch.setattr(module, "ACK_TIMEOUT", 0.01)
     monkeypatch.setattr(module, "FINAL_ACK_TIMEOUT", 0.01)
@@ -335,8 +335,8 @@ async def test_an_envoy_that_is_busy_is_not_taken_for_one_that_waits(monkeypatch
     stream.on_close()
 
 
-async def test_the_first_envoys_are_opened_in_several_turns(monkeypatch: pytest.MonkeyPatch) -> None:
-    """All have waited until what makes their messages was loaded."""
+async def test_the_first_streams_are_opened_over_several_loop_iterations(monkeypatch: pytest.MonkeyPatch) -> None:
+    """All of them were waiting for Envoy support to load."""
     now, opened, loaded = [1.0], [0], asyncio.Event()
     monkeypatch.setattr(fairness, "time", SimpleNamespace(thread_time=lambda: now[0]))
 

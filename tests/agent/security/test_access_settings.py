@@ -60,10 +60,10 @@ def test_dns_has_a_token_of_its_own_and_connections_a_policy(tmp_path: Path) -> 
         (AclSettings(enabled=False, intention_policy="deny"), False),
     ],
 )
-def test_whether_connections_are_allowed_by_default(settings: AclSettings, allowed: bool) -> None:
+def test_the_default_intention_policy_is_derived_from_the_settings(settings: AclSettings, allowed: bool) -> None:
     assert settings.allows_connections is allowed
 
 
-def test_a_policy_that_there_is_not_is_named() -> None:
+def test_an_unknown_policy_is_named_in_the_error() -> None:
     with pytest.raises(ConfigError, match=r"^default_intention_policy: invalid value 'maybe'"):
         check_policies(AclConfig(default_intention_policy="maybe"))

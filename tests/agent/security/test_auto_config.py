@@ -23,13 +23,13 @@ from tests.agent.security.test_leaf_certificates import DOMAIN, Servers
 ASKS = 'auto_config { enabled = true server_addresses = ["127.0.0.1"] intro_token = "x" }'
 
 
-async def test_a_token_is_not_shown_to_strangers(tmp_path: Path) -> None:
+async def test_a_token_is_not_sent_to_unverified_servers(tmp_path: Path) -> None:
     config, _ = load_config(["-data-dir=/tmp", "-bind=127.0.0.1", "-hcl", ASKS])
     with pytest.raises(ConfigError, match="anyone could receive the introduction token"):
         await obtain_auto_config(config, tmp_path)
 
 
-async def test_a_renewed_certificate_is_there_for_the_next_start(tmp_path: Path) -> None:
+async def test_a_renewed_certificate_is_saved_for_the_next_start(tmp_path: Path) -> None:
     config, _ = load_config(["-data-dir=/tmp", "-bind=127.0.0.1", "-hcl", ASKS])
     now = time.time()
     answer = AutoConfigResponse(
@@ -50,7 +50,7 @@ async def test_a_renewed_certificate_is_there_for_the_next_start(tmp_path: Path)
             await asyncio.sleep(0.01)
     keeping.cancel()
 
-    known = await obtain_auto_config(config, tmp_path)  # Nobody could be asked.
+    known = await obtain_auto_config(config, tmp_path)  # No server is reachable.
     assert [one.certificate for one in taken] == ["first", "certificate"]
     assert (known.initial_certificate.issued.cert_pem, known.key) == ("certificate", taken[1].key)
     assert (known.settings, known.agent_token) == (told.settings, "secret")

@@ -1,4 +1,4 @@
-"""Leaf certificates: one for all who ask, made anew when it is old or the mesh has another root."""
+"""Leaf certificates: shared by all callers, and reissued when they age or the mesh's root changes."""
 
 import asyncio
 import threading
@@ -55,7 +55,7 @@ class Servers:
         return IndexedCARoots(index=self.index, active_root_id=f"root-{self.index}", roots=roots, trust_domain=DOMAIN)
 
 
-async def test_all_who_wait_for_the_next_one_cost_one_question() -> None:
+async def test_all_waiters_for_the_next_certificate_share_one_request() -> None:
     servers = Servers()
     leafs = LeafCertificates(servers, "dc1")
     first = await leafs.get("web")
@@ -74,7 +74,7 @@ async def test_all_who_wait_for_the_next_one_cost_one_question() -> None:
     assert servers.calls.count("ConnectCA.Sign") == 2
 
 
-async def test_it_is_renewed_in_time() -> None:
+async def test_a_certificate_is_renewed_in_time() -> None:
     now = [time.time()]
     leafs = LeafCertificates(Servers(), "dc1", lambda: now[0])
     first = await leafs.get("web")
@@ -85,7 +85,7 @@ async def test_it_is_renewed_in_time() -> None:
 
 
 @pytest.mark.parametrize("days", [-7, 7])
-async def test_a_wrong_clock_costs_no_certificates(days: int, caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_wrong_clock_causes_no_extra_certificates(days: int, caplog: pytest.LogCaptureFixture) -> None:
     servers = Servers()
     leafs = LeafCertificates(servers, "dc1", lambda: time.time() + days * 86400)
     first = await leafs.get("web")
@@ -95,7 +95,7 @@ async def test_a_wrong_clock_costs_no_certificates(days: int, caplog: pytest.Log
     assert f"This host's clock is 7 days {'ahead' if days > 0 else 'behind'}" in caplog.text
 
 
-def test_the_time_of_a_certificate_counts_while_the_clock_is_wrong() -> None:
+def test_a_certificate_still_ages_while_the_clock_is_wrong() -> None:
     now, elapsed = [1000.0], [5.0]
     clock = ServerClock(lambda: now[0], lambda: elapsed[0])
 
@@ -115,7 +115,7 @@ def test_the_time_of_a_certificate_counts_while_the_clock_is_wrong() -> None:
     assert clock() == 2100.0
 
 
-async def test_an_old_one_is_good_while_nobody_signs(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_old_certificate_is_served_while_signing_fails(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(leaf_certificates, "RETRY_INTERVAL", 0.01)
     now, servers = [time.time()], Servers()
     leafs = LeafCertificates(servers, "dc1", lambda: now[0])
@@ -138,7 +138,7 @@ async def test_an_old_one_is_good_while_nobody_signs(monkeypatch: pytest.MonkeyP
     assert (await leafs.get("web")).modify_index != first.modify_index
 
 
-async def test_its_expiry_and_failed_renewals_are_metrics() -> None:
+async def test_expiry_and_failed_renewals_are_exported_as_metrics() -> None:
     now, servers, metrics = [time.time()], Servers(), Metrics()
     leafs = LeafCertificates(servers, "dc1", lambda: now[0])
     await leafs.get("web")
@@ -153,7 +153,7 @@ async def test_its_expiry_and_failed_renewals_are_metrics() -> None:
     assert ("reason", "rate_limited") in gauges["leaf_certs.cert_renewal_failure"].labels
 
 
-async def test_nobody_waits_for_the_tries_of_others() -> None:
+async def test_callers_do_not_wait_for_each_others_attempts() -> None:
     """An answer may take as long as Vault's time-out, and many ask for the certificate of one service."""
     servers = Servers()
     leafs = LeafCertificates(servers, "dc1")
@@ -174,7 +174,7 @@ async def test_nobody_waits_for_the_tries_of_others() -> None:
     trying.cancel()
 
 
-async def test_keys_are_made_beside_the_event_loop(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_keys_are_generated_off_the_event_loop(monkeypatch: pytest.MonkeyPatch) -> None:
     """When the root changes, all proxies want a new one."""
     threads, real = set[int](), certificates.generate_key
 

@@ -1,4 +1,4 @@
-"""What an agent's TLS settings make of the servers' port, where mesh gateways lead to it."""
+"""How an agent's TLS settings apply to the RPC port when it is reached through mesh gateways."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def test_servers_behind_gateways_need_certificates(tmp_path: Path) -> None:
     ("name", "fits"),
     [("s1.server.dc1.consul", True), ("*.server.dc1.consul", True), ("s2.server.dc1.consul", False)],
 )
-def test_a_certificate_without_the_servers_own_name_is_told_of(
+def test_a_certificate_without_the_servers_own_name_is_reported(
     tmp_path: Path, name: str, fits: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
     files = Authority(tmp_path).files("server", CertificateSpec("server", dns_names=(name,)))

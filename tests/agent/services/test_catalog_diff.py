@@ -1,4 +1,4 @@
-"""What an agent has to tell the catalog, by comparing what both say."""
+"""Comparing an agent's state with the catalog to find what must be synced."""
 
 from typing import Any
 
@@ -28,7 +28,7 @@ def _compare(
     )
 
 
-def test_what_the_catalog_adds_of_its_own_is_no_difference() -> None:
+def test_fields_added_by_the_catalog_are_not_differences() -> None:
     stored = msgspec.structs.replace(
         WEB, create_index=7, modify_index=9, tagged_addresses={"consul-virtual": {"Address": "240.0.0.1"}}
     )
@@ -50,11 +50,11 @@ def test_a_node_that_moved_is_registered_again() -> None:
     assert found.node
 
 
-def test_a_node_that_the_catalog_lacks_is_registered_with_all_it_has() -> None:
+def test_a_node_missing_from_the_catalog_is_registered_in_full() -> None:
     assert _compare(None, (), ()) == CatalogDiff(True, ["web-1"], ["alive"], [], [])
 
 
-def test_what_differs_is_registered_and_what_is_not_here_goes() -> None:
+def test_changed_rows_are_registered_and_extra_rows_deregistered() -> None:
     moved = msgspec.structs.replace(WEB, port=81)
     stranger = msgspec.structs.replace(WEB, id="old")
     failing = msgspec.structs.replace(ALIVE, status="critical")
@@ -64,14 +64,14 @@ def test_what_differs_is_registered_and_what_is_not_here_goes() -> None:
 
 
 @pytest.mark.parametrize("is_server", [True, False])
-def test_rows_that_the_leader_keeps_stay(is_server: bool) -> None:
+def test_rows_managed_by_the_leader_are_kept(is_server: bool) -> None:
     consul = NodeService(id="consul", service="consul")
     serf = msgspec.structs.replace(ALIVE, check_id="serfHealth", service_id="")
     found = _compare(services=(WEB, consul), checks=(ALIVE, serf), is_server=is_server)
     assert found == NOTHING._replace(deregister_services=[] if is_server else ["consul"])
 
 
-def test_tags_that_others_may_override_are_left_to_them() -> None:
+def test_overridable_tags_are_left_alone() -> None:
     retagged = msgspec.structs.replace(WEB, tags=["v2"])
     assert adopt_catalog_tags({WEB.id: WEB}, [retagged], ()) == {}
     open_tags = msgspec.structs.replace(WEB, enable_tag_override=True)
@@ -79,7 +79,7 @@ def test_tags_that_others_may_override_are_left_to_them() -> None:
     assert adopt_catalog_tags({WEB.id: open_tags}, [retagged], {WEB.id}) == {}
 
 
-def test_a_new_output_alone_waits_for_chatty_checks_only() -> None:
+def test_output_only_changes_are_deferred_only_for_chatty_checks() -> None:
     other = msgspec.structs.replace(ALIVE, output="still fine")
     assert _compare(checks=(other,)).register_checks == ["alive"]
     assert _compare(checks=(other,), chatty=("alive",)) == NOTHING
@@ -87,7 +87,7 @@ def test_a_new_output_alone_waits_for_chatty_checks_only() -> None:
     assert _compare(checks=(failing,), chatty=("alive",)).register_checks == ["alive"]
 
 
-def test_the_last_change_of_a_thing_counts() -> None:
+def test_the_last_change_to_a_row_wins() -> None:
     changes = PendingChanges()
     changes.mark_service("web")
     changes.mark_service_removed("web")

@@ -14,7 +14,7 @@ from model.structs.config_rpc import ServiceConfigRequest, ServiceConfigResponse
 
 
 class Cluster:
-    """Answers questions about defaults, blocking ones when `mode` changes; all else is an error."""
+    """Serves queries for defaults, waking blocking ones when `mode` changes; anything else is an error."""
 
     def __init__(self) -> None:
         self.mode, self.index, self.failing = "local", 5, 0
@@ -79,7 +79,7 @@ async def test_a_change_right_after_another_one_waits_for_no_timer(cluster: Clus
         assert local.services["p"].proxy.mesh_gateway.mode == mode
 
 
-async def test_a_registration_anew_asks_anew(cluster: Cluster, local: LocalState) -> None:
+async def test_registering_again_refetches_the_defaults(cluster: Cluster, local: LocalState) -> None:
     local.put_service(proxy())
     await until(lambda: len(cluster.asked) > 1)
     local.put_service(proxy("db"))
@@ -92,7 +92,7 @@ async def test_a_registration_anew_asks_anew(cluster: Cluster, local: LocalState
     assert len(cluster.asked) == asked and not local.services
 
 
-async def test_without_an_answer_a_proxy_is_let_go_as_it_is(cluster: Cluster, local: LocalState) -> None:
+async def test_a_proxy_is_released_unchanged_if_no_defaults_arrive(cluster: Cluster, local: LocalState) -> None:
     cluster.failing = 1
     local.put_service(proxy())
     assert local.is_held("p")
@@ -100,7 +100,7 @@ async def test_without_an_answer_a_proxy_is_let_go_as_it_is(cluster: Cluster, lo
     await until(lambda: local.services["p"].proxy.mesh_gateway.mode == "local")
 
 
-async def test_other_services_are_none_of_its_business(cluster: Cluster, local: LocalState) -> None:
+async def test_other_services_are_unaffected(cluster: Cluster, local: LocalState) -> None:
     local.put_service(NodeService(id="web", service="web"))
     await asyncio.sleep(0.05)
     assert not cluster.asked and not local.is_held("web")

@@ -22,7 +22,7 @@ WEB = {
 @pytest.mark.parametrize(
     ("changed", "expected"),
     [
-        # From recordings, but for the third: that one is in the tests of Consul's Go client.
+        # From recordings, except the third, which is from the tests of Consul's Go client.
         ({}, "ad5d7493864f0298"),
         ({"Port": 81}, "a6ceb052885f82bf"),
         ({"ID": "foo", "Service": "foo", "Tags": ["bar", "baz"], "Port": 8000}, "3e352f348d44f7eb"),
@@ -81,11 +81,11 @@ WEB = {
         ),
     ],
 )
-def test_hashes_of_consul(changed: dict[str, Any], expected: str) -> None:
+def test_hashes_match_consuls(changed: dict[str, Any], expected: str) -> None:
     assert compute_content_hash({**WEB, **changed}) == expected
 
 
-def test_everything_that_clients_see_counts() -> None:
+def test_every_visible_field_affects_the_hash() -> None:
     base = compute_content_hash(WEB)
     for changed in (
         {"Tags": ["a"]},
@@ -102,7 +102,7 @@ def test_everything_that_clients_see_counts() -> None:
         base = found
 
 
-def test_numbers_that_go_does_not_have_are_no_failure() -> None:
+def test_numbers_beyond_gos_range_can_be_hashed() -> None:
     assert compute_content_hash({**WEB, "Proxy": {"Config": {"a": 10**400}}}) != compute_content_hash(
         {**WEB, "Proxy": {"Config": {"a": 10**401}}}
     )

@@ -17,7 +17,7 @@ from rpc.caller import Caller
 
 
 class Catalog(Caller):
-    """Takes registrations, and refuses what the test says."""
+    """Accepts registrations, except those that the test marks for rejection."""
 
     def __init__(self) -> None:
         self.refused: dict[str, str] = {}
@@ -53,7 +53,7 @@ def an_agent(catalog: Catalog) -> LocalState:
     return local
 
 
-async def test_what_is_refused_keeps_nothing_else_from_the_catalog() -> None:
+async def test_a_rejected_row_does_not_block_the_others() -> None:
     catalog = Catalog()
     catalog.refused = {"b": "no such thing", "-old": "not now"}
     with pytest.raises(RpcError) as caught:
@@ -70,7 +70,7 @@ async def test_without_a_leader_nothing_more_is_tried() -> None:
     assert catalog.taken == ["-old", "b", "c+c1"]  # Those were under way; the check of the node was not.
 
 
-async def test_what_is_held_back_waits_with_its_checks() -> None:
+async def test_a_held_back_service_holds_back_its_checks() -> None:
     catalog = Catalog()
     local = an_agent(catalog)
     local.hold("c", "x")
@@ -78,7 +78,7 @@ async def test_what_is_held_back_waits_with_its_checks() -> None:
     assert catalog.taken == ["-old", "a", "b", "n1"]
 
 
-async def test_the_node_is_told_of_though_all_services_are_held_back() -> None:
+async def test_the_node_is_registered_even_if_all_services_are_held_back() -> None:
     catalog = Catalog()
     catalog.held = []
     local = LocalState(catalog, Node(node="n", address="10.0.0.1"), False)
@@ -88,7 +88,7 @@ async def test_the_node_is_told_of_though_all_services_are_held_back() -> None:
     assert catalog.taken == [""], "the node alone"
 
 
-async def test_changes_are_told_without_reading_the_catalog() -> None:
+async def test_changes_are_synced_without_reading_the_catalog() -> None:
     catalog = Catalog()
     local = an_agent(catalog)
     await local.sync()
@@ -112,7 +112,7 @@ async def test_changes_are_told_without_reading_the_catalog() -> None:
     assert catalog.read == 1
 
 
-async def test_what_is_released_is_told_with_its_checks() -> None:
+async def test_a_released_service_is_synced_with_its_checks() -> None:
     catalog = Catalog()
     local = an_agent(catalog)
     local.hold("c", "x")
@@ -130,7 +130,7 @@ def a_tagged(tag: str, port: int = 0) -> NodeService:
     return NodeService(id="a", service="a", tags=[tag], port=port, enable_tag_override=True)
 
 
-async def test_tags_stay_with_whoever_set_them_last() -> None:
+async def test_the_last_writer_of_tags_wins() -> None:
     catalog = Catalog()
     local = LocalState(catalog, Node(node="n"), False)
     local.put_service(a_tagged("kept"))
@@ -139,10 +139,10 @@ async def test_tags_stay_with_whoever_set_them_last() -> None:
     await local.sync()
     assert local.services["a"].tags == ["theirs"] and "a" not in catalog.taken
 
-    local.put_service(a_tagged("new", port=5))  # Registered again: the catalog hears of the new tags at once.
+    local.put_service(a_tagged("new", port=5))  # Registered again: the new tags are synced at once.
     await local.sync_changes()
     assert (catalog.taken.count("a"), catalog.read) == (1, 1)
-    await local.sync()  # The catalog still says what it had.
+    await local.sync()  # The catalog still has its old tags.
     assert local.services["a"].tags == ["theirs"]
 
 
@@ -194,7 +194,7 @@ async def test_a_failure_is_followed_by_a_comparison(monkeypatch: pytest.MonkeyP
     await local.stop()
 
 
-async def test_who_changed_something_can_wait_until_the_catalog_was_told(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_caller_can_wait_until_its_change_is_synced(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(local_module, "RETRY_INTERVAL", 3600)
     catalog = Catalog()
     local = an_agent(catalog)

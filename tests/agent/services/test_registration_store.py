@@ -38,8 +38,8 @@ CHECK = {
 """As Consul's agents write it."""
 
 
-@pytest.mark.parametrize("hashed", [hashlib.sha256, hashlib.md5])  # Up to Consul 1.10 names were the latter.
-def test_what_a_consul_agent_left_is_found_and_can_be_forgotten(tmp_path: Path, hashed: Any) -> None:
+@pytest.mark.parametrize("hashed", [hashlib.sha256, hashlib.md5])  # MD5 up to Consul 1.10.
+def test_files_left_by_a_consul_agent_are_loaded_and_can_be_removed(tmp_path: Path, hashed: Any) -> None:
     state = {"CheckID": "service:web", "Output": "fine", "Status": "passing", "Expires": time.time() + 600}
     service = {"Service": {"ID": "web", "Service": "web", "Port": 80}, "Token": "", "Source": "remote"}
     for kind, identifier, body in (
@@ -64,7 +64,7 @@ def test_what_a_consul_agent_left_is_found_and_can_be_forgotten(tmp_path: Path, 
     assert not kept.load_checks()
 
 
-def test_a_check_is_kept_in_the_words_of_consul(tmp_path: Path) -> None:
+def test_a_check_is_stored_in_consuls_format(tmp_path: Path) -> None:
     kept = RegistrationStore(tmp_path)
     apply_updates(
         [
@@ -82,7 +82,7 @@ def test_a_check_is_kept_in_the_words_of_consul(tmp_path: Path) -> None:
     assert isinstance(json.loads(file.read_bytes())["Expires"], int)  # Anything else is dropped by Consul.
 
 
-def test_a_service_of_the_time_before_tokens_is_found(tmp_path: Path) -> None:
+def test_a_service_file_that_predates_tokens_is_loaded(tmp_path: Path) -> None:
     (tmp_path / "services").mkdir()
     body = {"ID": "web-1", "Service": "web", "Port": 80, "Meta": {"a": "b"}, "Kind": "", "Proxy": {}, "Connect": {}}
     (tmp_path / "services" / hashlib.sha256(b"web-1").hexdigest()).write_text(json.dumps(body))
@@ -93,7 +93,7 @@ def test_a_service_of_the_time_before_tokens_is_found(tmp_path: Path) -> None:
     assert not kept.load_services()
 
 
-def test_the_first_release_finds_a_checks_definition_where_it_looks_for_it(tmp_path: Path) -> None:
+def test_check_definitions_are_stored_where_the_first_release_reads_them(tmp_path: Path) -> None:
     apply_updates(
         [RegistrationStore(tmp_path).encode_check(HealthCheck(check_id="c", name="c"), CheckType(ttl=10**10))]
     )

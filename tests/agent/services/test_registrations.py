@@ -1,4 +1,4 @@
-"""What a restart and a reload leave of what was registered, when services are reaped, when outputs are told."""
+"""Registrations across restarts and reloads, when services are reaped, and when check output is synced."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ from rpc.caller import Caller
 
 
 class Nobody(Caller):
-    """A cluster that is never asked."""
+    """A cluster that is never called."""
 
     async def call(self, method: str, args: Wire) -> Any:
         raise AssertionError(method)
@@ -50,7 +50,7 @@ def an_agent(folder: Path | None, cluster: Caller | None = None, **settings: Any
 
 
 async def register(agent: Registrations, **fields: Any) -> None:
-    """Register a service as by the API."""
+    """Register a service as the API would."""
     definition = from_json(ServiceDefinition, fields, style="agent")
     await agent.commit(
         lambda: agent.plan_registration(expand(definition, "node1", False, agent.allocate_sidecar_port), False)
@@ -70,14 +70,14 @@ async def set_maintenance(agent: Registrations, service_id: str, enable: bool, r
 
 
 def contents(folder: Path) -> list[bytes]:
-    """What all files below a folder hold."""
+    """The contents of all files under a folder."""
     return [path.read_bytes() for path in folder.rglob("*") if path.is_file()]
 
 
 TTL = {"TTL": "1h"}
 
 
-async def test_what_a_ttl_check_was_told_holds_after_a_restart_until_its_time_is_over(tmp_path: Path) -> None:
+async def test_a_ttl_status_survives_a_restart_until_it_expires(tmp_path: Path) -> None:
     first = an_agent(tmp_path)
     await register(
         first, Name="web", Port=80, Checks=[{**TTL, "CheckID": "a"}, {**TTL, "CheckID": "b"}, {**TTL, "CheckID": "c"}]
@@ -119,7 +119,7 @@ async def test_discarded_outputs_do_not_reach_the_disk(tmp_path: Path) -> None:
     await agent.checks.close()
 
 
-async def test_a_sidecar_goes_with_its_service_after_a_restart_too_but_not_one_of_its_own(tmp_path: Path) -> None:
+async def test_only_inline_sidecars_are_removed_with_their_service_after_a_restart(tmp_path: Path) -> None:
     first = an_agent(tmp_path)
     await register(first, Name="web", Port=80, Connect={"SidecarService": {}})
     proxy = {"DestinationServiceName": "db", "DestinationServiceID": "db"}
@@ -151,7 +151,7 @@ async def test_ports_of_sidecars_come_from_the_range() -> None:
     await agent.checks.close()
 
 
-async def test_a_file_takes_the_place_of_what_was_registered_under_its_id(tmp_path: Path) -> None:
+async def test_a_file_replaces_a_registration_with_the_same_id(tmp_path: Path) -> None:
     first = an_agent(tmp_path)
     await register(first, Name="web", Port=80, Check={**TTL, "CheckID": "own"})
     row = HealthCheck(node="node1", check_id="extra", name="extra", service_id="web", status="critical")
@@ -169,7 +169,7 @@ async def test_a_file_takes_the_place_of_what_was_registered_under_its_id(tmp_pa
         await agent.checks.close()
 
 
-async def test_a_reload_leaves_what_was_registered_by_api(tmp_path: Path) -> None:
+async def test_a_reload_keeps_api_registrations(tmp_path: Path) -> None:
     in_file = [{"name": "web", "port": 90, "checks": [{"id": "own", "ttl": "5m"}, {"id": "gone", "ttl": "5m"}]}]
     agent = an_agent(tmp_path, services=in_file)
     await register(agent, Name="api", Port=80)
@@ -226,7 +226,7 @@ async def test_a_reload_without_ports_for_sidecars_changes_nothing(tmp_path: Pat
     await agent.checks.close()
 
 
-async def test_services_that_stay_critical_are_overdue_after_a_minute_at_least() -> None:
+async def test_critical_services_are_reaped_after_at_least_a_minute() -> None:
     agent = an_agent(None)
     after = "DeregisterCriticalServiceAfter"
     await register(agent, Name="soon", Check={**TTL, "CheckID": "soon", after: "1s"})
@@ -241,14 +241,14 @@ async def test_services_that_stay_critical_are_overdue_after_a_minute_at_least()
     assert agent.find_reapable(now + 50) == set()
     assert agent.find_reapable(now + 61) == {"soon"}
     assert agent.find_reapable(now + 121) == {"soon", "late"}
-    agent.update_ttl_check("soon", "critical", "again")  # Critical is critical: the time goes on.
+    agent.update_ttl_check("soon", "critical", "again")  # Still critical: the timer keeps running.
     assert agent.find_reapable(now + 61) == {"soon"}
     await deregister(agent, "soon")
     assert agent.find_reapable(now + 61) == set()
     await agent.checks.close()
 
 
-def test_damaged_files_are_left_out(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_damaged_files_are_skipped(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     kept = RegistrationStore(tmp_path)
     apply_updates([kept.encode_service(NodeService(id="web", service="web"))])
     apply_updates([kept.encode_check(HealthCheck(check_id="c"), CheckType(ttl=1))])
@@ -269,7 +269,7 @@ def test_damaged_files_are_left_out(tmp_path: Path, caplog: pytest.LogCaptureFix
     assert RegistrationStore(None).load_services() == []
 
 
-async def test_a_new_output_alone_waits(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_output_only_change_is_deferred(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(local_module.random, "random", lambda: 0.5)
     for interval, sooner in ((0.0, True), (0.2, False)):
         local = LocalState(Nobody(), Node(node="n"), False, interval)
@@ -287,7 +287,7 @@ async def test_a_new_output_alone_waits(monkeypatch: pytest.MonkeyPatch) -> None
         assert not local._output_timers
         local._dirty.clear()
         local.update_check("c", "passing", "three")
-        local.update_check("c", "critical", "three")  # A new status does not wait, and takes the output along.
+        local.update_check("c", "critical", "three")  # A new status is synced at once, with the output.
         assert local._dirty.is_set()
         assert not local._output_timers
 
@@ -303,7 +303,7 @@ async def test_a_sidecar_whose_checks_consul_did_not_keep_gets_its_default_ones(
     assert again.local.checks == checks
 
 
-async def test_the_time_of_the_datacenter_applies_to_services_that_nothing_else_keeps() -> None:
+async def test_the_datacenter_timeout_reaps_only_unprotected_services() -> None:
     class Servers(Caller):
         timeout: int | None = None
 
@@ -329,7 +329,7 @@ async def test_the_time_of_the_datacenter_applies_to_services_that_nothing_else_
     await agent.checks.close()
 
 
-async def test_what_is_critical_through_maintenance_is_spared_and_then_gets_its_whole_time() -> None:
+async def test_maintenance_suspends_reaping_and_restarts_the_timer() -> None:
     agent, minute = an_agent(None), 60 * 10**9
     await register(agent, Name="web")
     await set_maintenance(agent, "web", True, "")
@@ -348,7 +348,7 @@ async def test_what_is_critical_through_maintenance_is_spared_and_then_gets_its_
 
 
 class FaultyDisk:
-    """Fails the system call that changes files with the given number, counted from 0."""
+    """Fails the nth system call that changes files, counting from 0."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.calls: list[str] = []
@@ -468,7 +468,7 @@ async def test_a_cancelled_registration_is_completed(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("failing_call", [0, 1], ids=["write", "rename"])
-async def test_a_heartbeat_on_a_full_disk_counts_and_leaves_no_file(
+async def test_a_heartbeat_on_a_full_disk_takes_effect_and_leaves_no_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, failing_call: int
 ) -> None:
     agent = an_agent(tmp_path)
@@ -492,7 +492,7 @@ async def test_a_start_removes_temporary_files(tmp_path: Path) -> None:
     assert not contents(tmp_path)
 
 
-async def test_a_failed_check_stays_critical_after_a_reload_or_a_repeated_registration() -> None:
+async def test_a_failed_check_stays_critical_after_a_reload_or_reregistration() -> None:
     in_file = [{"name": "file", "check": {"id": "file", "ttl": "1h", "status": "passing"}}]
     agent = an_agent(None, services=in_file)
     await register(agent, Name="api", Check={**TTL, "CheckID": "api", "Status": "passing"})

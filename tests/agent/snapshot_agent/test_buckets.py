@@ -68,14 +68,14 @@ def test_a_redirect_does_not_count_as_an_upload(pair: tuple[Store, Bucket]) -> N
 
 
 @pytest.mark.parametrize("text", ["", "<html><body>Log in</body></html>", '{"items": 1}'])
-def test_a_page_of_something_else_does_not_count_as_a_list(pair: tuple[Store, Bucket], text: str) -> None:
+def test_an_unrelated_page_is_not_accepted_as_a_listing(pair: tuple[Store, Bucket], text: str) -> None:
     store, bucket = pair
     store.failures, store.failure = 1, Response(200, text)
     with pytest.raises(CloudError, match="answer"):
         list(bucket.list("a"))
 
 
-def test_wrong_credentials_are_named_but_not_shown(tmp_path: Path) -> None:
+def test_wrong_credentials_are_reported_but_not_shown(tmp_path: Path) -> None:
     with AzureStore() as azure, GoogleStore() as google:
         settings, env = AZURE._replace(endpoint=azure.url), azure.environment(tmp_path)
         principal = settings._replace(**PRINCIPAL)._replace(service_principal_secret="hush")
@@ -115,6 +115,6 @@ def test_each_of_azures_clouds_has_its_domain(environment: str, domain: str) -> 
         ({"endpoint": "http://[x"}, "is not a URL of http or https"),
     ],
 )
-def test_wrong_settings_for_azure_are_named(changes: dict[str, str], problem: str) -> None:
+def test_errors_name_invalid_azure_settings(changes: dict[str, str], problem: str) -> None:
     with pytest.raises(CloudError, match=problem):
         AzureContainer(AZURE._replace(**changes), {})

@@ -90,7 +90,7 @@ def test_the_last_snapshot_of_a_bucket_can_be_restored(agent: Agent, tmp_path: P
 
 
 @pytest.mark.system
-def test_one_file_names_stores_of_all_kinds(agent: Agent, tmp_path: Path) -> None:
+def test_one_file_configures_all_kinds_of_stores(agent: Agent, tmp_path: Path) -> None:
     with AzureStore() as azure, GoogleStore() as google:
         container = {"account_name": ACCOUNT, "account_key": ACCOUNT_KEY, "container_name": "b", "endpoint": azure.url}
         destinations = {
@@ -106,7 +106,7 @@ def test_one_file_names_stores_of_all_kinds(agent: Agent, tmp_path: Path) -> Non
 
 
 @pytest.mark.system
-def test_a_bucket_gets_snapshots_also_after_it_was_busy(agent: Agent, tmp_path: Path) -> None:
+def test_a_busy_bucket_still_gets_snapshots(agent: Agent, tmp_path: Path) -> None:
     with S3Store() as store:
         account = {"access_key_id": KEY, "secret_access_key": SECRET, "s3_region": REGION, "s3_endpoint": store.url}
         bucket = {**account, "s3_bucket": "backups", "s3_server_side_encryption": True}
@@ -218,7 +218,7 @@ def test_an_agent_that_cannot_save_gives_up_its_lock_and_is_reported(agent: Agen
     ],
 )
 @pytest.mark.system
-def test_wrong_flags_are_named(agent: Agent, words: tuple[str, ...], problem: str) -> None:
+def test_errors_name_invalid_flags(agent: Agent, words: tuple[str, ...], problem: str) -> None:
     run = _save(agent, *words)
     assert run.returncode == 1 and problem in run.stderr
 
@@ -234,7 +234,7 @@ def test_wrong_flags_are_named(agent: Agent, words: tuple[str, ...], problem: st
     ],
 )
 @pytest.mark.system
-def test_wrong_settings_are_named(agent: Agent, tmp_path: Path, settings: dict[str, Any], problem: str) -> None:
+def test_errors_name_invalid_settings(agent: Agent, tmp_path: Path, settings: dict[str, Any], problem: str) -> None:
     run = _save(agent, _write(tmp_path, **settings))
     assert run.returncode == 1 and problem in run.stderr
 
@@ -294,7 +294,7 @@ def test_an_agent_logs_in_again_when_its_token_is_gone_and_logs_out_at_the_end(t
         assert tokens() == [] and call("GET", "catalog/service/consul-snapshot") == []
 
 
-def test_only_files_with_the_agents_own_names_are_outdated() -> None:
+def test_only_files_with_the_agents_own_names_are_rotated_out() -> None:
     own = [f"consul-{OLD + number}.snap" for number in (3, 20, 100)]
     others = [f"consul-{middle}.snap" for middle in ("a", "1", "20240101", "1704067200", f"0{OLD}", "0" * 19)]
     names = [*reversed(own), *others, f"{own[0]}.partial"]

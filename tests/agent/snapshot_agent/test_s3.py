@@ -44,7 +44,9 @@ def test_the_store_checks_signatures_as_amazon_does() -> None:
     assert signature("GET", "/test.txt", headers, "host;range;x-amz-content-sha256;x-amz-date") == expected
 
 
-def test_a_large_file_is_uploaded_in_parts_of_which_none_stays(store: S3Store, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_large_file_is_uploaded_in_parts_and_none_is_left_behind(
+    store: S3Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(s3, "MAX_SINGLE_UPLOAD", 5)
     monkeypatch.setattr(buckets, "PART_SIZE", 4)
     bucket = S3Bucket(_settings(store), ENV, {"X-Amz-Server-Side-Encryption": "AES256"})
@@ -57,7 +59,7 @@ def test_a_large_file_is_uploaded_in_parts_of_which_none_stays(store: S3Store, m
     assert store.encryption == {"AES256"} and not store.uploads
 
 
-def test_a_wrong_secret_and_a_busy_store_are_named(store: S3Store) -> None:
+def test_a_wrong_secret_and_a_busy_store_are_reported(store: S3Store) -> None:
     wrong = S3Bucket(_settings(store)._replace(secret_access_key="wrong"), ENV)
     with pytest.raises(CloudError, match="status 403: SignatureDoesNotMatch"):
         wrong.put("a", _file(b"1"))
@@ -91,7 +93,7 @@ def test_the_bucket_is_in_the_host_name_where_that_works(changes: dict[str, str]
         (S3Settings("a", "us-east-1", sts_endpoint="ftp://x"), "the STS endpoint 'ftp://x' is not a URL"),
     ],
 )
-def test_settings_that_lead_nowhere_are_refused(settings: S3Settings, problem: str) -> None:
+def test_unusable_settings_are_rejected(settings: S3Settings, problem: str) -> None:
     with pytest.raises(CloudError, match=problem):
         S3Bucket(settings, ENV)
 

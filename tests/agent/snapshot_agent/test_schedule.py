@@ -35,7 +35,7 @@ def test_only_the_store_that_failed_is_retried() -> None:
     assert (schedule.failures, schedule.problem) == (0, "")
 
 
-def test_a_failed_rotation_is_reported_and_brings_no_snapshot() -> None:
+def test_a_failed_rotation_is_reported_and_triggers_no_extra_snapshot() -> None:
     schedule = Schedule("a", HOUR, RETRY)
     schedule.record_snapshot(START, {"a": Outcome(True, "cannot delete")}, START)
     assert (schedule.time_until_due(START), schedule.failures, schedule.problem) == (HOUR, 0, "cannot delete")
@@ -153,7 +153,7 @@ async def test_an_agent_reports_a_failed_rotation_and_keeps_its_lock(
 
 
 @pytest.mark.parametrize(("method", "task"), [("save", "saving a snapshot"), ("list_names", "listing its snapshots")])
-async def test_a_silent_store_is_reported_and_delays_no_other(
+async def test_an_unresponsive_store_is_reported_and_delays_no_other(
     make_daemon: Callable[..., Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, method: str, task: str
 ) -> None:
     monkeypatch.setattr(snapshot_agent, "LISTING_WAIT", 0.01)

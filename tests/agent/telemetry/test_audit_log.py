@@ -46,7 +46,7 @@ def test_events_that_do_not_fit_on_the_disk_are_dropped_whole(tmp_path: Path, lo
     ]
 
 
-def test_a_slow_disk_never_holds_up_the_caller(
+def test_a_slow_disk_never_blocks_the_caller(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, log: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(audit_log, "MAX_QUEUED", 2)
@@ -67,7 +67,7 @@ def test_a_slow_disk_never_holds_up_the_caller(
     events.close()
 
 
-async def test_a_disk_that_hangs_holds_up_neither_the_event_loop_nor_other_sinks(
+async def test_a_hung_disk_blocks_neither_the_event_loop_nor_other_sinks(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     reader, writer = os.pipe()

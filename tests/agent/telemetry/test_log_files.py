@@ -80,7 +80,7 @@ def test_a_named_pipe_is_not_rotated(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == [path]
 
 
-def test_an_old_file_is_followed_by_another(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_files_are_rotated_by_age(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     now = [1000.0]
     monkeypatch.setattr(log_files.time, "monotonic", lambda: now[0])
     handler = RotatingFileHandler(LogFile(path=f"{tmp_path}/app.log", rotate_seconds=60.0))
@@ -105,13 +105,13 @@ def test_syslog_gets_lines_with_facility_and_level(tmp_path: Path, monkeypatch: 
     assert said.startswith(b"<%d>consul[" % (19 * 8 + 6)) and b"]: hello" in said
 
 
-def test_without_syslog_the_reason_is_said(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_a_missing_syslog_is_reported_with_the_reason(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr(log_files, "_SYSLOG_PATHS", (str(tmp_path / "none"),))
     with pytest.raises(OSError, match="Syslog setup error"):
         SyslogHandler("LOCAL0")
 
 
-def test_lines_are_counted_while_syslog_is_away(
+def test_lines_are_counted_while_syslog_is_down(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     path = tmp_path / "log"

@@ -1,4 +1,4 @@
-"""Logging never waits for its destination, and loses nothing in silence."""
+"""Logging never waits for its destination, and never drops lines silently."""
 
 import logging
 import threading

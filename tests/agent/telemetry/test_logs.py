@@ -1,4 +1,4 @@
-"""Log lines that others have a part in: one line each, bounded, never refused; floods; what nobody expected."""
+"""Log lines with untrusted content stay single, bounded and never rejected; also floods and unexpected errors."""
 
 import json
 import logging
@@ -18,7 +18,7 @@ def record(message: str, *arguments: object, failed: bool = False) -> logging.Lo
 
 
 @pytest.mark.parametrize("formatter", [LineFormatter(), JsonFormatter()])
-def test_what_others_sent_cannot_forge_a_line(formatter: logging.Formatter) -> None:
+def test_untrusted_text_cannot_forge_a_line(formatter: logging.Formatter) -> None:
     line = formatter.format(record("from %s", "a\n2026-01-01 [INFO] b\x1b[31m\u2028\udcff\x85\u202e"))
     assert len(line.splitlines()) == 1
     line.encode("utf-8")
@@ -30,7 +30,7 @@ def test_a_line_is_bounded() -> None:
     assert len(line) < MAX_MESSAGE + 200 and line.endswith(f"... ({100_000 - MAX_MESSAGE} more characters)")
 
 
-def test_what_nobody_expected_says_so_and_is_counted() -> None:
+def test_unexpected_errors_are_labelled_and_counted() -> None:
     count = InternalErrorCounter()
     assert count.filter(record("a plain line")) and count.count == 0
     assert count.filter(record("it failed", failed=True)) and count.count == 1
@@ -41,7 +41,7 @@ def test_what_nobody_expected_says_so_and_is_counted() -> None:
     assert body["@message"] == "internal error: it failed" and "ValueError" in body["stacktrace"]
 
 
-def test_a_flood_is_cut_off_and_told_of() -> None:
+def test_a_flood_is_suppressed_and_reported() -> None:
     now = 100.0
     floods = RateLimitFilter(max_records=3, period=10, clock=lambda: now)
     assert [floods.filter(record("from %d", number)) for number in range(5)] == [True, True, True, False, False]

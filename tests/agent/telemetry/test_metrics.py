@@ -1,4 +1,4 @@
-"""Metrics in all the forms in which they leave the agent, and from a running one."""
+"""Metrics in every export format, and from a running agent."""
 
 import json
 import math
@@ -38,7 +38,7 @@ def _filled() -> Metrics:
     return metrics
 
 
-def test_json_is_as_consuls() -> None:
+def test_json_matches_consuls_format() -> None:
     shown = format_json(_filled().roll(1_700_000_010.0), MetricNames(Telemetry(), "host1"))
     assert shown == {
         "Timestamp": "2023-11-14 22:13:20 +0000 UTC",
@@ -73,7 +73,7 @@ def test_json_is_as_consuls() -> None:
     }
 
 
-def test_prometheus_can_read_what_is_meant_for_it() -> None:
+def test_prometheus_can_parse_the_exposition_format() -> None:
     metrics = _filled()
     naming = MetricNames(Telemetry(prometheus_retention=60.0, metrics_prefix="my.own-prefix"), "host.1")
     text = format_prometheus(metrics.poll_gauges(), metrics.series(), naming)
@@ -88,7 +88,7 @@ def test_prometheus_can_read_what_is_meant_for_it() -> None:
     assert found["my_own_prefix_api_http", "0.5"] == 1.5 and found["my_own_prefix_api_http", "0.99"] == 2.5
 
 
-def test_metrics_keep_their_names_of_all_versions() -> None:
+def test_metrics_keep_their_names_from_all_versions() -> None:
     metrics = Metrics()
     metrics.begin(0.0)
     metrics.set_gauge("state.nodes", 3.0, datacenter="dc1")
@@ -142,7 +142,7 @@ def test_the_most_specific_rule_decides(settings: Telemetry, name: str, shown: b
     assert (MetricNames(settings, "").full_name(name, False) is not None) is shown
 
 
-def test_the_host_is_in_the_names_of_gauges_when_they_are_sent_away() -> None:
+def test_gauges_sent_to_a_sink_include_the_host_name() -> None:
     assert MetricNames(Telemetry(), "h").full_name("a", True) == "consul.a"
     sent = Telemetry(statsd_address="127.0.0.1:1")
     assert MetricNames(sent, "h").full_name("a", True) == "consul.h.a"
@@ -153,7 +153,7 @@ def test_the_host_is_in_the_names_of_gauges_when_they_are_sent_away() -> None:
     )
 
 
-def test_statsd_gets_what_is_new() -> None:
+def test_statsd_gets_only_new_values() -> None:
     metrics, followed, naming = _filled(), SeriesCursor(), MetricNames(Telemetry(), "")
     lines = format_statsd(metrics.poll_gauges(), followed.read_updates(metrics.series()), naming)
     assert lines == [
@@ -175,7 +175,7 @@ def test_statsd_gets_what_is_new() -> None:
     ]
 
 
-def test_more_values_than_are_remembered_are_sent_with_their_rate() -> None:
+def test_sampled_values_are_sent_with_their_sample_rate() -> None:
     metrics, naming = Metrics(), MetricNames(Telemetry(), "")
     for value in range(MAX_RECENT * 4):
         metrics.sample("a").add(float(value))
@@ -188,13 +188,13 @@ def test_datagrams_hold_whole_lines() -> None:
     assert packets == [b"a" * 10 + b"\n" + b"b" * 10 + b"\n", b"d\n"]
 
 
-def test_a_dump_for_people() -> None:
+def test_the_dump_is_human_readable() -> None:
     text = format_dump(_filled().roll(1_700_000_010.0), MetricNames(Telemetry(), ""))
     assert "[2023-11-14 22:13:20 +0000 UTC][G] 'consul.raft.peers': 3.000" in text
     assert "[S] 'consul.api.http.GET.v1_kv__': Count: 2 Min: 1.500 Mean: 2.000" in text
 
 
-def test_names_of_routes() -> None:
+def test_route_metrics_are_named_after_the_path() -> None:
     assert shown_path("/v1/kv/") == "v1_kv__" and shown_path("/v1/agent/metrics") == "v1_agent_metrics"
     metrics = Metrics()
     routes = MeasuredRoutes("n1", metrics)
@@ -272,7 +272,7 @@ def test_a_running_agent_counts_and_sends(tmp_path: Path) -> None:
 
 
 def _heard_by(receive: Any, *parts: bytes) -> None:
-    """Receive until all parts stood in what came together."""
+    """Receive until a single read contains all of `parts`."""
     for _ in range(200):
         data = receive()
         if all(part in data for part in parts):
@@ -310,7 +310,7 @@ def test_without_a_retention_time_prometheus_gets_nothing(tmp_path: Path) -> Non
         agent.stop()
 
 
-def test_a_receiver_that_must_be_there_and_is_not(tmp_path: Path) -> None:
+def test_an_unreachable_required_sink_prevents_startup(tmp_path: Path) -> None:
     telemetry = {"statsite_address": "127.0.0.1:1", "retry_failed_connection": False}
     agent = Agent(tmp_path, ["-dev"], {"telemetry": telemetry})
     agent.start()

@@ -1,4 +1,4 @@
-"""`watch`: what each type asks, and handlers that run on every change and only then."""
+"""`watch`: what each type requests, and handlers that run on every change and only then."""
 
 import json
 import signal
@@ -36,7 +36,9 @@ def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:
         ("event", {"name": "deploy"}, "/v1/event/list", {"name": "deploy"}),
     ],
 )
-def test_what_each_type_asks(kind: str, given: dict[str, object], path: str, params: dict[str, object]) -> None:
+def test_each_watch_type_sends_the_expected_request(
+    kind: str, given: dict[str, object], path: str, params: dict[str, object]
+) -> None:
     assert create_query(kind, given)[:2] == (path, params)
 
 
@@ -53,12 +55,12 @@ def test_what_each_type_asks(kind: str, given: dict[str, object], path: str, par
         ("checks", {"service": "a", "state": "any"}, "service and state"),
     ],
 )
-def test_watches_that_cannot_be(kind: str, given: dict[str, object], reason: str) -> None:
+def test_invalid_watches_are_rejected(kind: str, given: dict[str, object], reason: str) -> None:
     with pytest.raises(InvalidWatch, match=reason):
         create_query(kind, given)
 
 
-def test_an_index_that_goes_back_begins_anew() -> None:
+def test_an_index_that_goes_backwards_is_reset() -> None:
     assert (next_index(7, 9, True), next_index(9, 7, True), next_index(9, 7, False)) == (9, 0, 7)
 
 
@@ -131,7 +133,7 @@ def test_services_checks_and_events_wake_their_handlers(agent: Agent, tmp_path: 
     assert check["Definition"]["Interval"] == "0s" and "Timeout" not in check
 
 
-def test_words_after_the_flags_are_the_command(agent: Agent, tmp_path: Path) -> None:
+def test_arguments_after_the_flags_are_the_command(agent: Agent, tmp_path: Path) -> None:
     quoted = tmp_path / "a $HOME"
     with agent.running("watch", "-type=nodes", "-shell=false", "cp", "--", "/dev/stdin", str(quoted)) as one:
         agent.until(quoted.exists)

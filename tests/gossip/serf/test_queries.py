@@ -1,4 +1,4 @@
-"""Serf's queries: who gets them, who answers, and keys that change under way."""
+"""Serf's queries: which members receive and answer them, and key rotation in a running pool."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ A, B = b"a" * 16, b"b" * 32
 
 
 def ask(network: Network, core: Core, name: str, key: bytes = b"", relay: int = 0) -> Query:
-    """Ask, and let the answers come."""
+    """Send a query and collect the responses."""
     query = core.start_query(name, key_queries.encode_request(key), relay, network.now, ack=True)
     network.run(5)
     return query
 
 
-def test_filters_choose_as_recorded() -> None:
+def test_filters_match_as_recorded() -> None:
     recorded = vectors("serf")["filter_match"]
     for case in recorded["cases"]:
         chosen = all(
@@ -38,23 +38,23 @@ def test_filters_choose_as_recorded() -> None:
 
 
 @pytest.mark.parametrize("expression", ["(a+)+$", "(a|a)*b$", "(a*)*c"])
-def test_no_expression_takes_for_ever(expression: str) -> None:
+def test_pathological_expressions_finish_quickly(expression: str) -> None:
     rule = b"\x01" + wire.pack({"Expr": expression, "Tag": "role"})
     assert not matches_filter(rule, "n", {"role": "a" * 5000 + "!"})
 
 
 @pytest.mark.parametrize("expression", ["(", "[z-a]", "a{1001}"])
-def test_expressions_that_are_wrong_choose_nobody(expression: str) -> None:
+def test_invalid_expressions_match_no_member(expression: str) -> None:
     assert not matches_filter(b"\x01" + wire.pack({"Expr": expression, "Tag": "role"}), "n", {"role": expression})
 
 
 @given(st.binary(max_size=60))
-def test_garbage_chooses_nobody(rule: bytes) -> None:
+def test_garbage_filters_match_no_member(rule: bytes) -> None:
     assert matches_filter(b"\x02" + rule, "n", {}) is False
     assert matches_filter(rule, "n", {}) in (True, False)
 
 
-def test_a_query_is_taken_and_passed_on_once() -> None:
+def test_a_query_is_handled_and_rebroadcast_once() -> None:
     recorded = vectors("serf")["query_dedup"]
     core = Network().member(recorded["self_name"])
     for step in recorded["steps"]:
@@ -73,7 +73,7 @@ def test_a_query_is_taken_and_passed_on_once() -> None:
         assert core.queries.clock == step["query_clock_after"], step
 
 
-def test_how_long_a_query_waits() -> None:
+def test_the_default_query_timeout_matches_the_recordings() -> None:
     network = Network()
     for case in vectors("serf")["default_query_timeout"]:
         core = network.member("n")
@@ -83,7 +83,7 @@ def test_how_long_a_query_waits() -> None:
         object.__setattr__(core.pool.timing, "gossip_interval", 0.05)
 
 
-def test_messages_about_keys_are_those_of_real_members() -> None:
+def test_key_messages_match_those_of_real_members() -> None:
     recorded = {case["name"]: bytes.fromhex(case["wire"]) for case in vectors("serf")["messages"]}
     keys = vectors("serf")["live"]["encrypted"]["keys"]
     first, second = bytes.fromhex(keys[0]), bytes.fromhex(keys[1])
@@ -103,7 +103,7 @@ def test_messages_about_keys_are_those_of_real_members() -> None:
     assert saved == [[first, second]]
 
 
-def test_a_list_that_is_too_long_is_cut_and_says_so() -> None:
+def test_an_oversized_key_list_is_truncated_with_a_notice() -> None:
     ring = Keyring([bytes((number,)) * 32 for number in range(60)])
     body = key_queries.handle_query(LIST, b"", ring, lambda keys: "", 700)
     report = key_queries.build_report(1, {"n": body})
@@ -111,7 +111,7 @@ def test_a_list_that_is_too_long_is_cut_and_says_so() -> None:
     assert report.messages == {"n": f"truncated key list response, showing first {len(report.keys)} of 60 keys"}
 
 
-def test_keys_rotate_in_a_pool_that_goes_on_talking() -> None:
+def test_keys_rotate_without_interrupting_gossip() -> None:
     network = Network(1)
     pool = network.pool("a", "b", "c", "d", keys=(A,))
     steps = ((INSTALL, B), (USE, B), (REMOVE, A))
@@ -143,7 +143,7 @@ def test_errors_are_counted_by_member() -> None:
     assert report.messages == dict.fromkeys(("a", "b"), "Removing the primary key is not allowed")
 
 
-def test_without_encryption_everybody_says_so() -> None:
+def test_every_member_reports_that_encryption_is_off() -> None:
     network = Network(3)
     pool = network.pool("a", "b")
     for name, text in ((LIST, key_queries.NO_KEYS), (INSTALL, key_queries.NO_KEYRING)):
@@ -151,7 +151,7 @@ def test_without_encryption_everybody_says_so() -> None:
         assert report.messages == dict.fromkeys(("a", "b"), text) and report.error == "2/2 nodes reported failure"
 
 
-def test_a_member_that_cannot_keep_its_keys_says_so() -> None:
+def test_a_member_reports_that_it_cannot_store_its_keys() -> None:
     network = Network(4)
     a = network.member("a", A)
     b = network.member("b", A, save_keys=lambda keys: "disk full")
@@ -161,7 +161,7 @@ def test_a_member_that_cannot_keep_its_keys_says_so() -> None:
     assert report.error == "1/2 nodes reported failure" and report.messages == {"b": "disk full"}
 
 
-def test_who_does_not_answer_is_missing() -> None:
+def test_an_unresponsive_member_is_counted_as_missing() -> None:
     network = Network(5)
     pool = network.pool("a", "b", "c", keys=(A,))
     network.lost = lambda sender, to: "10.0.0.3" in (sender[0], to[0])
@@ -170,7 +170,7 @@ def test_who_does_not_answer_is_missing() -> None:
     assert key_queries.build_report(3, query.responses).error == "2/3 nodes reported success"
 
 
-def test_answers_that_cannot_come_directly_come_through_others() -> None:
+def test_responses_are_relayed_when_the_direct_path_fails() -> None:
     network = Network(6)
     pool = network.pool("a", "b", "c", "d", keys=(A,))
     # What d sends to a directly is lost; what others pass on is not.
@@ -182,7 +182,7 @@ def test_answers_that_cannot_come_directly_come_through_others() -> None:
     assert set(without.responses) == {"a", "b", "c"} and set(relayed.responses) == {"a", "b", "c", "d"}
 
 
-def test_nothing_but_answers_to_members_is_passed_on() -> None:
+def test_only_responses_to_members_are_relayed() -> None:
     core = Network().member("a")
     header = {"DestAddr": {"IP": bytes((10, 0, 0, 9)), "Port": 8301, "Zone": ""}, "DestName": "x"}
     response = wire.message(wire.QUERY_RESPONSE, {"From": "b", "ID": 1, "LTime": 1})
@@ -192,7 +192,7 @@ def test_nothing_but_answers_to_members_is_passed_on() -> None:
         core.queries.on_relay(wire.message(wire.RELAY, header) + b"\x00\x80")
 
 
-def test_a_stranger_cannot_answer() -> None:
+def test_a_non_member_cannot_respond() -> None:
     core = Network().member("a")
     query = core.start_query("load", b"", 0, 0.0)
     for fields in ({"ID": query.number, "LTime": query.ltime + 1}, {"ID": query.number ^ 1, "LTime": query.ltime}):
@@ -203,7 +203,7 @@ def test_a_stranger_cannot_answer() -> None:
     assert query.responses == {"b": b"first"}
 
 
-def test_who_bears_a_name() -> None:
+def test_conflict_query_returns_the_names_owner() -> None:
     recorded = {case["name"]: case for case in vectors("serf")["messages"]}
     core = Network().member("a")
     assert core.queries._find_claimant("nobody") == bytes.fromhex(recorded["conflict_response_unknown"]["wire"])
@@ -219,7 +219,7 @@ def test_who_bears_a_name() -> None:
     ("text", "place"),
     [("short", 4), ("a b=", 1), ("é", 0), ("abcde", 4)],
 )
-def test_text_that_is_no_key(text: str, place: int) -> None:
+def test_invalid_base64_keys_are_rejected_with_the_position(text: str, place: int) -> None:
     with pytest.raises(KeyringError, match=f"illegal base64 data at input byte {place}"):
         key_queries.decode_key(text)
 
@@ -232,7 +232,7 @@ def test_garbage_in_answers_counts_as_failure(payload: bytes) -> None:
         assert report.failed == 1 and report.error == "1/1 nodes reported failure"
 
 
-def test_queries_of_others_reach_the_members_that_are_meant() -> None:
+def test_queries_from_others_reach_the_matching_members() -> None:
     network = Network()
     a, *_ = network.pool("a", "b", "c")
 
@@ -248,7 +248,7 @@ def test_queries_of_others_reach_the_members_that_are_meant() -> None:
     assert payloads == [b"how much?"] * 3
 
 
-def test_no_response_goes_where_no_member_is() -> None:
+def test_no_response_is_sent_to_a_non_member_address() -> None:
     network = Network()
     a, _ = network.pool("a", "b")
     sent = len(a.outbox)

@@ -10,7 +10,7 @@ from gossip.serf.snapshot import PoolSnapshot, format_snapshot, parse
 from tests.gossip.vectors import vectors
 
 
-def test_recorded_snapshots() -> None:
+def test_recorded_snapshots_are_read_as_serf_reads_them() -> None:
     recorded = vectors("serf")["snapshot"]
     assert len(recorded["replay"]) >= 5
     for case in recorded["replay"]:
@@ -29,7 +29,7 @@ NAMES = st.text(st.characters(blacklist_categories=("Cs", "Cc")), min_size=1, ma
 @given(
     st.dictionaries(NAMES, st.integers(1, 65535), max_size=8), st.tuples(*[st.integers(0, 1 << 40)] * 3), st.booleans()
 )
-def test_what_is_written_is_read(ports: dict[str, int], clocks: tuple[int, int, int], left: bool) -> None:
+def test_snapshots_round_trip(ports: dict[str, int], clocks: tuple[int, int, int], left: bool) -> None:
     members = [Member(name, "10.0.0.1", port, {}, Status.ALIVE) for name, port in ports.items()]
     gone = Member("gone", "10.0.0.2", 1, {}, Status.FAILED)
     text = format_snapshot([*members, gone], "me", clocks, left)

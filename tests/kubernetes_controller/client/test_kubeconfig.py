@@ -1,4 +1,4 @@
-"""Who we are at the API server, as `kubectl`'s file says it."""
+"""Credentials for the API server, read from `kubectl`'s configuration file."""
 
 from __future__ import annotations
 

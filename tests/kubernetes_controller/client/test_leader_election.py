@@ -1,4 +1,4 @@
-"""Of several controllers one does the work, also while the API server is away."""
+"""Only one of several controllers does the work, even while the API server is down."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from kubernetes_controller.client.leader_election import LEASE_DURATION, LeaderE
 
 
 class Hasty(asyncio.SelectorEventLoop):
-    """An event loop whose time passes at once while there is nothing to do."""
+    """An event loop whose clock jumps ahead whenever it is idle."""
 
     _skipped = 0.0
 
@@ -27,7 +27,7 @@ class Hasty(asyncio.SelectorEventLoop):
 
 
 class Server:
-    """Keeps one lease, and may fall silent."""
+    """Stores one lease, and may stop responding."""
 
     def __init__(self) -> None:
         self.silent = False
@@ -50,7 +50,7 @@ class Server:
     create = replace
 
 
-def test_who_cannot_renew_the_lease_stops_before_another_one_can_have_it() -> None:
+def test_a_leader_that_cannot_renew_stops_before_its_lease_expires() -> None:
     ended: list[float] = []
 
     async def work() -> None:

@@ -78,7 +78,7 @@ async def test_policies_are_resolved_by_pods(cluster: SimulatedCluster, spec: st
     ],
     ids=lambda value: value[:50],
 )
-async def test_what_cannot_be_enforced_closes_the_service(
+async def test_an_unenforceable_policy_closes_the_service(
     cluster: SimulatedCluster, kind: str, spec: str, reason: str
 ) -> None:
     cluster.apply(kind, "prod/a", spec)
@@ -125,7 +125,7 @@ async def test_connections_are_denied_where_the_protocol_cannot_change(cluster: 
 
 @pytest.mark.parametrize("namespace", ["prod", "istio-system"])
 @pytest.mark.parametrize("is_manual", [False, True])
-async def test_a_denial_holds_beside_other_intentions(
+async def test_a_denial_applies_alongside_other_intentions(
     cluster: SimulatedCluster, namespace: str, is_manual: bool
 ) -> None:
     if is_manual:
@@ -140,7 +140,7 @@ async def test_a_denial_holds_beside_other_intentions(
     assert allowed(cluster) == {"shop", "cart", "worker"}
 
 
-async def test_a_denial_holds_while_the_intentions_beside_it_are_refused(cluster: SimulatedCluster) -> None:
+async def test_a_denial_applies_even_if_other_intentions_are_rejected(cluster: SimulatedCluster) -> None:
     cluster.apply("ServiceIntentions", "prod/web", INTENTIONS % "{name: '*', action: allow}")
     await cluster.sync()
     cluster.apply("ServiceIntentions", "prod/web", INTENTIONS % "{name: '*', action: allow, typo: 1}")
@@ -149,7 +149,7 @@ async def test_a_denial_holds_while_the_intentions_beside_it_are_refused(cluster
     assert allowed(cluster) == {"shop"}
 
 
-async def test_the_denials_of_second_intentions_for_a_service_hold(cluster: SimulatedCluster) -> None:
+async def test_denials_in_a_second_intentions_document_apply(cluster: SimulatedCluster) -> None:
     cluster.apply(
         "ServiceIntentions", "prod/a", INTENTIONS % "{name: shop, action: allow}, {name: cart, action: allow}"
     )
@@ -233,7 +233,7 @@ def test_a_gateway_that_a_policy_restricts_serves_no_route(path: str, spec: str,
     assert ("serves no route" in synced.events.get("a", "")) != is_open
 
 
-def test_only_the_first_and_the_last_pod_of_a_kind_cause_a_sync() -> None:
+def test_only_the_first_and_last_pod_of_a_template_cause_a_sync() -> None:
     changes: list[Any] = []
     templates = PodTemplates(lambda: changes.append(None))
     first, second = (Pod(Metadata(name, labels={"app": "web"}, annotations={STATUS: "injected"})) for name in "ab")

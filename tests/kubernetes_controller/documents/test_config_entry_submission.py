@@ -1,4 +1,4 @@
-"""When documents are handed to the servers, and what happens when these do not take them."""
+"""When documents are submitted to the servers, and what happens when the servers do not accept them."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def policy(name: str) -> Resource:
 
 
 class Kubernetes:
-    """Tells watches of what a test puts into them."""
+    """Delivers the test's events to watches."""
 
     def __init__(self) -> None:
         self.changes: dict[str, asyncio.Queue[WatchEvent[Any]]] = {}
@@ -57,10 +57,10 @@ class Kubernetes:
         self.tell(path, "SYNCED")
 
     async def merge(self, path: str, body: Any) -> None:
-        """Take a status."""
+        """Record a status."""
 
     async def create(self, path: str, body: Any) -> None:
-        """Take an event."""
+        """Record an event."""
 
     async def watch(self, path: str, kind: type[Any], **options: str) -> AsyncIterator[WatchEvent[Any]]:
         queue = self.changes.setdefault(path, asyncio.Queue())
@@ -69,7 +69,7 @@ class Kubernetes:
 
 
 class Servers:
-    """Take documents, or fail as often as a test says."""
+    """Accepts documents, or fails as often as the test specifies."""
 
     def __init__(self) -> None:
         self.taken: asyncio.Queue[list[str]] = asyncio.Queue()
@@ -131,9 +131,7 @@ REFUSAL = {"Written": False, "Problems": [{"Position": -1, "Reason": "the docume
 
 
 @pytest.mark.parametrize("failure", [ClusterError(500, "No cluster leader"), REFUSAL])
-async def test_a_document_that_the_servers_did_not_take_is_handed_over_again(
-    failure: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_failed_submission_is_retried(failure: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sync, "RETRY_INTERVAL", 0.01)
     monkeypatch.setattr(sync, "RESYNC_INTERVAL", 3600.0)
     kubernetes, servers = Kubernetes(), Servers()
@@ -144,7 +142,7 @@ async def test_a_document_that_the_servers_did_not_take_is_handed_over_again(
         assert await servers.next() == ["a", "b"]
 
 
-async def test_no_document_is_taken_for_gone_while_its_kind_gets_another_version() -> None:
+async def test_no_document_counts_as_deleted_while_its_kind_changes_version() -> None:
     kubernetes, servers = Kubernetes(), Servers()
     async with running(kubernetes, servers):
         assert await servers.next() == ["a"]
@@ -163,7 +161,7 @@ async def test_no_document_is_taken_for_gone_while_its_kind_gets_another_version
         assert await servers.next() == ["a", "b"]
 
 
-async def test_kinds_without_effect_are_named_and_hold_up_nothing() -> None:
+async def test_kinds_without_effect_are_reported_and_block_nothing() -> None:
     """Such as Telemetry, which a controller may have no right to read, after an upgrade without its manifests."""
     kubernetes, servers = Kubernetes(), Servers()
     names = DefinitionSpec("telemetry.istio.io", Names("Telemetry", "telemetries"), [Version("v1", storage=True)])
@@ -194,7 +192,7 @@ async def test_a_policy_stays_while_its_service_is_replaced(monkeypatch: pytest.
         assert servers.selected == []
 
 
-async def test_addresses_are_assigned_once_and_taken_back() -> None:
+async def test_addresses_are_assigned_once_and_released() -> None:
     sent = []
 
     class Assigning:

@@ -103,7 +103,7 @@ async def test_each_of_two_equal_foreign_documents_is_refused() -> None:
     ]
 
 
-async def test_the_earlier_version_of_a_refused_document_ends_when_its_service_gets_an_owner() -> None:
+async def test_a_refused_documents_old_version_ends_when_its_service_gets_an_owner() -> None:
     cluster = start()
     cluster.apply("ServiceResolver", "team/later", "redirect: {service: thief}")
     await cluster.sync()

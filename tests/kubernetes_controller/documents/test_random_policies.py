@@ -194,7 +194,7 @@ async def compare(seed: int, is_old_agent: bool) -> Counter[str]:
     outcomes = Counter[str]()
     for _ in range(60):
         call = random_call(random, versions, ports, has_plain)
-        if is_old_agent and call.token is not None:  # To those, a token without a subject has a principal, too.
+        if is_old_agent and call.token is not None:  # Old agents give a token without a subject a principal too.
             call = call._replace(token={"sub": "ann", **call.token})
         expected = istio_model.is_allowed(policies, "prod", call, is_http)
         actual = envoy_allows(snapshot, call, issuers, messages)
@@ -203,13 +203,13 @@ async def compare(seed: int, is_old_agent: bool) -> Counter[str]:
     return outcomes
 
 
-async def test_calls_are_decided_as_in_istio_or_more_are_denied_and_the_status_says_so() -> None:
+async def test_decisions_match_istio_or_are_stricter_and_reported() -> None:
     outcomes = sum([await compare(seed, False) for seed in range(SEEDS)], Counter[str]())
     print(outcomes)
     assert min(outcomes["allowed"], outcomes["denied"]) > outcomes["stricter"] > 0
 
 
-async def test_agents_that_know_no_computed_headers_lose_no_denial(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_agents_without_computed_headers_lose_no_denial(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in (rbac, authorization):
         monkeypatch.setattr(module, "parse_header", lambda header: None)
     outcomes = sum([await compare(seed, True) for seed in range(SEEDS // 2)], Counter[str]())

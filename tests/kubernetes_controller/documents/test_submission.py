@@ -31,13 +31,13 @@ def nested(depth: int) -> str:
 @pytest.mark.parametrize(
     "content", ['"spec": [], "status": "x"', nested(70), nested(9000)], ids=["no object", "deep", "too deep for Python"]
 )
-async def test_a_document_that_cannot_be_read(content: str) -> None:
+async def test_an_unreadable_document_keeps_its_entry_and_blocks_no_other(content: str) -> None:
     cluster = Written()
     assert (await submit(cluster, bad='"spec": {"protocol": "http"}'))[0] == {"bad"}
     assert (await submit(cluster, bad=content, good='"spec": {"protocol": "grpc"}'))[0] == {"good"}
 
 
-async def test_the_largest_documents_make_room(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_largest_documents_are_dropped_when_space_runs_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(submission, "MAX_BYTES", 1000)
     cluster, long = Written(), '"spec": {"externalSNI": "%s"}'
     await submit(cluster, large=long % "a")

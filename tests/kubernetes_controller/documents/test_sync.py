@@ -1,4 +1,4 @@
-"""What is written and deleted so that entries are as documents want them."""
+"""The writes and deletions that reconcile entries with documents."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ HERE = "kubernetes/here"
 
 
 def submission(text: str, names: Names | None = None, migrated: frozenset[Reference] = frozenset()) -> Submission:
-    """What the controller hands over for documents that are all that there are."""
+    """The controller's submission when these are the only documents."""
     written = _to_written(list(filter(None, yaml.safe_load_all(text))), names or Names())
     translate_all(written)
     documents = {
@@ -95,7 +95,7 @@ def test_a_document_makes_an_entry_once() -> None:
     assert not (again.changes or again.problems or again.documents or again.records)
 
 
-def test_the_entry_goes_with_its_document_and_others_stay() -> None:
+def test_an_entry_is_deleted_with_its_document_and_others_stay() -> None:
     ours = resolver(Meta={ORIGIN: "kubernetes", MADE_IN: "here", MADE_OF: "ServiceResolver default/web"})
     wanted, _ = judged("", ours, {"Kind": "service-defaults", "Name": "web", "Protocol": "http"})
     assert [(one.key, one.after) for one in wanted] == [(("service-resolver", "web"), None)]
@@ -112,7 +112,7 @@ def test_entries_of_other_kubernetes_clusters_and_of_consul_k8s_stay() -> None:
     assert not wanted and "exists already" in problems[0].reason
 
 
-def test_a_deleted_document_ends_though_another_one_for_its_entry_is_refused() -> None:
+def test_a_deletion_applies_even_if_another_document_is_rejected() -> None:
     """The second one names a JWT provider that does not exist."""
     intentions = (
         "apiVersion: consul.hashicorp.com/v1alpha1\nkind: ServiceIntentions\n"
@@ -138,7 +138,7 @@ def test_a_deleted_document_ends_though_another_one_for_its_entry_is_refused() -
     assert not cluster.documents and not cluster.records
 
 
-def test_documents_add_up_with_those_that_people_write() -> None:
+def test_documents_are_merged_with_manually_written_ones() -> None:
     cluster = Written()
     cluster.submit(submission(POLICY % ("here", "ALLOW", "shop")))
     cluster.write(POLICY % ("files", "ALLOW", "cart"))
@@ -149,7 +149,7 @@ def test_documents_add_up_with_those_that_people_write() -> None:
     assert [cluster.may(one) for one in ("shop", "cart", "stranger")] == [False, True, True]
 
 
-def test_a_policy_for_a_whole_namespace_says_nothing_of_a_canarys_service() -> None:
+def test_a_namespace_wide_policy_skips_a_canarys_service() -> None:
     """Its Service is no service of its own: with defaults, it would speak TCP, and no route could lead to it."""
     services = Informer(cast(KubernetesApi, None), "", Service)
     meshed = MeshServices(lambda: None)
@@ -185,7 +185,7 @@ spec:
         assert [one.weight for one in cluster.entries["service-splitter", "web"].splits] == [90, 10]
 
 
-def test_only_its_own_namespace_has_a_say_about_a_service() -> None:
+def test_only_a_services_own_namespace_can_configure_it() -> None:
     documents = list(yaml.safe_load_all(f"{RESOLVER % ''}---\n{(DEFAULTS % '').replace('web', 'free')}"))
     found = find_foreign_documents(translate(documents), lambda service, namespace: "shop" if service == "web" else "")
     assert {position: one.reason for position, one in found.items()} == {
@@ -193,7 +193,7 @@ def test_only_its_own_namespace_has_a_say_about_a_service() -> None:
     }
 
 
-def test_another_namespaces_routes_are_not_for_a_service_that_no_pod_is() -> None:
+def test_foreign_routes_are_rejected_for_a_service_without_its_own_pods() -> None:
     services = Informer(cast(KubernetesApi, None), "", Service)
     for namespace, since in (("evil", "2026-02-01T00:00:00Z"), ("shop", "2026-01-01T00:00:00Z")):
         about = Metadata("web-v2", namespace, creation_timestamp=since)
@@ -226,7 +226,7 @@ spec: {parentRefs: [{group: "", kind: Service, name: web-v2}], rules: [{backendR
         names.part("evil", "web-v2")
 
 
-def test_an_entry_stays_while_its_document_makes_no_sense() -> None:
+def test_an_entry_stays_while_its_document_is_invalid() -> None:
     ours = resolver(Meta={ORIGIN: "kubernetes", MADE_IN: "here", MADE_OF: "ServiceResolver default/web"})
     wanted, _ = judged(RESOLVER % "connectTimeout: soon", ours)
     assert wanted == []
@@ -237,7 +237,7 @@ def test_an_entry_stays_while_its_document_makes_no_sense() -> None:
     assert cluster.said() == before and told[0].refused
 
 
-def test_what_somebody_else_wrote_is_taken_over_only_on_demand_and_if_it_says_the_same() -> None:
+def test_a_foreign_entry_is_taken_over_only_on_request_and_if_equal() -> None:
     def router(to: str) -> dict[str, Any]:
         return {"Kind": "service-router", "Name": "web", "Routes": [{"Destination": {"Service": to}}]}
 
@@ -251,7 +251,7 @@ def test_what_somebody_else_wrote_is_taken_over_only_on_demand_and_if_it_says_th
     assert not problems and wanted[0].after is not None and wanted[0].after.meta[ORIGIN] == "kubernetes"
 
 
-def test_of_a_shared_entry_a_document_says_its_part() -> None:
+def test_a_document_sets_only_its_part_of_a_shared_entry() -> None:
     text = """
 apiVersion: networking.istio.io/v1
 kind: VirtualService
@@ -264,7 +264,7 @@ spec: {hosts: [web], http: [{route: [{destination: {host: web}}]}]}
     assert entry is not None and (entry.protocol, entry.max_inbound_connections, entry.meta) == ("http", 5, None)
 
 
-def test_a_policy_of_istio_is_about_its_own_namespace_and_trusts_nobody_elses_names_or_keys() -> None:
+def test_an_istio_policy_trusts_no_names_or_keys_of_other_namespaces() -> None:
     services = Informer(cast(KubernetesApi, None), "", Service)
     for namespace, name in (("shop", "web"), ("shop", "taken"), ("evil", "taken")):
         about = Metadata(name, namespace)
@@ -304,7 +304,7 @@ spec:
 
 
 @pytest.mark.parametrize("kind", ["AuthorizationPolicy", "RequestAuthentication", "PeerAuthentication"])
-def test_a_policy_that_selects_no_service_is_named(kind: str) -> None:
+def test_a_policy_that_selects_no_service_is_reported(kind: str) -> None:
     services = Informer(cast(KubernetesApi, None), "", Service)
     about = Metadata("web", "default")
     services._store(about.key, Service(about, ServiceSpec(selector={"app": "web"})))
@@ -321,13 +321,13 @@ def test_a_policy_that_selects_no_service_is_named(kind: str) -> None:
 
 
 @pytest.mark.parametrize("conditions", ["x", 1, ["x"], [{"type": "Synced", "status": []}]])
-def test_a_status_that_somebody_else_wrote_is_written_anew(conditions: Any) -> None:
+def test_a_status_written_by_others_is_rewritten(conditions: Any) -> None:
     status = synced_status(Resource(Metadata("web"), status={"conditions": conditions}), False, "")
     assert status is not None and status["conditions"][0]["status"] == "True"
     assert synced_status(Resource(Metadata("web"), status=status), False, "") is None
 
 
-def test_a_status_tells_when_the_document_as_it_is_now_was_synced() -> None:
+def test_a_status_shows_when_the_current_version_was_synced() -> None:
     first = synced_status(Resource(Metadata("web", generation=1)), False, "")
     assert first is not None
     early = "2026-01-01T00:00:00Z"
@@ -355,7 +355,7 @@ class _InTheMesh:
         return Place(name, port="" if port == 80 else f"p{port}")
 
 
-def test_a_port_speaks_what_the_routes_to_it_do() -> None:
+def test_a_port_gets_the_protocol_of_its_routes() -> None:
     text = """
 apiVersion: gateway.networking.k8s.io/v1
 kind: %s
@@ -383,8 +383,8 @@ spec: {parentRefs: [{name: edge}], rules: [{backendRefs: [{name: db, port: %s}]}
     assert entries["http-route", "shop.r1"].rules[0].services[0].port == "p1"
 
 
-def test_a_route_goes_on_beside_a_service_of_others_that_speaks_no_http() -> None:
-    """Gateways take no route that leads to such a service."""
+def test_a_route_keeps_working_beside_a_foreign_non_http_service() -> None:
+    """Gateways accept no route that leads to such a service."""
     text = """
 apiVersion: gateway.networking.k8s.io/v1beta1
 kind: ReferenceGrant
@@ -413,7 +413,7 @@ spec:
     assert found == {0: (["own", ""], ["UnsupportedProtocol"]), 1: (["own", "theirs"], [])}
 
 
-def test_gateways_of_istio_are_told_that_nothing_runs_them() -> None:
+def test_istio_gateways_report_that_nothing_runs_them() -> None:
     text = """
 apiVersion: networking.istio.io/v1
 kind: Gateway

@@ -1,4 +1,4 @@
-"""A cluster's documents, synced once by the real controller to servers and an API server that are stand-ins."""
+"""A cluster's documents, synced once by the real controller to fake servers and a fake API server."""
 
 import asyncio
 import base64
@@ -52,9 +52,10 @@ def document(kind: str, name: str, spec: str = "{}", version: str = "") -> dict[
 
 
 class Synced:
-    """Has the entries, statuses and events after a sync. Services with a selector are in the mesh, unless they are
-    named in `parts`; their ports with other targets than the first are named ones. It has the servers of the
-    cluster that it comes `after`.
+    """The entries, statuses and events after a sync.
+
+    Services with a selector are in the mesh, unless they are listed in `parts`; their ports whose target differs from
+    the first port's are named ports. The servers are reused from the cluster given as `after`.
     """
 
     def __init__(self, *documents: dict[str, Any], parts: tuple[str, ...] = (), after: "Synced | None" = None) -> None:
@@ -103,7 +104,7 @@ class Synced:
         asyncio.get_running_loop().call_soon(gateways.backends.mark_registered, key)
 
     def entry(self, kind: str, name: str) -> Any:
-        """An entry; None if there is no such."""
+        """Return an entry, or None if it does not exist."""
         return self._written.entries.get((kind, name))
 
     def reasons(self, name: str) -> dict[str, str]:
@@ -118,7 +119,7 @@ class Synced:
         return [msgspec.json.encode(to_json(one)) for one in entries]
 
     async def put(self, path: str, body: Any) -> Any:
-        """Take the documents, as the servers do."""
+        """Accept the documents, as the servers do."""
         if path != "/v1/config-documents":
             return {"Found": True}
         sent = msgspec.json.decode(body)["Documents"]
@@ -143,5 +144,5 @@ class Synced:
         return {"Changes": [], "Problems": problems}
 
     async def warn(self, kind: str, version: str, about: Metadata, reason: str, text: str) -> None:
-        """Keep an event."""
+        """Record an event."""
         self.events[about.name] = text

@@ -1,4 +1,4 @@
-"""Which routes are bound to which listeners, and what the documents say of it."""
+"""Which routes are bound to which listeners, and the resulting statuses."""
 
 from typing import Any
 
@@ -42,7 +42,7 @@ def reasons(found: list[ParentAttachment]) -> list[str]:
 EDGE = {"name": "edge", "namespace": "infra"}
 
 
-def test_a_listener_says_whom_it_takes() -> None:
+def test_a_listener_accepts_only_allowed_routes() -> None:
     selector = {
         "from": "Selector",
         "selector": {"matchExpressions": [{"key": "team", "operator": "In", "values": ["shop"]}]},
@@ -56,14 +56,14 @@ def test_a_listener_says_whom_it_takes() -> None:
     assert bind(one, {"name": "edge"}, {**EDGE, "kind": "Service"}, namespace="shop") == [], "others' parents"
 
 
-def test_a_route_of_a_service_says_whether_there_is_one() -> None:
+def test_a_route_reports_whether_its_parent_service_exists() -> None:
     found = bind(
         gateway(), {"group": "", "kind": "Service", "name": "web"}, {"group": "", "kind": "Service", "name": "x"}
     )
     assert reasons(found) == ["Accepted", "NoMatchingParent"]
 
 
-def test_hosts_must_meet() -> None:
+def test_hostnames_must_intersect() -> None:
     one = gateway({**HTTP, "hostname": "*.example.com"})
     assert reasons(bind(one, EDGE, hostnames=["a.example.com", "b.org"])) == ["Accepted"]
     assert reasons(bind(one, EDGE, hostnames=["example.com"])) == ["NoMatchingListenerHostname"]
@@ -99,7 +99,7 @@ def test_certificates_of_other_namespaces_need_a_grant() -> None:
     assert closed == [{"namespace": "infra", "name": "-"}], "nobody gets at another's key, and the port is closed"
 
 
-def test_the_status_of_a_gateway() -> None:
+def test_a_gateways_status_has_conditions_and_listeners() -> None:
     strange = {"name": "strange", "port": 90, "protocol": "example.com/odd"}
     one = gateway(HTTP, strange)
     bind(one, EDGE)
@@ -120,7 +120,7 @@ def test_the_status_of_a_gateway() -> None:
     assert (waiting["reason"], waiting["lastTransitionTime"]) == ("AddressNotAssigned", "2031-01-01T00:00:00Z")
 
 
-def test_the_status_of_a_route_keeps_what_others_say() -> None:
+def test_a_routes_status_keeps_other_controllers_entries() -> None:
     others = {"controllerName": "example.com/other", "parentRef": {"name": "theirs"}, "conditions": []}
     gone = {"controllerName": CONTROLLER, "parentRef": {"name": "gone"}, "conditions": []}
     route = document("HTTPRoute", "infra", "web", {"parents": [others, gone]}, parentRefs=[EDGE])
@@ -136,7 +136,7 @@ def test_the_status_of_a_route_keeps_what_others_say() -> None:
     assert route_document(route, found)["spec"]["parentRefs"] == [{**EDGE, "sectionName": "http"}]
 
 
-def test_one_listener_of_a_host_and_port_counts() -> None:
+def test_only_one_listener_per_host_and_port_is_accepted() -> None:
     tls = {"certificateRefs": [{"name": "good"}]}
     listeners = [
         {"name": "datagrams", "port": 443, "protocol": "UDP"},

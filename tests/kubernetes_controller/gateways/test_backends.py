@@ -1,4 +1,4 @@
-"""What the catalog is told for gateways."""
+"""What is registered in the catalog for gateways."""
 
 import asyncio
 
@@ -59,14 +59,14 @@ def test_only_ports_that_routes_lead_to_are_registered() -> None:
 
 
 @pytest.mark.parametrize(("service", "port"), [(None, 80), (WEB, 82), (WEB, None)])
-def test_what_does_not_exist_is_said(service: Service | None, port: int | None) -> None:
+def test_missing_backends_are_reported(service: Service | None, port: int | None) -> None:
     found, _ = backends()
     with pytest.raises(Unresolved) as refused:
         found.resolve(service, port)
     assert refused.value.code == "BackendNotFound"
 
 
-def test_what_is_in_the_mesh_is_called_there_at_the_port_that_a_route_names() -> None:
+def test_mesh_backends_are_called_through_the_mesh_at_the_routes_port() -> None:
     meshed = MeshServices(lambda: None)
     found, _ = backends(meshed)
     assert found.resolve(WEB, 80).outside
@@ -93,7 +93,7 @@ def test_the_pods_of_a_gateway_are_gateways_only_in_our_own_namespace() -> None:
     assert not found.ready_gateways
 
 
-def test_routes_wait_until_the_catalog_knows_where_they_lead() -> None:
+def test_routes_wait_until_their_backends_are_in_the_catalog() -> None:
     async def story() -> None:
         found, _ = backends()
         noted: list[tuple[str, str]] = []

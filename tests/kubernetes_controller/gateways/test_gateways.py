@@ -30,7 +30,7 @@ INJECTION = Injection(image="lictor", servers="s")
 
 
 class Api:
-    """Takes everything but objects with the label `bad`."""
+    """Accepts everything except objects with the label `bad`."""
 
     access = Access("", None, lambda: "", "lictor")
 
@@ -82,7 +82,7 @@ def settle(found: GatewayController, *documents: Resource) -> None:
     asyncio.run(found.apply(bound, {}, []))
 
 
-def test_one_gateway_that_is_refused_holds_up_no_other(api: Api) -> None:
+def test_a_rejected_gateway_blocks_no_other(api: Api) -> None:
     settle(running(api), gateway("a", infrastructure={"labels": {"bad": "x"}}), gateway("b"))
     assert {path.rpartition("/")[2] for path in api.applied} == {gateway_object_name("shop", "b"), "b-ours"}
     refused = api.statuses["a"]["conditions"][1]
@@ -90,7 +90,7 @@ def test_one_gateway_that_is_refused_holds_up_no_other(api: Api) -> None:
     assert "b" in api.statuses
 
 
-def test_a_gateway_runs_on_while_its_document_makes_no_sense(api: Api) -> None:
+def test_a_gateway_keeps_running_while_its_document_is_invalid(api: Api) -> None:
     settle(running(api, "odd", "gone"), gateway("odd", listeners=[{"name": 7}]), gateway("b"))
     assert {path.rpartition("/")[2] for path in api.deleted} == {gateway_object_name("shop", "gone")}
     assert "b" in api.statuses and "odd" not in api.statuses
@@ -101,7 +101,7 @@ def test_gateways_of_others_are_left_alone(api: Api) -> None:
     assert not api.applied and list(api.statuses) == ["ours"]
 
 
-def test_a_route_says_no_longer_that_a_gateway_takes_it_which_was_deleted(api: Api) -> None:
+def test_a_deleted_gateway_is_removed_from_a_routes_status(api: Api) -> None:
     route = document("HTTPRoute", "web", parentRefs=[{"name": "edge"}], rules=[])
     settle(running(api), gateway("edge"), route)
     (taken,) = api.statuses.pop("web")["parents"]
@@ -114,8 +114,8 @@ def test_a_route_says_no_longer_that_a_gateway_takes_it_which_was_deleted(api: A
         assert "web" not in api.statuses, "others' routes are left alone"
 
 
-def test_a_gateway_says_nothing_of_services_in_our_own_namespace() -> None:
-    """What is said there counts for all names of the catalog."""
+def test_a_gateway_cannot_set_consul_annotations_in_our_namespace() -> None:
+    """Annotations in that namespace may apply to any name in the catalog."""
     said = {"consul.hashicorp.com/service-sync": "true", "consul.hashicorp.com/service-name": "victim", "cloud/lb": "x"}
     wanted = gateway("edge", infrastructure={"annotations": said, "labels": said})
     for one in deployments.compose_objects(
@@ -185,7 +185,7 @@ def test_a_listener_set_adds_listeners_to_a_gateway(api: Api) -> None:
     bound = controller.bind(documents)
     asyncio.run(controller.apply(bound, {}, []))
     assert {name: api.statuses[name]["conditions"][0]["reason"] for name in ("more", "late", "foreign")} == {
-        "more": "ListenersNotValid",  # Though accepted, for the sake of the other one.
+        "more": "ListenersNotValid",  # Still accepted, because its other listener is valid.
         "late": "ListenersNotValid",
         "foreign": "NotAllowed",
     }
@@ -202,7 +202,7 @@ def test_a_listener_set_adds_listeners_to_a_gateway(api: Api) -> None:
     assert not [one for one in translation.problems if one.refused]
 
 
-def test_a_key_of_a_strange_kind_holds_up_nobody(api: Api) -> None:
+def test_a_key_of_an_unknown_type_blocks_no_other_gateway(api: Api) -> None:
     found = running(api)
     key = ec.generate_private_key(ec.SECP256R1()).private_bytes(
         serialization.Encoding.DER, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
@@ -219,7 +219,7 @@ def test_a_key_of_a_strange_kind_holds_up_nobody(api: Api) -> None:
     assert "b" in api.statuses
 
 
-def test_a_gateway_says_why_the_cluster_refuses_it(api: Api) -> None:
+def test_a_gateway_reports_why_the_cluster_rejected_it(api: Api) -> None:
     found = running(api)
     bound = found.bind([document("GatewayClass", "ours", controllerName=CONTROLLER), gateway("a")])
     about = Reference(GROUP, "Gateway", "shop", "a")
@@ -227,7 +227,7 @@ def test_a_gateway_says_why_the_cluster_refuses_it(api: Api) -> None:
     assert api.statuses["a"]["conditions"][1]["message"] == "is refused"
 
 
-def test_what_runs_is_found_by_a_service_that_was_there_first(api: Api) -> None:
+def test_a_gateways_service_is_applied_before_its_deployment(api: Api) -> None:
     settle(running(api), gateway("a"))
     assert [path.split("/")[-2] for path in api.applied[:3]] == ["services", "deployments", "services"]
 
@@ -237,7 +237,7 @@ def test_routes_of_two_kinds_may_have_one_name() -> None:
     assert len({(kind[0] in "HGV", config_entry_name(kind, "shop", "web")) for kind in kinds}) == 6
 
 
-def test_the_alias_of_a_gateway_replaces_no_service_and_goes_with_it(api: Api) -> None:
+def test_a_gateways_alias_replaces_no_service_and_is_deleted_with_it(api: Api) -> None:
     found = running(api)
     for name, annotations in (("a-ours", {}), ("gone-ours", {deployments.ALIAS: gateway_object_name("shop", "gone")})):
         found._services._store(("shop", name), Service(Metadata(name=name, namespace="shop", annotations=annotations)))

@@ -36,7 +36,7 @@ def only_rule(found: Synced) -> Any:
     return rule
 
 
-def test_the_policy_for_a_port_wins_and_else_the_oldest() -> None:
+def test_the_port_specific_policy_wins_and_otherwise_the_oldest() -> None:
     common = gateway(), route(), WEB, *CERTIFICATES, backend_policy("old"), backend_policy("new")
     found = Synced(*common)
     tls = only_rule(found).services[0].tls
@@ -46,7 +46,7 @@ def test_the_policy_for_a_port_wins_and_else_the_oldest() -> None:
     assert only_rule(found).services[0].tls.sni == "port.example"
 
 
-def test_nothing_is_sent_in_plain_text_for_want_of_an_authority() -> None:
+def test_a_missing_ca_never_causes_a_fallback_to_plaintext() -> None:
     found = Synced(gateway(), route(), WEB, backend_policy("policy", "missing"))
     assert found.reasons("policy") == {"Accepted": "NoValidCACertificate", "ResolvedRefs": "InvalidCACertificateRef"}
     assert [one.refuse for one in only_rule(found).services] == [True]
@@ -68,7 +68,7 @@ def test_datagrams_go_to_the_port_for_udp() -> None:
     assert [one.name for one in found.entry("tcp-route", "shop.route_udp").services] == ["web.shop.443-udp"]
 
 
-def test_tokens_are_required_as_consul_k8s_spells_it() -> None:
+def test_tokens_can_be_required_with_consul_k8s_syntax() -> None:
     policy = document("GatewayPolicy", "policy", f"{{targetRef: {{kind: Gateway, name: edge}}, default: {ADMINS}}}")
     reference = "{type: ExtensionRef, extensionRef: {group: consul.hashicorp.com, kind: RouteAuthFilter, name: admins}}"
     common = gateway(), route(filters=reference), WEB, LOGIN, policy

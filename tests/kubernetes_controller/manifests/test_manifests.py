@@ -1,4 +1,4 @@
-"""The printed installation: that it says what is meant, and holds no secret."""
+"""The printed manifests are correct and contain no secrets."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ VALUES = st.recursive(
 
 
 @given(st.dictionaries(st.text(max_size=40), VALUES))
-def test_yaml_says_what_it_was_made_of(value: dict[str, Any]) -> None:
+def test_generated_yaml_round_trips(value: dict[str, Any]) -> None:
     assert yaml.safe_load(document("a comment\n# of two lines", value)) == value
 
 
-def test_comments_stand_above_what_they_are_about() -> None:
+def test_comments_are_placed_above_their_subject() -> None:
     assert document("", {"a": Commented("why", [1]), "b": [Commented("one", {"c": "d"})]}) == (
         "---\n# why\na:\n  - 1\nb:\n  # one\n  - c: d\n"
     )
@@ -38,7 +38,7 @@ def objects(**values: Any) -> dict[tuple[str, str], Any]:
     return {(one["kind"], one["metadata"]["name"]): one for one in found}
 
 
-def test_every_object_is_in_the_namespace_or_belongs_to_the_whole_cluster() -> None:
+def test_every_object_is_in_the_namespace_or_cluster_scoped() -> None:
     everywhere = (
         "Namespace",
         "ClusterRole",
@@ -56,7 +56,7 @@ def test_secrets_are_applied_empty() -> None:
     assert found and all("data" not in one and "stringData" not in one for one in found)
 
 
-def test_pods_that_make_the_network_never_wait_for_a_controller() -> None:
+def test_host_network_pods_never_wait_for_a_controller() -> None:
     webhooks = objects(inject_all=True)["MutatingWebhookConfiguration", "lictor-controller"]["webhooks"]
     assert [[one["expression"] for one in webhook["matchConditions"]] for webhook in webhooks] == [
         ["!has(object.spec.hostNetwork) || !object.spec.hostNetwork"]
@@ -70,7 +70,7 @@ def test_servers_may_run_elsewhere() -> None:
     assert "-servers=10.0.0.1,10.0.0.2" in container["args"]
 
 
-def test_what_one_choice_adds_for_the_whole_cluster_goes_with_any_other() -> None:
+def test_cluster_scoped_objects_exist_whatever_the_options() -> None:
     """Manifests are deleted without the flags with which they were applied."""
     plain = objects()
     more = objects(gateways=True, proxies="both", sync=True, show_in="lictor", metrics=True, inject_all=True)
@@ -101,7 +101,7 @@ def test_what_one_choice_adds_for_the_whole_cluster_goes_with_any_other() -> Non
         ({"mesh_gateway_service": "ExternalName"}, "-mesh-gateway-service"),
     ],
 )
-def test_senseless_values_are_named(values: dict[str, Any], reason: str) -> None:
+def test_invalid_values_are_reported(values: dict[str, Any], reason: str) -> None:
     with pytest.raises(InvalidValue, match=reason):
         manifests(Values(**values))
 

@@ -31,7 +31,7 @@ def test_the_servers_know_every_field(kind: str) -> None:
         parse_entry({"Kind": RESOURCES[kind], **spec, "misspelt": 1})
 
 
-def test_fields_are_called_as_in_documents_of_consul_k8s() -> None:
+def test_field_names_match_consul_k8s() -> None:
     names = ("TLSMinVersion", "JWT", "ExternalSNI", "SourceIP", "JSONWebKeySet", "MutualTLSMode", "HTTP", "CAFile")
     assert [field_name(name) for name in names] == [
         *("tlsMinVersion", "jwt", "externalSNI", "sourceIP", "jsonWebKeySet", "mutualTLSMode", "http", "caFile")

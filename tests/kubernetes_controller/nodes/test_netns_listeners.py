@@ -1,4 +1,4 @@
-"""The doors of a node: what a Pod may do there that wants to harm the others."""
+"""A node's listeners in Pod networks, and how they limit a Pod that tries to harm the others."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from kubernetes_controller.nodes.netns_listeners import MAX_CONNECTIONS, NetnsLi
 
 @pytest.fixture
 def networks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """A folder with one network; its door is a socket in another folder."""
+    """A folder with one network; its listener is a socket in another folder."""
 
     def socket_in(network: Path) -> socket.socket:
         made = socket.socket(socket.AF_UNIX)
@@ -30,7 +30,7 @@ def networks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return folder
 
 
-async def test_a_pod_has_few_visitors_at_a_time_and_none_for_ever(
+async def test_a_pods_connections_are_limited_in_number_and_duration(
     networks: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def never(name: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -59,7 +59,9 @@ async def test_a_pod_has_few_visitors_at_a_time_and_none_for_ever(
             writer.close()
 
 
-async def test_without_the_right_to_enter_networks_it_says_so(networks: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_missing_permission_to_enter_networks_is_reported(
+    networks: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def refuse(network: Path) -> socket.socket:
         raise PermissionError(errno.EPERM, "Operation not permitted", str(network))
 

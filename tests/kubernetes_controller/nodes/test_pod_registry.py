@@ -1,4 +1,4 @@
-"""What a node's proxy believes of those who come to it, and what it keeps of them."""
+"""How a node's proxy validates the Pods that join it, and what it stores about them."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ WEB = {"namespace": "default", "name": "web-1", "uid": "4b0f8a4e-1"}
 
 
 @pytest.mark.parametrize("uid", ["", 'x" or Kind != "', "two\nlines", "x\n", "x" * 254])
-def test_names_cannot_say_more_than_a_name(uid: str) -> None:
+def test_malformed_pod_uids_are_rejected(uid: str) -> None:
     with pytest.raises(ValueError, match="uid"):
         msgspec.json.decode(msgspec.json.encode({**WEB, "uid": uid}), type=JoinRequest)
 
 
-async def test_the_next_process_goes_on_with_a_pod_until_its_network_is_gone(tmp_path: Path) -> None:
+async def test_the_next_process_keeps_a_pod_until_its_network_is_gone(tmp_path: Path) -> None:
     def members() -> PodRegistry:
         def login(visitor: JoinRequest) -> Login:
             return lambda: ProxyIdentity(f"{visitor.name}-sidecar-proxy", f"for {visitor.credential}")

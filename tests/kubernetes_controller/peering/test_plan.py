@@ -37,7 +37,7 @@ def status_of(resource: Resource) -> dict[str, Any]:
     return plan.compose_status(plan.parse_request(resource), secret(), False)
 
 
-def test_an_acceptor_makes_a_token_only_while_its_secret_has_none_for_the_peering() -> None:
+def test_an_acceptor_generates_a_token_only_if_its_secret_lacks_one() -> None:
     acceptor = document(ACCEPTOR, status_of(document(ACCEPTOR)))
     assert step(acceptor, secret(), ACCEPTED) is Step.NOTHING
     assert step(document(ACCEPTOR, annotations={plan.VERSION: "3"}), secret(), ACCEPTED) is Step.NOTHING, "restored"
@@ -76,7 +76,7 @@ def test_the_peering_of_an_earlier_document_ends_first() -> None:
 
 
 @pytest.mark.parametrize("meta", [{}, {plan.OWNER: "there/shop"}])
-def test_a_peering_of_others_is_taken_over_with_its_token_or_on_demand(meta: dict[str, str]) -> None:
+def test_a_foreign_peering_is_taken_over_with_its_token_or_on_request(meta: dict[str, str]) -> None:
     foreign = Peering("id", "ACTIVE", meta=meta)
     with pytest.raises(Refused, match="someone else has made"):
         step(document(ACCEPTOR), None, foreign)
@@ -102,6 +102,6 @@ def test_a_peering_of_others_is_taken_over_with_its_token_or_on_demand(meta: dic
         ),
     ],
 )
-def test_what_cannot_work_is_named(resource: Resource, stored: Secret | None, reason: str) -> None:
+def test_unusable_documents_are_reported(resource: Resource, stored: Secret | None, reason: str) -> None:
     with pytest.raises(Refused, match=reason):
         step(resource, stored, None)

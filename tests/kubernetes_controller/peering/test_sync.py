@@ -133,7 +133,7 @@ async def test_a_new_controller_ends_what_was_deleted_meanwhile_and_nothing_else
     assert has_peer(agent, "stays") and has_peer(agent, "by-hand") and server.objects[secret_of("stays")] is token
 
 
-async def test_the_oldest_document_for_a_peer_counts(agent: Agent) -> None:
+async def test_the_oldest_document_for_a_peer_wins(agent: Agent) -> None:
     server = ApiServer()
     first, second = server.accept("twice", "z"), server.accept("twice", "a")
     async with controller(server, agent):
@@ -160,7 +160,7 @@ async def test_a_peering_of_consul_k8s_is_kept_and_ends_with_its_document(agent:
         assert not has_peer(agent, "former") and secret_of("former") not in server.objects
 
 
-async def test_without_peering_documents_are_told_so(agent: Agent) -> None:
+async def test_documents_report_that_peering_is_disabled(agent: Agent) -> None:
     server = ApiServer()
     path = server.accept("early")
     async with controller(server, agent, enabled=False):

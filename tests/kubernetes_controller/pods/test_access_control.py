@@ -20,7 +20,7 @@ FORMER = {
 
 
 class Servers:
-    """What they have by path."""
+    """Fake servers that store objects by path."""
 
     def __init__(self) -> None:
         self.there: dict[str, Any] = {"/v1/acl/token/00000000-0000-0000-0000-000000000002": {}}
@@ -53,7 +53,7 @@ def test_two_kubernetes_clusters_never_share_an_auth_method() -> None:
     asyncio.run(run())
 
 
-def test_what_an_earlier_version_wrote_gives_nobody_a_service_any_longer() -> None:
+def test_rules_from_an_earlier_version_no_longer_grant_a_service() -> None:
     async def run() -> None:
         servers = Servers()
         described = "Service accounts of Kubernetes, kept by lictor's controller"

@@ -1,4 +1,4 @@
-"""What annotations ask for, and what is said of those that make no sense."""
+"""Parsing annotations, and reporting invalid ones."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def wanted(labels: dict[str, str] | None = None, defaults: Defaults = Defaults()
     return parse_annotations(pod, defaults, labels)
 
 
-def test_a_pod_that_says_nothing_is_reached_at_its_first_port() -> None:
+def test_an_unannotated_pod_is_reached_at_its_first_port() -> None:
     assert wanted() == PodSettings(port=8080)
 
 
@@ -74,7 +74,7 @@ def test_upstreams_have_several_forms(text: str, upstream: dict[str, Any]) -> No
         ("pay:5000", "the same service"),
     ],
 )
-def test_a_wrong_upstream_is_named_and_leaves_the_others(text: str, reason: str) -> None:
+def test_an_invalid_upstream_is_reported_and_the_others_are_kept(text: str, reason: str) -> None:
     found = wanted(connect_service_upstreams=f"pay:1234, {text}")
     assert [one["DestinationName"] for one in found.upstreams] == ["pay"]
     assert len(found.problems) == 1 and reason in found.problems[0] and "connect-service-upstreams" in found.problems[0]
@@ -85,19 +85,19 @@ def test_two_ports_of_a_service_are_two_upstreams() -> None:
     assert len(found.upstreams) == 2 and not found.problems
 
 
-def test_what_a_pod_says_goes_before_its_namespace_and_that_before_the_defaults() -> None:
+def test_pod_annotations_override_the_namespace_and_that_the_defaults() -> None:
     key, on = f"{PREFIX}transparent-proxy", Defaults(transparent=True)
     assert wanted(defaults=on).transparent
     assert not wanted({key: "false"}, on).transparent
     assert wanted({key: "false"}, transparent_proxy="true").transparent
 
 
-def test_tags_and_metadata() -> None:
+def test_tags_and_metadata_are_parsed() -> None:
     found = wanted(service_tags=r"a, b\,c ,,", service_meta_version="2", service_meta_pod="$POD_NAME")
     assert found.tags == ("a", "b,c") and found.meta == {"version": "2", "pod": "web-1"}
 
 
-def test_senseless_values_count_as_missing_and_are_told() -> None:
+def test_invalid_values_are_ignored_and_reported() -> None:
     found = wanted(
         connect_inject="perhaps",
         connect_service_port="nobody",
@@ -112,11 +112,11 @@ def test_senseless_values_count_as_missing_and_are_told() -> None:
 
 
 @given(st.dictionaries(st.sampled_from(["connect-service-upstreams", "connect-service", "service-tags"]), st.text()))
-def test_no_text_is_an_exception(notes: dict[str, str]) -> None:
+def test_arbitrary_annotation_text_never_raises(notes: dict[str, str]) -> None:
     wanted(**notes)
 
 
-def test_of_several_services_all_must_have_a_name() -> None:
+def test_each_of_several_services_needs_a_name() -> None:
     found = wanted(connect_service="web,web-admin", connect_service_port="8080,9090")
     assert (found.service, found.beside) == ("web", {"web-admin": 9090})
     found = wanted(connect_service="w.b,web-admin", connect_service_port="8080,9090")
@@ -134,7 +134,7 @@ def test_of_several_services_all_must_have_a_name() -> None:
         ("both", "node", "pod", True),
     ],
 )
-def test_the_cluster_the_namespace_or_the_pod_says_whose_proxy_it_has(
+def test_the_cluster_namespace_or_pod_chooses_the_kind_of_proxy(
     proxies: str, said: str, label: str, shared: bool
 ) -> None:
     found = parse_annotations(Pod(Metadata(annotations={PROXY: said})), Defaults(proxies=proxies), {PROXY: label})
@@ -154,9 +154,7 @@ def test_the_cluster_the_namespace_or_the_pod_says_whose_proxy_it_has(
         ),
     ],
 )
-def test_what_a_pod_cannot_have_of_its_nodes_proxy_is_a_problem(
-    proxies: str, notes: dict[str, str], problem: str
-) -> None:
+def test_features_that_a_node_proxy_lacks_are_reported(proxies: str, notes: dict[str, str], problem: str) -> None:
     (said,) = parse_annotations(Pod(Metadata(annotations=notes)), Defaults(proxies=proxies)).problems
     assert problem in said
 
@@ -164,7 +162,7 @@ def test_what_a_pod_cannot_have_of_its_nodes_proxy_is_a_problem(
 @pytest.mark.parametrize(
     ("users", "transparent", "shared"), [(None, True, True), (False, False, True), (False, True, False)]
 )
-def test_a_transparent_proxy_is_known_by_its_user_so_it_is_the_pods_own_where_users_are(
+def test_a_transparent_pod_with_a_user_namespace_gets_its_own_proxy(
     users: bool | None, transparent: bool, shared: bool
 ) -> None:
     pod = Pod(Metadata(annotations={PROXY: "node"}), PodSpec(host_users=users))

@@ -1,4 +1,4 @@
-"""Which namespace has which service, whoever else creates accounts of that name."""
+"""Which namespace owns each service, even if others create accounts of the same name."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ from server.acl.login.identity import ServiceAccount as Fields
 
 
 class Servers:
-    """Their binding rules."""
+    """Fake servers with binding rules."""
 
     def __init__(self, *rules: dict[str, Any]) -> None:
         self.rules = {str(number): {**rule, "ID": str(number)} for number, rule in enumerate(rules)}
         self.tokens: dict[str, str] = {}
-        """By ID the service that each is."""
+        """The service of each token, by token ID."""
 
     async def put(self, path: str, body: dict[str, Any]) -> dict[str, Any]:
         """Make a rule."""
@@ -44,7 +44,7 @@ class Servers:
 
 
 class ApiServer:
-    """It has objects that nobody has heard of yet."""
+    """An API server with objects that no informer has seen yet."""
 
     def __init__(self, *names: str) -> None:
         self.names = names
@@ -56,7 +56,7 @@ class ApiServer:
 
 
 def free() -> ServiceOwners:
-    """As it is without access control."""
+    """Service owners without access control."""
     return made(cast(Any, None), method="")
 
 
@@ -89,7 +89,7 @@ def test_a_service_belongs_to_the_namespace_that_had_it_first() -> None:
         assert identities.claim_problem(pod("evil"), "web") == "that is a service of the namespace 'shop'"
         assert "its service account is 'evil'" in identities.claim_problem(pod("shop", "evil"), "web")
         await identities.write_grants()
-        # Whoever leads next knows it from the servers, also while none of these Pods runs.
+        # The next leader learns this from the servers, even while none of these Pods is running.
         identities = made(servers, "shop", "evil")
         await identities.refresh()
         assert identities.claim_problem(pod("evil"), "web")
@@ -105,7 +105,7 @@ def test_a_service_belongs_to_the_namespace_that_had_it_first() -> None:
     asyncio.run(run())
 
 
-def test_the_servers_give_no_account_of_another_namespace_the_service() -> None:
+def test_the_servers_do_not_grant_the_service_to_another_namespace() -> None:
     rule = binding_rule("kubernetes", Grant("shop", "web", "web"))
     written = ACLBindingRule(bind_type=rule["BindType"], bind_name=rule["BindName"], selector=rule["Selector"])
 
@@ -132,7 +132,7 @@ def test_operators_may_give_a_service_to_several_namespaces() -> None:
     asyncio.run(run())
 
 
-def test_a_grant_is_about_one_account() -> None:
+def test_a_grant_applies_to_one_account() -> None:
     assert parse_grant({**binding_rule("x", Grant("a", "b", "c")), "ID": "1"}) == Grant("a", "b", "c")
     about = {"BindType": "service", "BindName": "web"}
     assert parse_grant({**about, "Selector": ""}) is None
@@ -160,7 +160,7 @@ def test_a_pod_may_be_several_services_whose_accounts_are_in_its_namespace() -> 
     asyncio.run(run())
 
 
-def test_nobody_takes_a_name_that_stands_for_others() -> None:
+def test_reserved_service_names_cannot_be_claimed() -> None:
     names = made(Servers(), "shop", "evil")
     assert names.claim_problem(pod("shop"), "web") == ""
     assert "those of proxies" in names.claim_problem(pod("evil", "web-sidecar-proxy"), "web-sidecar-proxy")
@@ -169,7 +169,7 @@ def test_nobody_takes_a_name_that_stands_for_others() -> None:
     assert [names.owner_of(one, "evil") for one in said_of] == ["shop", "shop", "lictor", "lictor", ""]
 
 
-def test_of_two_clusters_that_give_a_name_away_at_once_the_first_one_counts() -> None:
+def test_the_first_of_two_clusters_to_assign_a_name_wins() -> None:
     async def run() -> None:
         servers = Servers()
         names = made(servers, "shop")
@@ -188,7 +188,7 @@ def test_of_two_clusters_that_give_a_name_away_at_once_the_first_one_counts() ->
     asyncio.run(run())
 
 
-def test_what_an_operator_grants_stays_also_before_there_is_the_namespace() -> None:
+def test_an_operators_grant_stays_even_before_its_namespace_exists() -> None:
     async def run() -> None:
         servers = Servers({**binding_rule("kubernetes", Grant("staging", "web", "web")), "Description": "by hand"})
         await made(servers, "shop").refresh()

@@ -1,4 +1,4 @@
-"""What becomes of a Pod that gets a proxy."""
+"""How a Pod is changed when a proxy is injected."""
 
 from __future__ import annotations
 
@@ -41,15 +41,15 @@ def changed(injection: Injection = INJECTION, **annotations: str) -> dict[str, A
 
 
 @pytest.mark.parametrize("notes", [{}, {"connect_inject": "false"}, {"connect_inject": "perhaps"}])
-def test_a_pod_that_does_not_ask_stays_as_it_is(notes: dict[str, str]) -> None:
+def test_a_pod_that_does_not_opt_in_is_unchanged(notes: dict[str, str]) -> None:
     assert inject(pod(**notes), INJECTION) is None
 
 
-def test_a_pod_has_its_proxy_once() -> None:
+def test_a_proxy_is_injected_only_once() -> None:
     assert inject(changed(), INJECTION) is None
 
 
-def test_the_proxy_is_there_before_everything_else_and_nothing_else_is_lost() -> None:
+def test_the_proxy_starts_first_and_nothing_else_is_lost() -> None:
     spec = changed()["spec"]
     proxy, wait, first = spec["initContainers"]
     assert (proxy["name"], proxy["restartPolicy"], first["name"]) == (SIDECAR, "Always", "first")
@@ -60,7 +60,7 @@ def test_the_proxy_is_there_before_everything_else_and_nothing_else_is_lost() ->
     assert spec["containers"][0]["readinessProbe"]["httpGet"]["port"] == "http"
 
 
-def test_a_pod_with_the_proxy_of_its_node_gets_no_container_that_stays() -> None:
+def test_a_pod_that_uses_the_node_proxy_gets_no_long_running_container() -> None:
     shared = msgspec.structs.replace(INJECTION, defaults=Defaults(proxies="node"), minor=28)
     found = changed(shared, connect_service_upstreams="db:5000", enable_metrics="true")
     join, first = found["spec"]["initContainers"]
@@ -71,7 +71,7 @@ def test_a_pod_with_the_proxy_of_its_node_gets_no_container_that_stays() -> None
     assert "prometheus.io/scrape" not in found["metadata"]["annotations"]
 
 
-def test_upstreams_are_variables_where_their_names_can_be() -> None:
+def test_upstreams_become_variables_if_their_names_are_valid() -> None:
     spec = changed(connect_service_upstreams="my-db:5000,2048:5001,prepared_query:a b:5002")["spec"]
     assert spec["containers"][0]["env"] == [
         {"name": "MY_DB_CONNECT_SERVICE_HOST", "value": "127.0.0.1"},
@@ -79,13 +79,13 @@ def test_upstreams_are_variables_where_their_names_can_be() -> None:
     ]
 
 
-def test_older_clusters_get_what_they_know() -> None:
+def test_older_clusters_get_only_features_that_they_support() -> None:
     spec = changed(Injection(image="lictor", servers="a", minor=28))["spec"]
     assert [one["name"] for one in spec["containers"]] == ["web", SIDECAR]
     assert all("preStop" not in one.get("lifecycle", {}) for one in spec["containers"])
 
 
-def test_probes_go_around_a_transparent_proxy_and_nothing_else_does() -> None:
+def test_only_probes_bypass_a_transparent_proxy() -> None:
     found = changed(transparent_proxy="true")
     redirect = found["spec"]["initContainers"][0]
     port = found["spec"]["containers"][0]["readinessProbe"]["httpGet"]["port"]
@@ -96,7 +96,7 @@ def test_probes_go_around_a_transparent_proxy_and_nothing_else_does() -> None:
     )
 
 
-def test_probes_by_grpc_and_of_native_sidecars_go_around_it_too() -> None:
+def test_grpc_and_native_sidecar_probes_bypass_the_proxy_too() -> None:
     asked = pod(connect_inject="true", transparent_proxy="true")
     asked["spec"]["containers"][0]["livenessProbe"] = {"grpc": {"port": 8080}}
     cache = {"name": "cache", "restartPolicy": "Always", "startupProbe": {"httpGet": {"port": 9000}}}
@@ -114,7 +114,7 @@ def test_probes_by_grpc_and_of_native_sidecars_go_around_it_too() -> None:
 
 
 @pytest.mark.parametrize(("grace", "pause"), [(None, 5), (3, 2), (1, None), (0, None)])
-def test_a_pod_serves_on_for_a_moment_when_it_ends_if_it_has_one(grace: int | None, pause: int | None) -> None:
+def test_a_pod_gets_a_pre_stop_pause_if_its_grace_period_allows(grace: int | None, pause: int | None) -> None:
     asked = pod(connect_inject="true")
     if grace is not None:
         asked["spec"]["terminationGracePeriodSeconds"] = grace
@@ -135,7 +135,7 @@ def test_each_service_of_a_pod_has_a_proxy() -> None:
     assert wait["args"][-1] == "-number=1"
 
 
-def test_a_patch_makes_one_of_the_other() -> None:
+def test_applying_the_patch_yields_the_injected_pod() -> None:
     before = pod(connect_inject="true")
     after, built = changed(), copy.deepcopy(before)
     for step in json_patch(before, after):
@@ -145,7 +145,7 @@ def test_a_patch_makes_one_of_the_other() -> None:
     assert built == after
 
 
-def test_documents_offline() -> None:
+def test_proxies_can_be_injected_into_documents_offline() -> None:
     text = """
 kind: Deployment
 metadata: {name: web}
@@ -169,7 +169,7 @@ items: [{kind: CronJob, spec: {jobTemplate: {spec: {template: {spec: {containers
     "text",
     ["a: [", "- 1", "just text", "kind: Deployment", "kind: Pod\nspec: 5", "kind: Deployment\nspec: {template: 7}"],
 )
-def test_what_cannot_be_read_is_named(text: str) -> None:
+def test_unreadable_input_is_reported(text: str) -> None:
     with pytest.raises(InjectError):
         inject_documents([text], Injection(image="lictor", servers="a", defaults=Defaults(inject=True)))
 

@@ -1,4 +1,4 @@
-"""Pods that wait for their proxies are told why."""
+"""Pods that wait for their proxies get an event with the reason."""
 
 from __future__ import annotations
 

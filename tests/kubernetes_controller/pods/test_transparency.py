@@ -1,4 +1,4 @@
-"""Transparent proxies as the default, which keeps no Pod from running."""
+"""Transparent proxies as the default must never prevent a Pod from running."""
 
 from __future__ import annotations
 
@@ -27,14 +27,14 @@ def outcome(document: dict[str, Any], labels: dict[str, str] | None = None, inje
     return is_redirected, describe_exception(annotations)
 
 
-def test_it_is_the_default_of_new_installations_unless_something_says_no() -> None:
+def test_new_installations_default_to_transparent_unless_overridden() -> None:
     assert outcome(pod(connect_inject="true")) == (True, "")
     assert outcome(pod(connect_inject="true"), injection=INJECTION) == (False, "")
     assert outcome(pod(connect_inject="true", transparent_proxy="false")) == (False, "")
     assert outcome(pod(connect_inject="true"), {**RESTRICTED, TRANSPARENT: "false"}) == (False, "")
 
 
-def test_a_pod_that_would_be_refused_is_told_and_one_that_insists_is_redirected() -> None:
+def test_a_pod_that_would_be_rejected_is_redirected_only_on_request() -> None:
     is_redirected, warning = outcome(pod(connect_inject="true"), RESTRICTED)
     assert not is_redirected and "Pod Security Standard restricted" in warning
     assert outcome(pod(connect_inject="true", transparent_proxy="true"), RESTRICTED) == (True, "")
@@ -42,7 +42,7 @@ def test_a_pod_that_would_be_refused_is_told_and_one_that_insists_is_redirected(
     assert outcome(pod(connect_inject="true"), RESTRICTED, always) == (True, "")
 
 
-def test_a_pod_that_would_not_run_is_told() -> None:
+def test_a_pod_that_would_not_run_gets_a_warning() -> None:
     several = pod(connect_inject="true", connect_service="a,b", connect_service_port="1,2")
     assert "several services" in outcome(several)[1]
     for excluded, expected in (("", False), ("8080", True)):
@@ -64,7 +64,5 @@ PLAIN, REDIRECTED = {STATUS: "injected"}, {STATUS: "injected", TRANSPARENT_STATU
         ([PLAIN, {**REDIRECTED, BY_DEFAULT: "true"}], True),
     ],
 )
-def test_installing_again_changes_nothing_for_pods_that_are_there(
-    present: list[dict[str, str]], expected: bool
-) -> None:
+def test_reinstalling_changes_nothing_for_existing_pods(present: list[dict[str, str]], expected: bool) -> None:
     assert suits_installation(Pod(Metadata(annotations=annotations)) for annotations in present) == expected

@@ -12,7 +12,7 @@ from mesh.documents.names import Part, Unresolved
 
 
 def proxy(name: str, status: str = "passing", ports: Sequence[Mapping[str, Any]] = ()) -> Registrations:
-    """What is registered of a Pod that is a service."""
+    """The registration of a Pod that provides a service."""
     service = {"Kind": "connect-proxy", "Proxy": {"DestinationServiceName": name, "LocalServicePorts": ports}}
     return {("n", "p"): {"Service": service, "Check": {"Status": status}}}
 
@@ -49,9 +49,9 @@ def test_a_canary_is_a_part_of_its_service() -> None:
         selections.find_subset(service("x", app="web", **{"a/b": "c"}))
 
 
-def test_parts_without_a_service_for_all_are_told_apart_by_what_only_they_select() -> None:
+def test_parts_without_a_shared_service_differ_by_their_unique_selectors() -> None:
     old, new = service("web-old", app="web", track="old"), service("web-new", app="web", track="new")
     found = MeshServices(lambda: None)
     for one in (old, new):
-        found.update(one.metadata.key, proxy("web"))  # Their Pods say it, by an annotation.
+        found.update(one.metadata.key, proxy("web"))  # Their Pods set this by an annotation.
     assert SelectorIndex([old, new], found).find_subset(new) == Part("web", {"track": "new"}, ("shop", "web-new"))

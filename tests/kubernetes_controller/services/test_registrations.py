@@ -1,4 +1,4 @@
-"""What the catalog is told of Pods and Services."""
+"""What is registered in the catalog for Pods and Services."""
 
 from __future__ import annotations
 
@@ -59,8 +59,10 @@ def made(
     cluster_ip: str = "10.96.1.1",
     **annotations: str,
 ) -> tuple[Registrations, list[Problem]]:
-    """What a Service `web` with one Pod makes. Annotations are the Pod's, or the Service's if `kind` is given; `ports`
-    are further ones of the Service."""
+    """The registrations for a Service `web` with one Pod.
+
+    Annotations are the Pod's, or the Service's if `kind` is given; `ports` are additional ports of the Service.
+    """
     notes = {PREFIX + name.replace("_", "-"): value for name, value in annotations.items()}
     pod = msgspec.convert(
         {
@@ -155,7 +157,7 @@ def test_a_pod_that_is_not_ready_is_critical() -> None:
     assert {one["Check"]["Status"] for one in found.values()} == {"critical"}
 
 
-def test_a_pod_that_ends_is_what_kubernetes_says_of_it() -> None:
+def test_a_terminating_pod_keeps_its_kubernetes_readiness() -> None:
     """With `publishNotReadyAddresses` it stays ready."""
     pod = Pod(Metadata("web-1", "shop", deletion_timestamp="2026-01-01T00:00:00Z"), PodSpec("n1", "web"))
     for ready, status in ((True, "passing"), (False, "critical")):
@@ -170,7 +172,7 @@ def taken() -> ServiceOwners:
     return found
 
 
-def test_nobody_is_a_service_by_an_annotation() -> None:
+def test_an_annotation_cannot_claim_a_service_identity() -> None:
     found, problems = made(names=taken(), connect_service="api")
     assert not found and "its service account is 'web'" in problems[0].text
     found, problems = made(names=free(), connect_service="api")
@@ -185,13 +187,13 @@ def test_a_pod_is_the_service_of_each_kubernetes_service_that_it_names() -> None
     assert (proxy["Port"], proxy["Proxy"]["LocalServicePort"], proxy["Proxy"]["Upstreams"]) == (20001, 8080, [])
 
 
-def test_nobody_takes_the_place_of_another_namespaces_service_in_dns() -> None:
+def test_another_namespaces_service_cannot_be_displaced_in_dns() -> None:
     found, problems = made(Options(sync=True), taken(), kind="ClusterIP", service_name="api")
     assert not found and "a service of the namespace 'other'" in problems[0].text
 
 
 @pytest.mark.parametrize("annotations", [{}, {"transparent_proxy_status": "enabled"}])
-def test_transparent_callers_know_the_service_address_whatever_the_called_proxy_is(annotations: dict[str, str]) -> None:
+def test_transparent_callers_get_the_service_address_for_any_kind_of_proxy(annotations: dict[str, str]) -> None:
     found, _ = made(**annotations)
     for one in ("web-1-web", "web-1-web-sidecar-proxy"):
         service = found["n1-virtual", one]["Service"]
@@ -255,7 +257,7 @@ def places(options: Options, kind: str, **notes: str) -> list[tuple[str, str, in
     return [(one["Service"]["Service"], one["Service"]["Address"], one["Service"]["Port"]) for one in found.values()]
 
 
-def test_services_outside_the_mesh_are_told_of_where_others_reach_them() -> None:
+def test_non_mesh_services_are_registered_at_their_reachable_address() -> None:
     on = Options(sync=True)
     assert places(on, "ClusterIP") == [("web", "10.0.0.5", 8080)]
     assert places(on, "NodePort") == [("web", "10.0.0.1", 30080)]
@@ -266,7 +268,7 @@ def test_services_outside_the_mesh_are_told_of_where_others_reach_them() -> None
     assert places(on, "ClusterIP", service_name="front", service_port="99999999") == [("front", "10.0.0.5", 8080)]
 
 
-def test_no_slice_says_where_another_namespaces_pod_is() -> None:
+def test_a_slice_cannot_set_the_address_of_another_namespaces_pod() -> None:
     service = msgspec.convert({"metadata": {"name": "web", "namespace": "evil"}}, Service)
     asked: list[tuple[str, str]] = []
 

@@ -1,4 +1,4 @@
-"""The catalog follows Kubernetes, whatever the cluster refuses and whenever it is away."""
+"""The catalog follows Kubernetes, despite rejected writes and outages."""
 
 from __future__ import annotations
 
@@ -49,9 +49,9 @@ class Catalog:
         self.refused = ""
         self.rows: dict[tuple[str, str], dict[str, Any]] = {}
         self.tokens: dict[str, str] = {}
-        """By ID, in the order in which they were made: what a login said of itself."""
+        """Each token's login metadata, by ID, in order of creation."""
         self.identities: dict[str, str] = {}
-        """By a token's ID the service that it is, if it is not `web`."""
+        """The service of each token that is not for `web`, by token ID."""
 
     async def put(self, path: str, body: dict[str, Any]) -> None:
         """Register or deregister."""
@@ -136,12 +136,12 @@ def test_pods_that_are_gone_leave_the_catalog_whatever_happens(trouble: str, mon
 
     async def run() -> None:
         catalog, cluster = Catalog(), Cluster()
-        # What somebody else has registered stays: consul-k8s' gateways, or the Pods of another cluster, even on a node
-        # of the same name.
+        # Foreign registrations stay: consul-k8s' gateways, or the Pods of another cluster, even on a node of the same
+        # name.
         others = {("b-virtual", "gateway"): "", ("k8s-sync", "db-1"): f"{sync.NOTE_PREFIX} there 0123"}
         for (node, name), notes in others.items():
             catalog.rows[node, name] = {"Type": "kubernetes-readiness", "ServiceID": name, "Notes": notes}
-        # A controller of before has left this, and its Pod is gone.
+        # An earlier controller left this, and its Pod is gone.
         left = {"Type": "kubernetes-readiness", "ServiceID": "x-web", "Notes": "lictor 0123456789abcdef"}
         catalog.rows["x-virtual", "x-web"] = left
         work = ServiceSync(
@@ -157,7 +157,7 @@ def test_pods_that_are_gone_leave_the_catalog_whatever_happens(trouble: str, mon
         cluster.run("a", "b")
         task = asyncio.ensure_future(work.run())
         await until(lambda: catalog.pods == {"a", "b"})
-        del catalog.rows["a-virtual", "a-web-sidecar-proxy"]  # Somebody has taken it out.
+        del catalog.rows["a-virtual", "a-web-sidecar-proxy"]  # Removed externally.
         await until(lambda: catalog.pods == {"a", "b"})
         if trouble == "refused":
             catalog.refused = "c-web-sidecar"
@@ -177,10 +177,10 @@ def test_pods_that_are_gone_leave_the_catalog_whatever_happens(trouble: str, mon
     asyncio.run(run())
 
 
-def test_what_changes_while_the_catalog_is_read_is_not_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_changes_during_a_catalog_read_are_not_lost(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(
         ServiceSync, "_compare", lambda self: asyncio.Event().wait()
-    )  # It would mend it, after a minute.
+    )  # The comparison would repair it after a minute.
 
     async def run() -> None:
         catalog, cluster = Catalog(), Cluster()
@@ -211,7 +211,7 @@ def test_what_changes_while_the_catalog_is_read_is_not_forgotten(monkeypatch: py
     asyncio.run(run())
 
 
-def test_tokens_that_no_proxy_has_any_longer_are_deleted(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_tokens_that_no_proxy_uses_are_deleted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sync, "COMPARE_INTERVAL", 0.05)
 
     async def run() -> None:
@@ -224,7 +224,7 @@ def test_tokens_that_no_proxy_has_any_longer_are_deleted(monkeypatch: pytest.Mon
         }
         catalog.tokens["somebody's"] = '{"pod":"web-1"}'
         catalog.tokens["unheard"] = '{"pod":"shop/unheard","pod-uid":"new"}'
-        # Whoever logs in may say that he is somebody else's Pod.
+        # A login can claim to be for any Pod.
         catalog.tokens["evil"] = catalog.tokens["once more"]
         catalog.identities["evil"] = "evil"
         api, names = cast(ClusterApi, catalog), made(cast(Any, catalog), "shop", method="pods")
@@ -240,7 +240,7 @@ def test_tokens_that_no_proxy_has_any_longer_are_deleted(monkeypatch: pytest.Mon
 
 
 class Told:
-    """Events that are only noted."""
+    """An event recorder that only collects events."""
 
     def __init__(self) -> None:
         self.said: list[tuple[str, str, str]] = []
@@ -250,7 +250,7 @@ class Told:
         self.said.append((about.namespace, about.name, text))
 
 
-def test_a_canarys_pod_hears_nothing_while_only_the_canarys_slice_names_it() -> None:
+def test_a_canary_pod_gets_no_warning_while_only_its_own_slice_lists_it() -> None:
     """Of the Services that select a Pod, one has it in its slice before the other."""
 
     async def run() -> None:
@@ -280,7 +280,7 @@ def test_a_canarys_pod_hears_nothing_while_only_the_canarys_slice_names_it() -> 
     asyncio.run(run())
 
 
-def test_a_pod_hears_that_another_namespaces_pod_has_its_place() -> None:
+def test_a_pod_is_warned_when_another_namespaces_pod_has_its_place() -> None:
     async def run() -> None:
         catalog, cluster, told = Catalog(), Cluster(), Told()
         said = told.said

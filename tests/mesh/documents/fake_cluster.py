@@ -76,7 +76,7 @@ class Written:
         return self.submit(Submission(removed=read(text)))
 
     def said(self) -> dict[Key, Any]:
-        """The entries without what servers add."""
+        """The entries without the fields that servers add."""
         return {
             key: msgspec.structs.replace(entry, create_index=0, modify_index=0) for key, entry in self.entries.items()
         }
@@ -91,7 +91,7 @@ class Written:
 
 
 def read(text: str, owner: str = "") -> dict[Reference, StoredDocument]:
-    """Documents by what they are called."""
+    """Parse documents, keyed by their names."""
     found: Iterable[Any] = filter(None, yaml.safe_load_all(text))
     return {
         reference: StoredDocument(one, None, owner) for one in found if (reference := read_reference(one)) is not None

@@ -1,4 +1,4 @@
-"""Entries are made of all documents, whatever the order in which these were written, and of what people said."""
+"""Entries are compiled from all documents, in whatever order these were written, and from manual changes."""
 
 import msgspec
 import pytest
@@ -66,7 +66,7 @@ CALLS = [
 
 @given(st.lists(st.tuples(st.booleans(), st.sampled_from(POOL)), max_size=8))
 @settings(deadline=None)
-def test_any_order_of_writing_and_deleting_gives_what_the_last_documents_say(steps: list[tuple[bool, str]]) -> None:
+def test_the_result_is_independent_of_the_order_of_writes_and_deletions(steps: list[tuple[bool, str]]) -> None:
     cluster, at_once = Written(), Written()
     for is_written, text in steps:
         try:
@@ -93,10 +93,10 @@ def test_any_order_of_writing_and_deleting_gives_what_the_last_documents_say(ste
 )
 @example([deny(ADMIN)], [("web", "*", "deny"), ("*", "shop", "allow")], False, False)
 @settings(deadline=None)
-def test_documents_that_deny_never_let_more_in(
+def test_deny_documents_never_widen_access(
     denials: list[str], by_hand: list[tuple[str, str, str]], default: bool, is_allowed: bool
 ) -> None:
-    """Whatever people said before, whatever the default is, and whether a document allows something."""
+    """Regardless of earlier manual changes, of the default, and of whether a document allows something."""
     cluster = Written(default)
     cluster.put(Kind="service-defaults", Name="web", Protocol="http")
     rows: dict[str, dict[str, dict[str, object]]] = {}
@@ -124,7 +124,7 @@ def test_documents_that_deny_never_let_more_in(
 
 @given(st.lists(st.sampled_from(POOL), min_size=1, max_size=4), st.integers(0, 3))
 @settings(deadline=None)
-def test_what_a_server_that_died_left_undone_is_done_next(texts: list[str], steps: int) -> None:
+def test_work_left_by_a_crashed_server_is_completed_next_time(texts: list[str], steps: int) -> None:
     cluster, whole = Written(), Written()
     for text in texts[:-1]:
         for one in (cluster, whole):
@@ -143,7 +143,7 @@ def test_what_a_server_that_died_left_undone_is_done_next(texts: list[str], step
     assert cluster.said() == whole.said()
 
 
-def test_an_entry_that_people_changed_keeps_what_they_said() -> None:
+def test_manual_changes_to_an_entry_are_kept() -> None:
     cluster = Written()
     routes = ROUTES % ("web", "{route: [{destination: {host: web}}], corsPolicy: {allowOrigins: [{exact: a}]}}")
     cluster.write(routes)
@@ -156,7 +156,7 @@ def test_an_entry_that_people_changed_keeps_what_they_said() -> None:
     assert (entry.protocol, entry.max_inbound_connections, entry.envoy_extensions) == ("http", 5, None)
 
 
-def test_a_denial_made_by_hand_outweighs_documents_until_it_goes() -> None:
+def test_a_manual_denial_overrides_documents_until_it_is_removed() -> None:
     cluster = Written()
     cluster.write(allow("shop"))
     cluster.put(Kind="service-intentions", Name="web", Sources=[{"Name": "shop", "Action": "deny"}])
@@ -175,8 +175,8 @@ def test_a_denial_made_by_hand_outweighs_documents_until_it_goes() -> None:
 
 
 @pytest.mark.parametrize("left", [("checkout", "*"), ("*",)])
-def test_whom_people_shut_out_stays_out_until_they_say_otherwise(left: tuple[str, ...]) -> None:
-    """They remove what documents allow, as `lictor intention delete` does, or write the whole entry anew."""
+def test_manually_revoked_access_stays_revoked_until_restored(left: tuple[str, ...]) -> None:
+    """The operator removes what documents allow, as `lictor intention delete` does, or rewrites the entry."""
     cluster, unrelated = Written(), policy("{selector: {matchLabels: {app: db}}}")
     cluster.write(allow("shop", "checkout"))
     entry = cluster.entries["service-intentions", "web"]
@@ -191,7 +191,7 @@ def test_whom_people_shut_out_stays_out_until_they_say_otherwise(left: tuple[str
     assert cluster.may("shop")
 
 
-def test_nobody_shuts_out_whom_a_server_that_died_had_not_let_in() -> None:
+def test_an_allowance_lost_in_a_crash_is_not_mistaken_for_a_revocation() -> None:
     cluster = Written()
     cluster.write(allow("checkout"))
     cluster.write(allow("checkout", "shop"), steps=0)
@@ -201,7 +201,7 @@ def test_nobody_shuts_out_whom_a_server_that_died_had_not_let_in() -> None:
     assert [cluster.may(one) for one in ("checkout", "shop", "cart", "stranger")] == [True, True, True, False]
 
 
-def test_what_people_say_of_the_callers_of_peers_stands_beside_documents_too() -> None:
+def test_manual_intentions_for_peers_coexist_with_documents() -> None:
     cluster = Written()
     document = """
 apiVersion: consul.hashicorp.com/v1alpha1
@@ -234,7 +234,7 @@ def test_removing_an_intention_that_changes_nothing_denies_nothing() -> None:
     assert cluster.may("checkout") and not cluster.may("checkout", "GET /admin")
 
 
-def test_an_entry_that_people_set_back_stays_so() -> None:
+def test_a_manually_reverted_entry_stays_reverted() -> None:
     cluster = Written()
     cluster.write(allow("checkout"))
     closed = cluster.entries["service-intentions", "web"]
@@ -245,7 +245,7 @@ def test_an_entry_that_people_set_back_stays_so() -> None:
     assert cluster.may("checkout") and not cluster.may("shop")
 
 
-def test_what_people_allow_holds_but_for_what_documents_deny() -> None:
+def test_manual_allowances_apply_except_where_documents_deny() -> None:
     cluster = Written()
     cluster.put(Kind="service-intentions", Name="web", Sources=[{"Name": "shop", "Action": "allow"}])
     outcome = cluster.write(allow("checkout"))
@@ -260,7 +260,7 @@ def test_what_people_allow_holds_but_for_what_documents_deny() -> None:
     assert [cluster.may(one) for one in ("shop", "checkout", "stranger")] == [False, True, False]
 
 
-def test_what_people_allow_everybody_or_route_is_replaced_only_on_demand() -> None:
+def test_manual_wildcards_and_routes_are_replaced_only_on_request() -> None:
     cluster = Written()
     cluster.put(Kind="service-intentions", Name="web", Sources=[{"Name": "*", "Action": "allow"}])
     cluster.put(Kind="service-defaults", Name="web", Protocol="http")
@@ -275,7 +275,7 @@ def test_what_people_allow_everybody_or_route_is_replaced_only_on_demand() -> No
     assert cluster.may("checkout") and not cluster.may("shop")
 
 
-def test_an_entry_that_is_removed_by_name_takes_its_documents_along() -> None:
+def test_deleting_an_entry_by_name_deletes_its_documents() -> None:
     cluster = Written()
     cluster.write(allow("checkout"))
     cluster.write(deny(SHOP))
@@ -284,8 +284,8 @@ def test_an_entry_that_is_removed_by_name_takes_its_documents_along() -> None:
     assert [*cluster.entries] == [("service-intentions", "db")] and len(cluster.documents) == 1
 
 
-def test_entries_of_an_earlier_release_go_with_the_document_that_made_them() -> None:
-    """It kept no documents."""
+def test_entries_of_an_earlier_release_are_deleted_with_their_document() -> None:
+    """That release did not store documents."""
     earlier = Written()
     earlier.write(allow("checkout"))
     cluster = Written()
@@ -301,7 +301,7 @@ def test_entries_of_an_earlier_release_go_with_the_document_that_made_them() -> 
     assert cluster.may("shop"), "it said the same, so it was the document's"
 
 
-def test_what_people_deny_stays_when_a_document_that_says_the_same_goes() -> None:
+def test_a_manual_denial_survives_deleting_an_equivalent_document() -> None:
     cluster = Written()
     cluster.put(Kind="service-intentions", Name="web", Sources=[{"Name": "shop", "Action": "deny"}])
     kept = cluster.said()
@@ -314,7 +314,7 @@ def test_what_people_deny_stays_when_a_document_that_says_the_same_goes() -> Non
     assert "web stays, as people or an earlier release made it: lictor config delete" in told[0].reason
 
 
-def test_what_people_deny_everybody_stays_when_a_document_that_says_the_same_goes() -> None:
+def test_a_manual_wildcard_denial_survives_deleting_an_equivalent_document() -> None:
     cluster, nobody = Written(), policy(f"{{{WEB}}}")
     cluster.put(Kind="service-intentions", Name="web", Sources=[{"Name": "*", "Action": "deny"}])
     cluster.write(nobody)
@@ -322,7 +322,7 @@ def test_what_people_deny_everybody_stays_when_a_document_that_says_the_same_goe
     assert not cluster.may("shop")
 
 
-def test_routes_that_are_removed_for_a_moment_come_back_though_the_server_dies() -> None:
+def test_temporarily_removed_routes_are_restored_after_a_server_crash() -> None:
     """The splitter must go while the protocol changes."""
     text = (
         "apiVersion: gateway.networking.k8s.io/v1\nkind: %s\nmetadata: {name: web}\n"

@@ -37,7 +37,7 @@ spec: {transparentProxy: {meshDestinationsOnly: true}}
     assert found["mesh/mesh"] == {"TransparentProxy": {"MeshDestinationsOnly": True}}
 
 
-def test_unknown_and_wrong_fields_are_named():
+def test_unknown_and_invalid_fields_are_reported():
     found = translated("""
 apiVersion: consul.hashicorp.com/v1alpha1
 kind: ServiceRouter

@@ -1,4 +1,4 @@
-"""Documents with anything in them: a translation has problems, but never fails."""
+"""Documents with arbitrary content: translation reports problems, but never raises."""
 
 import os
 import random

@@ -14,7 +14,7 @@ spec:
 """
 
 
-def test_a_split_by_weights():
+def test_a_traffic_split_becomes_a_weighted_splitter():
     found = entries(
         """
 apiVersion: split.smi-spec.io/v1alpha2
@@ -73,7 +73,7 @@ spec:
     ]
 
 
-def test_a_missing_group_is_named():
+def test_a_missing_group_is_reported():
     found = translated("""
 apiVersion: access.smi-spec.io/v1alpha3
 kind: TrafficTarget

@@ -1,4 +1,4 @@
-"""What documents make, in a form that tests can compare."""
+"""The entries that documents translate to, in a form that tests can compare."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""Services that a peer may use do not lead into another datacenter, whichever entry comes second."""
+"""Services exported to a peer may not route to another datacenter, whichever entry is written second."""
 
 from typing import Any
 
@@ -41,12 +41,12 @@ def write(*raws: dict[str, Any]) -> str:
     ("away", "reason"), [(AWAY, "resolver redirect"), (FAILOVER, "failover"), (TARGETS, "failover")]
 )
 @pytest.mark.parametrize("exported", ["api", "*"])
-def test_neither_entry_may_come_second(away: dict[str, Any], reason: str, exported: str) -> None:
+def test_the_conflict_is_rejected_in_either_order(away: dict[str, Any], reason: str, exported: str) -> None:
     text = f'peer exported service "api" contains cross-datacenter {reason}'
     assert write(exports(exported, Peer="p"), away) == write(away, exports(exported, Peer="p")) == text
 
 
-def test_a_router_leads_there_too() -> None:
+def test_a_router_to_another_datacenter_is_rejected_too() -> None:
     text = 'peer exported service "web" contains cross-datacenter resolver redirect'
     assert (
         write(HTTP, AWAY, ROUTER, exports("web", Peer="p"))
@@ -55,7 +55,7 @@ def test_a_router_leads_there_too() -> None:
     )
 
 
-def test_other_ways_are_free() -> None:
+def test_other_redirects_and_failovers_are_allowed() -> None:
     assert not write(AWAY, exports("web", Peer="p"))
     assert not write(AWAY, exports("api", Partition="x"))
     assert not write(exports("api", Peer="p"), {**AWAY, "Redirect": {"Service": "web", "Datacenter": "dc1"}})

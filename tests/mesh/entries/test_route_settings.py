@@ -79,11 +79,11 @@ async def test_a_wrong_setting_is_refused(entry: dict[str, Any], reason: str) ->
         route({}, Fault={"Status": 500}),
     ],
 )
-def test_no_earlier_server_may_drop_what_guards_or_leads_a_call(entry: dict[str, Any]) -> None:
+def test_new_security_and_routing_fields_require_log_format_5(entry: dict[str, Any]) -> None:
     assert [field.log_format for field in newer_fields(parse_entry(entry))] == [5]
 
 
-async def test_a_provider_that_is_missing_shows_in_the_status_and_the_route_stays_bound() -> None:
+async def test_a_missing_provider_shows_in_the_status_and_the_route_stays_bound() -> None:
     world = World()
     await world.write(Kind="service-defaults", Name="web", Protocol="http")
     await world.write(**listener(Default={"JWT": OKTA}))

@@ -1,4 +1,4 @@
-"""Services for meshes of real Envoys, and how to ask them. Needs nothing of Envoy itself."""
+"""Services for meshes of real Envoys, and helpers to call them. Does not need Envoy itself."""
 
 import http.client
 import json
@@ -26,7 +26,7 @@ def envoy_binary() -> str | None:
 
 
 class Answer(NamedTuple):
-    """What came of a request: a status (0: the connection ended), who answered, and what that one saw."""
+    """The result of a request: a status (0 if the connection closed), the responder, and what it received."""
 
     status: int
     sender: str = ""
@@ -36,7 +36,7 @@ class Answer(NamedTuple):
 
 
 class Handler(BaseHTTPRequestHandler):
-    """Answers requests on connections that last."""
+    """Serves requests on keep-alive connections."""
 
     protocol_version = "HTTP/1.1"
     wbufsize = -1  # An answer goes out as a whole: in two pieces the second one waits 40 ms for an acknowledgement.
@@ -50,7 +50,7 @@ class Handler(BaseHTTPRequestHandler):
         self.do_GET()
 
     def log_message(self, *args: Any) -> None:
-        """Say nothing."""
+        """Suppress logging."""
 
 
 class HttpServer:
@@ -65,13 +65,13 @@ class HttpServer:
         threading.Thread(target=self._server.serve_forever, daemon=True).start()
 
     def stop(self) -> None:
-        """Take no more requests."""
+        """Stop accepting requests."""
         self._server.shutdown()
         self._server.server_close()
 
 
 class HttpApp(HttpServer):
-    """A service that tells what it saw; `status` and `delay` (seconds) change its manner."""
+    """A service that reports what it received; `status` and `delay` (seconds) change its behaviour."""
 
     def __init__(self, name: str, tls: ssl.SSLContext | None = None) -> None:
         app = self
@@ -153,7 +153,7 @@ def ask(port: int, path: str = "/", method: str = "GET", body: str | None = None
 
 
 def listens(port: int) -> bool:
-    """Whether anybody takes connections."""
+    """Whether the port accepts connections."""
     try:
         socket.create_connection((HOST, port), 20).close()
     except OSError:

@@ -1,4 +1,4 @@
-"""The mesh of real Envoys that tests here share the making of."""
+"""The shared fixture for meshes of real Envoys."""
 
 from collections.abc import Iterator
 from pathlib import Path

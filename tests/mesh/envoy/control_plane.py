@@ -64,7 +64,7 @@ class _Stream:
 
 
 class ControlPlane:
-    """Serves `resources` by node ID; `refused` are the reasons of Envoys that would not take some."""
+    """Serves `resources` by node ID; `refused` has the reasons that Envoys gave for rejecting some."""
 
     def __init__(self) -> None:
         self.resources: dict[str, Resources] = {}

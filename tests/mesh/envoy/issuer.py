@@ -1,4 +1,4 @@
-"""Who signs JSON Web Tokens for tests of the mesh."""
+"""An issuer of JSON Web Tokens for mesh tests."""
 
 import base64
 import json
@@ -10,7 +10,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 
 def issuer(name: str) -> tuple[dict[str, object], Callable[..., str]]:
-    """A jwt-provider with a key of its own, and what signs tokens with it."""
+    """A jwt-provider with its own key, and a function that signs tokens with it."""
     key = ec.generate_private_key(ec.SECP256R1())
     public = json.loads(jwt.algorithms.ECAlgorithm.to_jwk(key.public_key()))
     keys = base64.b64encode(json.dumps({"keys": [{**public, "kid": name, "alg": "ES256"}]}).encode()).decode()

@@ -1,4 +1,4 @@
-"""A mesh of real Envoys on loopback, configured from snapshots that the real endpoints answer for."""
+"""A mesh of real Envoys on loopback, configured from snapshots that the real endpoints supply."""
 
 import asyncio
 import http.client
@@ -178,7 +178,7 @@ class Stand(World):
         self.plane.stop()
 
     def logs(self) -> str:
-        """What the Envoys complained about, and what they would not take."""
+        """The Envoys' error logs, and the resources they rejected."""
         found = [f"{file.name}: {file.read_text()[-3000:]}" for file in sorted(self.folder.glob("*.log"))]
         return "\n".join([*self.plane.refused, *found])
 

@@ -41,7 +41,7 @@ def reaches_admin(translation: Translation | None) -> bool:
         ({}, {"EnvoyExtensions": [TRACING]}),
     ],
 )
-async def test_only_an_own_sidecar_reaches_its_admin_interface(
+async def test_only_a_dedicated_sidecar_reaches_its_admin_interface(
     proxy: dict[str, Any], defaults: dict[str, Any], is_shared: bool
 ) -> None:
     world = World()
@@ -53,7 +53,7 @@ async def test_only_an_own_sidecar_reaches_its_admin_interface(
     assert any(MAY_BE_ADMIN in problem for problem in translator.problems_of(service.id)) is is_shared
 
 
-async def test_a_terminating_gateway_leaves_out_an_instance_at_its_admin_port_while_it_is_there() -> None:
+async def test_a_terminating_gateway_omits_an_instance_while_at_its_admin_port() -> None:
     world = World()
     await world.write(Kind="terminating-gateway", Name="out", Services=[{"Name": "ext"}])
     await world.register("x", "127.0.0.1", Service="ext", Port=80)
@@ -77,7 +77,7 @@ async def test_a_terminating_gateway_leaves_out_an_instance_at_its_admin_port_wh
         ("127.0.0.1", "10.0.0.2", True),
     ],
 )
-def test_an_endpoint_at_the_admin_port_stays_only_if_it_is_elsewhere(own: str, target: str, is_kept: bool) -> None:
+def test_an_endpoint_at_the_admin_port_is_kept_only_on_another_host(own: str, target: str, is_kept: bool) -> None:
     cluster = Cluster("c", discovery="logical-dns", endpoints=(Endpoint(target, 1),))
     guarded = guard_cluster(cluster, Address(own, 1), lambda problem: None)
     assert guarded == (cluster if is_kept else Cluster("c", discovery="static"))

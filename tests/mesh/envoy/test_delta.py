@@ -1,4 +1,4 @@
-"""A subscription to resources: single conversations, and random ones with an Envoy as particular as the real one."""
+"""Delta subscriptions: single exchanges, and random ones with a fake Envoy that is as strict as the real one."""
 
 import random
 from collections.abc import Iterable
@@ -38,13 +38,13 @@ def said(responses: list[Response]) -> list[str]:
 
 
 def acknowledge(stream: DeltaStream, responses: list[Response]) -> list[Response]:
-    """Envoy is content with everything; what it is told then."""
+    """Acknowledge all responses, and return what is sent next."""
     for one in responses:
         stream.receive(Request(one.kind, nonce=one.nonce))
     return stream.responses()
 
 
-def test_an_envoy_hears_that_there_is_nothing() -> None:
+def test_an_empty_target_gets_an_empty_response() -> None:
     made = DeltaStream("a")
     made.set_target(target())
     made.receive(Request(CLUSTER))
@@ -99,7 +99,7 @@ def test_clusters_that_lead_to_others_come_after_them(stream: DeltaStream) -> No
     assert said(acknowledge(stream, first))[0] == "Cluster web=2"
 
 
-def test_nothing_leads_to_a_cluster_whose_endpoints_changed_while_nobody_named_it(stream: DeltaStream) -> None:
+def test_a_cluster_waits_for_endpoints_that_changed_while_unreferenced(stream: DeltaStream) -> None:
     stream.set_target(target(clusters=["all"], endpoints=["all"], listeners=["in"], routes=["r=2"]))
     clusters = stream.responses()
     stream.receive(Request(ENDPOINTS, ("all",)))
@@ -120,7 +120,7 @@ def test_routes_wait_for_changed_endpoints_that_others_hold_up(stream: DeltaStre
     assert said(acknowledge(stream, endpoints)) == ["ClusterLoadAssignment web=3", "RouteConfiguration r=2"]
 
 
-def test_after_a_reconnect_nothing_leads_to_clusters_before_they_have_their_endpoints() -> None:
+def test_after_a_reconnect_clusters_get_endpoints_before_they_are_used() -> None:
     stream = DeltaStream("b")
     wanted = target(clusters=["web", "first"], endpoints=["first"], listeners=["in=2"])
     leading = wanted[CLUSTER]["web"]._replace(comes_last=True)
@@ -137,7 +137,7 @@ def test_after_a_reconnect_nothing_leads_to_clusters_before_they_have_their_endp
     assert said(acknowledge(stream, clusters)) == ["Listener in=2"]
 
 
-def test_an_envoy_that_comes_back_keeps_what_nobody_can_decide_about_yet() -> None:
+def test_a_reconnecting_envoy_keeps_resources_that_are_still_undecided() -> None:
     stream = DeltaStream("b")
     some = target(clusters=["web"], endpoints=["web"], listeners=["web"])
     stream.set_target(some, lambda name: name == "db")
@@ -158,7 +158,7 @@ def test_an_envoy_that_comes_back_keeps_what_nobody_can_decide_about_yet() -> No
     assert said(stream.responses()) == ["Listener -db"] and stream.is_waiting
 
 
-def test_a_cluster_has_its_endpoints_until_it_goes(stream: DeltaStream) -> None:
+def test_a_cluster_keeps_its_endpoints_until_it_is_removed(stream: DeltaStream) -> None:
     stream.set_target(target(clusters=["web=2"], endpoints=["web"], listeners=["in"], routes=["r"]))
     assert said(stream.responses()) == ["Cluster web=2", "ClusterLoadAssignment web=1"]
     stream.set_target(target(clusters=["v1"], endpoints=["v1"], listeners=["in"], routes=["r=2"]))
@@ -166,7 +166,7 @@ def test_a_cluster_has_its_endpoints_until_it_goes(stream: DeltaStream) -> None:
     assert said(stream.responses()) == ["ClusterLoadAssignment web=1"], "requests still go to it"
 
 
-def test_a_cluster_has_its_endpoints_until_it_becomes_one_without(stream: DeltaStream) -> None:
+def test_a_cluster_keeps_its_endpoints_until_it_no_longer_needs_any(stream: DeltaStream) -> None:
     stream.set_target(target(clusters=["web=2"], endpoints=["web"], listeners=["in"], routes=["r"]))
     changed = stream.responses()
     members = target(clusters=["web=3", "first"], endpoints=["first"], listeners=["in"], routes=["r"])
@@ -181,7 +181,7 @@ def test_a_cluster_has_its_endpoints_until_it_becomes_one_without(stream: DeltaS
     assert said(acknowledge(stream, first + stream.responses()))[0] == "Cluster web=3"
 
 
-def test_clusters_go_when_nothing_names_them_any_more(stream: DeltaStream) -> None:
+def test_clusters_are_removed_once_nothing_references_them(stream: DeltaStream) -> None:
     stream.set_target(target(clusters=["api"], endpoints=["api"], listeners=["in"], routes=["r=2"]))
     clusters = stream.responses()
     stream.receive(Request(ENDPOINTS, ("api",)))
@@ -199,7 +199,7 @@ def test_endpoints_follow_each_change_of_their_cluster(stream: DeltaStream) -> N
     assert said(stream.responses()) == ["Cluster web=2", "ClusterLoadAssignment web=1"]
 
 
-def test_who_subscribes_again_is_answered_again(stream: DeltaStream) -> None:
+def test_resubscribing_gets_a_new_response(stream: DeltaStream) -> None:
     stream.receive(Request(ENDPOINTS, ("web", "gone")))
     assert said(stream.responses()) == ["ClusterLoadAssignment web=1 -gone"]
 
@@ -231,7 +231,7 @@ def test_an_envoy_that_forgets_to_ask_for_clusters_gets_them() -> None:
     assert said(stream.responses())[:1] == ["Cluster web=1"]
 
 
-def test_a_cluster_whose_endpoints_nobody_asks_for_is_given_anew(stream: DeltaStream) -> None:
+def test_a_cluster_whose_endpoints_are_never_requested_is_resent(stream: DeltaStream) -> None:
     stream.set_target(target(clusters=["web", "db"], endpoints=["web", "db"], listeners=["in"], routes=["r=2"]))
     assert said(stream.responses()) == ["Cluster db=1"]
     stream.handle_idle()
@@ -240,7 +240,7 @@ def test_a_cluster_whose_endpoints_nobody_asks_for_is_given_anew(stream: DeltaSt
     assert said(acknowledge(stream, again)) == ["Cluster db=1"]
 
 
-def test_routes_never_ask_for_what_a_filter_does_not_verify(stream: DeltaStream) -> None:
+def test_routes_never_require_what_a_filter_does_not_verify(stream: DeltaStream) -> None:
     def offer(version: int) -> Resources:
         filters, routes = [f"jwt={version}"], [f"r={version}"]
         wanted = target(clusters=["web"], endpoints=["web"], listeners=["in"], filters=filters, routes=routes)
@@ -282,13 +282,13 @@ def test_a_refusal_is_shown_and_not_repeated(stream: DeltaStream) -> None:
 
 
 def refuse(stream: DeltaStream, responses: list[Response], problem: str = "no") -> list[Response]:
-    """Envoy will have none of it; what it is told then."""
+    """Reject all responses, and return what is sent next."""
     for one in responses:
         stream.receive(Request(one.kind, nonce=one.nonce, problem=problem))
     return stream.responses()
 
 
-def test_what_was_refused_is_tried_again_when_something_else_has_changed(stream: DeltaStream) -> None:
+def test_a_rejected_resource_is_retried_when_something_else_changes(stream: DeltaStream) -> None:
     stream.set_target(target(clusters=["web"], endpoints=["web"], listeners=["in=2"], routes=["r"]))
     assert refuse(stream, stream.responses(), "it names a secret that is invalid") == []
     stream.set_target(target(clusters=["web"], endpoints=["web=2"], listeners=["in=2"], routes=["r"]))
@@ -304,7 +304,7 @@ def test_what_was_refused_is_tried_again_when_something_else_has_changed(stream:
     assert not stream.problems and not stream.has_rejections and not stream.is_waiting
 
 
-def test_what_was_refused_is_tried_again_later_and_later(stream: DeltaStream) -> None:
+def test_a_rejected_resource_is_retried_with_backoff(stream: DeltaStream) -> None:
     stream.set_target(target(clusters=["web"], endpoints=["web"], listeners=["in=2"], routes=["r"]))
     assert refuse(stream, stream.responses()) == []
     tries = []
@@ -322,7 +322,7 @@ def test_what_was_refused_is_tried_again_later_and_later(stream: DeltaStream) ->
     assert not stream.problems and not stream.has_rejections and not stream.is_waiting
 
 
-def test_a_refusal_is_shown_until_that_very_thing_is_taken(stream: DeltaStream) -> None:
+def test_a_rejection_is_shown_until_that_resource_is_accepted(stream: DeltaStream) -> None:
     stream.set_target(target(clusters=["web"], endpoints=["web"], listeners=["in=2"], routes=["r"]))
     assert refuse(stream, stream.responses()) == []
     stream.receive(Request(ROUTES, ("other",)))
@@ -343,7 +343,7 @@ def test_a_refusal_counts_when_more_was_sent_before_it_came(stream: DeltaStream)
     assert said(stream.responses()) == ["RouteConfiguration r=2"]
 
 
-def test_what_was_refused_may_go_and_come_back_as_it_was(stream: DeltaStream) -> None:
+def test_a_rejected_resource_can_be_removed_and_added_back_unchanged(stream: DeltaStream) -> None:
     refused = target(clusters=["web"], endpoints=["web"], listeners=["in=2"], routes=["r"])
     stream.set_target(refused)
     assert refuse(stream, stream.responses()) == []
@@ -352,7 +352,7 @@ def test_what_was_refused_may_go_and_come_back_as_it_was(stream: DeltaStream) ->
     assert said(stream.responses()) == ["Listener in=2"]
 
 
-def test_what_is_refused_when_nobody_wants_it_any_more_is_no_problem(stream: DeltaStream) -> None:
+def test_rejecting_an_obsolete_resource_is_not_a_problem(stream: DeltaStream) -> None:
     stream.set_target(target(clusters=["web"], endpoints=["web"], listeners=["in"], routes=["r=2"]))
     late = stream.responses()
     stream.receive(Request(ROUTES, unsubscribe=("r",)))
@@ -368,7 +368,7 @@ def test_after_a_reconnect_envoy_gets_what_it_refused() -> None:
     assert said(acknowledge(stream, stream.responses())) == ["Listener in=2"]
 
 
-def test_a_response_is_what_protobuf_makes_of_it() -> None:
+def test_a_response_matches_protobufs_encoding() -> None:
     long = resource("x" * 300)
     ours = Response(CLUSTER, (long, resource("b")), ("c", "d"), "n1").encode()
     theirs = discovery_pb2.DeltaDiscoveryResponse.FromString(ours)
@@ -395,7 +395,7 @@ class ParticularEnvoy:
     def take(self, response: Response) -> None:
         kind, mine = response.kind, self.has[response.kind]
         new = {one.name: one.version for one in response.resources}
-        if kind == ROUTES:  # What it does not ask for any more, it passes over.
+        if kind == ROUTES:  # It ignores routes that it no longer subscribes to.
             new = {name: version for name, version in new.items() if name in self.has[LISTENER]}
         if kind == CLUSTER:
             for name in response.removed:

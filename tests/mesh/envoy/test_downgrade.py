@@ -110,7 +110,7 @@ def test_token_rules_are_the_same_for_old_envoys() -> None:
     assert rules(message(translate(23)[0], ROUTES, "public_listener").virtual_hosts[0]) == current
 
 
-def test_a_table_that_cannot_be_enforced_refuses_all_requests() -> None:
+def test_an_unenforceable_route_table_rejects_all_requests() -> None:
     """Envoy would ignore its removal, and keep the earlier rules."""
     (host,) = message(translate(23)[0], ROUTES, "pets").virtual_hosts
     assert [(route.match.prefix, route.direct_response.status) for route in host.routes] == [("/", 503)]
@@ -127,7 +127,7 @@ def test_preflights_of_other_sites_do_not_reach_the_service() -> None:
     assert preflights.HasField("direct_response") and others.route.cluster == "local_app"
 
 
-def test_calls_go_on_without_optional_features() -> None:
+def test_calls_keep_working_without_optional_features() -> None:
     resources = translate(26)[0]
     assert list(resources[LISTENER]) == ["public_listener"]
     cluster = message(resources, CLUSTER, "maglev")

@@ -113,7 +113,7 @@ async def test_a_connection_from_before_a_policy_needs_a_token_too(stand: Stand)
 
 
 async def certified(stand: Stand, purpose: int, *names: str) -> ssl.SSLContext:
-    """Return a context that trusts the stand's authority; with names it has a certificate of it, too."""
+    """Return a context that trusts the stand's CA; given names, it also has a certificate from that CA."""
     context = ssl.SSLContext(purpose)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_REQUIRED
@@ -172,7 +172,7 @@ async def test_listeners_ask_for_certificates_and_serve_their_own_hosts_only(sta
 
 
 @pytest.mark.system
-async def test_services_outside_are_called_with_tls(stand: Stand) -> None:
+async def test_external_services_are_called_with_tls(stand: Stand) -> None:
     port, public = free_ports(2)
     app = await add_outside(stand, "web", tls=await certified(stand, ssl.PROTOCOL_TLS_SERVER, "web.example"))
     own = await stand.answer(Identity("edge"))

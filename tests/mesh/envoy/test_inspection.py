@@ -1,4 +1,4 @@
-"""What `troubleshoot` reads out of an Envoy's own words."""
+"""What `troubleshoot` extracts from the output of an Envoy's admin interface."""
 
 from datetime import UTC, datetime
 from typing import Any
@@ -70,7 +70,7 @@ def test_upstreams_are_listed_once_and_those_with_a_port_first() -> None:
     assert [one.is_virtual for one in found.upstreams()] == [False, True, False]
 
 
-def test_each_part_of_the_way_is_judged() -> None:
+def test_each_step_of_the_path_to_an_upstream_is_checked() -> None:
     found = dump(api1=True, api2=False, first=False, second=True)
     explicit, api, old = found.upstreams()
     assert all(line.well for line in found.check_upstream(explicit)), "one of those to fail over to is well"
@@ -92,12 +92,12 @@ def test_each_part_of_the_way_is_judged() -> None:
         ("2026-01-03T00:00:00Z", "2026-01-04T00:00:00Z", "Certificate is not valid before 2026-01-03T00:00:00Z"),
     ],
 )
-def test_certificates(begins: str, ends: str, text: str) -> None:
+def test_certificate_validity_is_checked(begins: str, ends: str, text: str) -> None:
     pair = {"cert_chain": [{"valid_from": begins, "expiration_time": ends}]}
     assert check_certificates({"certificates": [pair]}, NOW).text == text
 
 
-def test_counts_come_with_reasons() -> None:
+def test_error_counters_are_reported_with_reasons() -> None:
     stats = [
         {"name": "cluster_manager.cds.update_rejected", "value": 2},
         {"name": "cluster.db.upstream_cx_connect_fail", "value": 3},
@@ -111,6 +111,6 @@ def test_counts_come_with_reasons() -> None:
 
 
 @pytest.mark.parametrize("nonsense", [None, [], {"configs": 1}, {"configs": [None, {"@type": 5}]}])
-def test_whatever_answers_is_no_reason_to_fail(nonsense: Any) -> None:
+def test_malformed_admin_output_never_raises(nonsense: Any) -> None:
     assert list(Dump(nonsense, nonsense).upstreams()) == []
     assert check_certificates(nonsense, NOW).well

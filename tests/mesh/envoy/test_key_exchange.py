@@ -24,7 +24,9 @@ HYBRID_FIRST = ("X25519MLKEM768", "X25519", "P-256")
         ("1.20.0", ("P-384",), ("P-384",)),
     ],
 )
-def test_groups_by_version(envoy_version: str, configured: tuple[str, ...], sent: tuple[str, ...]) -> None:
+def test_each_envoy_version_gets_the_groups_it_supports(
+    envoy_version: str, configured: tuple[str, ...], sent: tuple[str, ...]
+) -> None:
     versions = TlsVersions(groups=configured)
     cluster = cluster_with_groups(Cluster("web", tls=ClientTls("web", versions=versions)), envoy_version)
     assert cluster.tls is not None and cluster.tls.versions.groups == sent

@@ -1,5 +1,7 @@
-"""Numbers in entries, each at its extremes: one that an Envoy cannot be told of must be refused, as it would keep
-everything else from the proxies, too."""
+"""Numbers in entries, each at its extremes.
+
+One that cannot be sent to Envoy must be rejected, since it would block all other updates to the proxies too.
+"""
 
 import contextlib
 import copy
@@ -74,7 +76,7 @@ def numbers(found: Any, path: tuple[Any, ...] = ()) -> Iterator[tuple[Any, ...]]
 
 
 async def told(entry: dict[str, Any]) -> list[str]:
-    """What is wrong once an entry is accepted."""
+    """Write an entry, and return the problems found after it was accepted."""
     world = World()
     await world.write(Kind="proxy-defaults", Name="global", Config={"protocol": "http"})
     await world.write(**entry)
@@ -95,7 +97,7 @@ async def told(entry: dict[str, Any]) -> list[str]:
 
 
 @pytest.mark.parametrize("entry", ENTRIES, ids=lambda entry: entry["Kind"])
-async def test_every_number_is_refused_or_told(entry: dict[str, Any]) -> None:
+async def test_every_number_is_rejected_or_can_be_sent_to_envoy(entry: dict[str, Any]) -> None:
     assert await told(entry) == []
     for *path, last in numbers(entry):
         for extreme in (-1, 1 << 33):

@@ -1,4 +1,4 @@
-"""Intentions as access control that knows no order."""
+"""Intentions translated to order-independent RBAC rules."""
 
 import re
 
@@ -26,7 +26,7 @@ RULES = st.lists(
 
 
 @given(st.lists(st.text("ab.-", min_size=1, max_size=4)), st.text("abc.-", min_size=1, max_size=5))
-def test_anything_but_some_names(names: list[str], name: str) -> None:
+def test_the_exclusion_pattern_matches_all_other_names(names: list[str], name: str) -> None:
     assert bool(re.fullmatch(exclude_names(names), name)) == (name not in names)
 
 
@@ -35,7 +35,7 @@ def uri(name: str) -> str:
 
 
 def denies(authorization: Authorization, identity: str) -> bool:
-    """What Envoy makes of the policies, for a connection."""
+    """Whether Envoy would deny a connection under these policies."""
     message = rbac_rules(authorization, http=False)
 
     def is_one(principal: object) -> bool:
@@ -63,7 +63,7 @@ def test_envoy_decides_as_intentions_do(rules: list[Rule], default_allow: bool, 
 
 @pytest.mark.parametrize("identity", [AgentIdentity("x.consul", "dc1", "node"), GatewayIdentity("x.consul", "dc1")])
 @pytest.mark.parametrize(("action", "default_allow"), [("deny", True), ("deny", False), ("allow", False)])
-def test_a_wildcard_denies_certificates_that_are_not_of_services_and_never_allows_them(
+def test_a_wildcard_denies_but_never_allows_non_service_certificates(
     identity: AgentIdentity | GatewayIdentity, action: str, default_allow: bool
 ) -> None:
     rules = (Rule("shop", action="allow"), Rule("*", action=action))

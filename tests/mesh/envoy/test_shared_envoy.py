@@ -35,7 +35,7 @@ def in_one(proxies: Mapping[str, Resources], problem: Callable[[str], None]) -> 
     return hosted.resources()
 
 
-def test_the_first_gets_an_address_that_two_want() -> None:
+def test_the_first_proxy_wins_a_contested_address() -> None:
     problems: list[str] = []
     found = in_one({"blog": proxy("web", 5000), "shop": proxy("db", 5000), "till": proxy("db", 5001)}, problems.append)
     assert list(found[LISTENER]) == ["web:127.0.0.1:5000", "db:127.0.0.1:5001"]
@@ -70,7 +70,7 @@ def test_proxies_in_networks_of_their_own_may_have_the_same_addresses() -> None:
         ("0.0.0.0", "/run/netns/shop-2"),
         ("::", "/run/netns/shop-2"),
     ]
-    # A Pod that begins anew has another network.
+    # A restarted Pod has a different network.
     hosted.add("shop-2", rename_resources("shop-2", proxy("web", 5000), Network("/run/netns/shop-3")))
     assert body(hosted.resources()[CLUSTER]["shop-2~local_app"]).Unpack(cluster)
     assert cluster.upstream_bind_config.source_address.network_namespace_filepath == "/run/netns/shop-3"
@@ -89,7 +89,7 @@ def body(resource: Resource) -> Any:
     return discovery_pb2.Resource.FromString(resource.encoded).resource
 
 
-def test_a_change_leaves_the_others_and_is_complained_of_once() -> None:
+def test_a_change_leaves_other_proxies_alone_and_is_reported_once() -> None:
     problems: list[str] = []
     hosted = HostResources(problems.append)
     for name in ("blog", "shop"):

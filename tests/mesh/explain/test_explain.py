@@ -1,4 +1,4 @@
-"""Faults put into a working mesh: each is named, and nothing else is."""
+"""Faults injected into a working mesh: each is reported, and nothing else is."""
 
 from collections.abc import Callable, Mapping
 from types import MappingProxyType
@@ -86,7 +86,7 @@ def routes(world: World, *found: tuple[dict[str, Any], str]) -> World:
 
 
 def token_needed(world: World, *more: dict[str, Any]) -> World:
-    """Requests to /admin take a token, others do not."""
+    """Requests to /admin need a token, others do not."""
     locations = [{"Header": {"Name": "X-Token"}}, {"Cookie": {"Name": "token"}}]
     keys = {"Local": {"JWKS": "e30="}}
     world.write(Kind="jwt-provider", Name="okta", Issuer="me", Locations=locations, JSONWebKeySet=keys)
@@ -696,7 +696,7 @@ FAULTS = {
 
 
 @pytest.mark.parametrize("name", FAULTS)
-def test_a_fault_is_named_and_no_other(name: str) -> None:
+def test_exactly_the_injected_fault_is_reported(name: str) -> None:
     fault = FAULTS[name]
     world = World()
     assert world.explain().works == "yes"
@@ -854,7 +854,7 @@ def test_nothing_is_invented(name: str) -> None:
     assert (problems(found), found.works) == (set(), "yes")
 
 
-def test_it_is_said_which_calls_go_around_the_mesh() -> None:
+def test_calls_that_bypass_the_mesh_are_reported() -> None:
     def said(*changes: Callable[[World], Any]) -> list[str]:
         world = World()
         both(lambda w: w.change(CLIENT, proxy={"mode": "transparent", "upstreams": None}), *changes)(world)
@@ -866,7 +866,7 @@ def test_it_is_said_which_calls_go_around_the_mesh() -> None:
     assert not said(lambda w: w.write(Kind="mesh", Name="mesh", TransparentProxy={"MeshDestinationsOnly": True}))
 
 
-def test_what_all_calls_share_is_said_once() -> None:
+def test_findings_shared_by_all_calls_are_reported_once() -> None:
     world = World()
     http(world).write(Kind="service-resolver", Name="db", Subsets={"all": {}})
     splits = [{"Weight": 90, "ServiceSubset": "all"}, {"Weight": 10}]
@@ -876,7 +876,7 @@ def test_what_all_calls_share_is_said_once() -> None:
     assert "of the calls" not in fault.text
 
 
-def test_which_instances_are_near() -> None:
+def test_locality_preferences_are_explained() -> None:
     world = World()
     for name, zone in (("client-1", "a"), ("db-1", "b")):
         world.change(f"{name}-sidecar-proxy", locality=Locality(region="eu", zone=zone))
@@ -893,7 +893,7 @@ def test_which_instances_are_near() -> None:
     assert "Calls fail over from db to near" in said(world.explain(), "failover-in-use").text
 
 
-def test_asking_about_a_proxy_leads_to_its_service() -> None:
+def test_explaining_a_proxy_points_to_its_service() -> None:
     world = World()
     found = explain(Call("client-sidecar-proxy", "db"), world, NOW)
     assert "source-is-proxy" in problems(found)

@@ -1,4 +1,4 @@
-"""Which requests the conditions of a route match, and which later routes they leave nothing for."""
+"""Which requests a route's conditions match, and which later routes they shadow."""
 
 import pytest
 

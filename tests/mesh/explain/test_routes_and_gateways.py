@@ -1,4 +1,4 @@
-"""What decides at API gateways, in routes of ports and callers, and about callers without TLS is explained."""
+"""Explanations for API gateways, for routes of ports and callers, and for callers without TLS."""
 
 from typing import Any
 
@@ -42,7 +42,7 @@ def through(world: World, path: str = "", destination: str = "db", **headers: st
     return explanation.works, problems(explanation)
 
 
-def test_the_rule_of_a_gateway_that_a_request_takes_decides(world: World) -> None:
+def test_the_matching_gateway_rule_decides(world: World) -> None:
     tea = rule("/tea", Fault={"Status": 418})
     gateway(world, rule("/"), rule("/admin", JWT=OKTA), rule("/gone", JWT={"Providers": [{"Name": "gone"}]}), tea)
     world.write(Kind="service-router", Name="db", Routes=[{"Destination": {"DirectResponse": {"Status": 404}}}])
@@ -75,7 +75,7 @@ def test_a_gateway_leads_through_virtual_services_and_out_of_the_mesh(world: Wor
     assert through(world, "/old", "old") == ("no", {"check-failing"})
 
 
-def test_faults_of_routes(world: World) -> None:
+def test_injected_route_faults_are_explained(world: World) -> None:
     routes = [
         {"Match": {"HTTP": {"PathPrefix": "/tea"}}, "Destination": {"Fault": {"Status": 418}}},
         {"Match": {"HTTP": {"PathPrefix": "/some"}}, "Destination": {"Fault": {"Status": 503, "StatusPercent": 5}}},
@@ -86,7 +86,7 @@ def test_faults_of_routes(world: World) -> None:
     assert "5 %" in said(world.explain("/some"), "route-fault").text
 
 
-def test_routes_of_a_port_and_of_one_caller(world: World) -> None:
+def test_port_and_caller_specific_routes_are_explained(world: World) -> None:
     refusal = {"Destination": {"DirectResponse": {"Status": 404}}}
     world.write(Kind="service-router", Name="db", Routes=[{"Match": {"Port": "admin"}, **refusal}])
     assert world.explain("/").works == "yes"
@@ -102,7 +102,7 @@ def test_routes_of_a_port_and_of_one_caller(world: World) -> None:
     assert problems(world.explain("/")) == {"route-refuses"}
 
 
-def test_a_caller_without_a_sidecar_is_a_plain_one_where_those_are_let_in(world: World) -> None:
+def test_a_caller_without_a_sidecar_counts_as_plaintext_where_allowed(world: World) -> None:
     world.remove("client-sidecar-proxy")
     world.default = False
     extensions = [{"Name": "lictor/plain-callers"}]

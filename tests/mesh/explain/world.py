@@ -31,7 +31,7 @@ NOW = 1_000_000.0
 
 
 class World(EntriesOnly):
-    """Entries, instances with their checks, and the states of proxies; `hidden` and `away` say what cannot be asked."""
+    """Entries, instances with their checks, and proxy states; `hidden` and `away` list what cannot be queried."""
 
     def __init__(self) -> None:
         super().__init__({})
@@ -53,7 +53,7 @@ class World(EntriesOnly):
     # Making it
 
     def write(self, **raw: Any) -> None:
-        """Write an entry without asking whether it fits with the others, as a directory may have it."""
+        """Write an entry without validating it against the others, as a directory might contain it."""
         cls = CONFIG_ENTRY_KINDS[raw["Kind"]]
         ignored = frozenset(("kind", "name")) - set(cls.__struct_fields__)
         self.written[raw["Kind"], raw["Name"]] = normalize_entry(decode_weakly(cls, raw, ignored=ignored))
@@ -109,7 +109,7 @@ class World(EntriesOnly):
         raise AssertionError(service_id)
 
     def check(self, name: str, check_id: str, status: str = "critical", **fields: Any) -> None:
-        """Set a check of the instances whose ID begins so; what aliases them follows."""
+        """Set a check of the instances whose ID has this prefix; alias checks follow."""
         for position, (datacenter, row) in enumerate(self.rows):
             service = row.service
             assert service is not None
@@ -206,7 +206,7 @@ def _is(row: CheckServiceNode, wanted: InstanceQuery) -> bool:
 
 
 def problems(explanation: Explanation) -> set[str]:
-    """The kinds of everything found that is not as it should be."""
+    """The kinds of all findings that indicate a problem."""
     return {one.kind for one in explanation.findings if one.level != Level.NOTE}
 
 

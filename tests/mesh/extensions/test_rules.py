@@ -1,4 +1,4 @@
-"""Which versions constraints allow, and how what is wrong with extensions is told."""
+"""Version constraints, and how invalid extensions are reported."""
 
 import pytest
 
@@ -18,11 +18,11 @@ from model.structs.catalog import EnvoyExtension
         (">= 1.24.0", "1.40.0/Clean", True),
     ],
 )
-def test_constraints(constraints: str, version: str, allowed: bool) -> None:
+def test_constraints_match_the_expected_versions(constraints: str, version: str, allowed: bool) -> None:
     assert version_matches(constraints, version) is allowed
 
 
-def test_every_problem_is_told() -> None:
+def test_every_problem_is_reported() -> None:
     patch = {"op": "move", "path": "", "resource_filter": {"resource_type": "secret"}}
     extensions = [
         EnvoyExtension(name="builtin/property-override", arguments={"patches": [patch]}),
@@ -61,9 +61,7 @@ def test_our_own_extensions_are_checked() -> None:
         ("https://shop.example", True, True),
     ],
 )
-def test_no_other_site_than_those_named_reads_what_a_visitor_may_see(
-    origin: str, credentials: bool, fits: bool
-) -> None:
+def test_cors_credentials_require_explicit_origins(origin: str, credentials: bool, fits: bool) -> None:
     arguments = {"Origins": ["https://a.example", origin], "Credentials": credentials}
     try:
         check_extensions([EnvoyExtension(name="lictor/cors", arguments=arguments)])
@@ -73,7 +71,7 @@ def test_no_other_site_than_those_named_reads_what_a_visitor_may_see(
     assert (text == "") is fits and ("Credentials needs Origins that name sites" in text) is not fits
 
 
-def test_access_logs_that_envoy_would_refuse() -> None:
+def test_access_logs_that_envoy_would_reject_are_rejected() -> None:
     deep: list[object] = []
     for _ in range(MAX_DEPTH):
         deep = [deep]

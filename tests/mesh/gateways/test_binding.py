@@ -55,7 +55,7 @@ DB = APIGatewayListener("db", "", 9000, "tcp")
 PARENT = ResourceReference("api-gateway", "gw")
 
 
-def test_a_route_is_bound_once_and_goes_with_its_entry() -> None:
+def test_a_route_is_bound_once_and_unbound_when_deleted() -> None:
     entries = Entries(gateway(DB), route("r", PARENT))
     assert entries.bind() == 3, "the gateway, the route, and what is bound"
     assert entries.bound.listeners is not None
@@ -113,7 +113,7 @@ def test_a_route_is_bound_where_a_listener_has_one_of_its_hosts() -> None:
     assert found == {"one": "True", "none": "False", "any": "True"}
 
 
-def test_conditions_stand_in_the_order_of_their_types_and_listeners() -> None:
+def test_conditions_are_sorted_by_type_and_listener() -> None:
     entries = Entries(gateway(APIGatewayListener("b", "", 80, "tcp"), APIGatewayListener("a", "", 81, "tcp")))
     entries.bind()
     conditions = entries.rows["api-gateway", "gw"].status.conditions

@@ -39,7 +39,7 @@ def test_an_agent_may_have_its_own_names_and_foreign_ones(name: str) -> None:
         *("server.dc1.consul..", "x" * 64 + ".example", "a." * 127 + "example"),
     ],
 )
-def test_it_may_not_have_anybody_elses(name: str) -> None:
+def test_an_agent_may_not_have_the_names_of_others(name: str) -> None:
     assert kept(AGENT, name) == []
 
 

@@ -1,4 +1,4 @@
-"""Central defaults of proxies: what wins over what."""
+"""Central defaults of proxies and their precedence."""
 
 from typing import Any
 
@@ -51,7 +51,7 @@ def test_without_entries_a_registration_stays_as_it_is() -> None:
     assert merged(service) == service.proxy
 
 
-def test_the_services_defaults_win_over_those_of_all_proxies_and_the_registration_over_both() -> None:
+def test_registration_overrides_service_defaults_then_proxy_defaults() -> None:
     found = merged(proxy(config={"max_inbound_connections": 9}), COMMON, WEB)
     assert found.config == {"protocol": "http2", "local_connect_timeout_ms": 1000, "max_inbound_connections": 9}
     assert found.mesh_gateway.mode == "remote" and found.mode == "transparent"
@@ -79,7 +79,7 @@ def test_upstreams_take_defaults_then_their_override() -> None:
     assert everything_else.mesh_gateway.mode == "remote"
 
 
-def test_a_transparent_proxy_takes_over_upstreams_that_only_the_entries_name() -> None:
+def test_a_transparent_proxy_inherits_upstreams_named_only_in_entries() -> None:
     found = merged(proxy(), COMMON, WEB).upstreams or ()
     assert [one.destination_name for one in found] == ["db", "*"]
     assert found[0].config is not None
@@ -87,14 +87,14 @@ def test_a_transparent_proxy_takes_over_upstreams_that_only_the_entries_name() -
     assert not merged(proxy(mode="direct"), COMMON, WEB).upstreams
 
 
-def test_an_upstreams_protocol_is_its_services() -> None:
+def test_an_upstream_takes_the_protocol_of_its_service() -> None:
     found = merged(
         proxy(upstreams=[Upstream(destination_name="db")]), COMMON, ServiceConfigEntry(name="db", protocol="grpc")
     )
     assert (found.upstreams or ())[0].config == {"protocol": "grpc"}
 
 
-def test_prepared_queries_have_no_central_settings_and_services_of_peers_their_own() -> None:
+def test_peer_upstreams_have_central_settings_and_prepared_queries_none() -> None:
     overrides = [UpstreamConfig(name="db", connect_timeout_ms=1), UpstreamConfig(name="db", peer="p", protocol="tcp")]
     defaults = UpstreamConfig(connect_timeout_ms=2, mesh_gateway=MeshGatewayConfig(mode="remote"))
     web = ServiceConfigEntry(name="web", upstream_config=UpstreamConfiguration(defaults, overrides))
@@ -108,7 +108,7 @@ def test_prepared_queries_have_no_central_settings_and_services_of_peers_their_o
     assert own.config == {"connect_timeout_ms": 1, "protocol": "http"}
 
 
-def test_gateways_call_nobody_by_themselves_where_all_proxies_are_transparent() -> None:
+def test_gateways_get_no_upstreams_from_transparent_defaults() -> None:
     common = msgspec.structs.replace(COMMON, mesh_gateway=MeshGatewayConfig(mode="local"))
     for kind in ("mesh-gateway", "ingress-gateway", "terminating-gateway", "api-gateway"):
         gateway = NodeService(kind=kind, id="gw", service="gw", port=8443)

@@ -1,4 +1,4 @@
-"""What a registration may say of named ports, and what is kept of it."""
+"""Named ports in a registration: what is valid, and what is stored."""
 
 import pytest
 
@@ -62,19 +62,19 @@ def test_upstreams_may_name_a_port(upstream: Upstream, problem: str) -> None:
     assert [problem in one for one in found] == ([True] if problem else [])
 
 
-def test_whoever_knows_one_port_sees_the_default_one() -> None:
+def test_single_port_clients_see_the_default_port() -> None:
     assert with_default_port(web(HTTP, METRICS)).port == 8080
     assert with_default_port(web(port=1)) == NodeService(id="web", service="web", port=1)
 
 
-def test_what_is_kept_is_what_servers_hear() -> None:
-    """Else agents would register it again at every synchronisation."""
+def test_the_stored_registration_equals_what_servers_receive() -> None:
+    """Otherwise agents would register it again at every synchronisation."""
     for given in (web(port=1), web(port=1, proxy=ConnectProxyConfig(local_service_ports=[]))):
         kept = with_default_port(given)
         assert unpack(NodeService, pack(kept)) == kept
 
 
-def test_servers_that_know_no_named_ports_see_what_they_always_saw() -> None:
+def test_servers_without_named_ports_see_no_change() -> None:
     plain = NodeService(id="web", service="web", port=8080)
     assert "Ports" not in to_wire(plain)
     named = with_default_port(web(HTTP, METRICS))

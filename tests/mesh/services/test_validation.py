@@ -1,4 +1,4 @@
-"""What proxies, gateways and services of the mesh must say when they are registered."""
+"""Validation of the registrations of proxies, gateways and mesh services."""
 
 import msgspec
 import pytest
@@ -92,10 +92,10 @@ DB = Upstream(destination_name="db", local_bind_port=1)
         ),
     ],
 )
-def test_problems(service: NodeService, problems: list[str]) -> None:
+def test_invalid_registrations_report_their_problems(service: NodeService, problems: list[str]) -> None:
     assert service_problems(service) == problems
 
 
-def test_listed() -> None:
+def test_problems_are_formatted_as_a_list() -> None:
     assert format_problems(["a"]) == "1 error occurred:\n\t* a\n\n"
     assert format_problems(["a", "b"]) == "2 errors occurred:\n\t* a\n\t* b\n\n"

@@ -1,4 +1,4 @@
-"""What sidecars are told for services that speak UDP; `tests/system/mesh/live/test_udp.py` sends datagrams."""
+"""Sidecar snapshots for services that speak UDP; `tests/system/mesh/live/test_udp.py` sends datagrams."""
 
 import pytest
 
@@ -19,7 +19,7 @@ def tunnels(snapshot: Snapshot) -> list[UdpTunnel]:
     return [chain.proxy for chain in listener(snapshot, "public").chains if isinstance(chain.proxy, UdpTunnel)]
 
 
-async def test_the_builtin_proxy_keeps_its_connections_and_says_what_it_lacks(world: World) -> None:
+async def test_the_builtin_proxy_keeps_tcp_and_reports_udp_as_unsupported(world: World) -> None:
     world.reads_http = False
     for sidecar in (await world.sidecar("dns"), await world.sidecar("shop", Upstreams=[UPSTREAM])):
         snapshot = await world.compose(sidecar)

@@ -1,4 +1,4 @@
-"""The document of a built-in proxy: what each release's proxies read in it, and what each release's agents say."""
+"""The document of a built-in proxy, as each release's agents write it and its proxies read it."""
 
 from typing import Any
 
@@ -41,12 +41,14 @@ FIRST: dict[str, Any] = {
     ],
     "version": "0123456789abcdef",
 }
-"""As an agent of the first release says it."""
+"""As an agent of the first release writes it."""
 
 
 def shown(snapshot: Snapshot) -> dict[str, Any]:
-    """What a proxy of the first release reads: fields that are not its own are nothing to it, and all others are there,
-    but for those that had defaults."""
+    """Return what a proxy of the first release reads.
+
+    It ignores unknown fields, and requires all others except those that had defaults.
+    """
     said: dict[str, Any] = msgspec.json.decode(msgspec.json.encode(compose_document(snapshot, "v")))
     assert FIRST.keys() <= said.keys()
     for one in (said["public"], *said["upstreams"]):
@@ -54,7 +56,7 @@ def shown(snapshot: Snapshot) -> dict[str, Any]:
     return {key: said[key] for key in FIRST}
 
 
-def test_what_an_agent_of_the_first_release_says_is_understood_and_means_the_same() -> None:
+def test_documents_of_the_first_release_keep_their_meaning() -> None:
     snapshot = parse_snapshot(msgspec.json.encode(FIRST))
     assert (snapshot.kind, snapshot.trust[0].roots) == ("connect-proxy", ("root", "intermediate"))
     assert shown(snapshot) == {**FIRST, "version": "v"}
@@ -64,13 +66,13 @@ def test_what_an_agent_of_the_first_release_says_is_understood_and_means_the_sam
 
 
 @pytest.mark.parametrize("said", [{}, {**FIRST, "roots": []}, {**FIRST, "leaf": None}, [], "x"])
-def test_what_is_no_proxys_document_is_an_error(said: Any) -> None:
+def test_an_invalid_document_is_an_error(said: Any) -> None:
     with pytest.raises(msgspec.DecodeError):
         parse_snapshot(msgspec.json.encode(said))
 
 
 async def compose(world: World, name: str, **proxy: Any) -> Snapshot:
-    """The snapshot of a proxy that carries bytes, as it comes out of its document."""
+    """The snapshot of a TCP-only proxy, as decoded from its document."""
     snapshot = await world.compose(await world.sidecar(name, "10.0.0.1", **proxy))
     assert parse_snapshot(msgspec.json.encode(compose_document(snapshot, "v"))) == snapshot
     return snapshot
@@ -97,7 +99,7 @@ async def test_the_first_release_reads_todays_snapshots() -> None:
     assert (none["name"], none["endpoints"]) == ("none", [])
 
 
-async def test_what_the_first_release_cannot_judge_is_denied() -> None:
+async def test_rules_that_the_first_release_cannot_evaluate_deny() -> None:
     world = World()
     await world.write(Kind="service-defaults", Name="web", Protocol="http")
     permission = {"Action": "allow", "HTTP": {"PathPrefix": "/"}}
@@ -107,7 +109,7 @@ async def test_what_the_first_release_cannot_judge_is_denied() -> None:
     assert said["rules"] == [{"source": "api", "allow": False}]
 
 
-async def test_the_first_release_calls_who_stands_in_for_a_service_without_instances() -> None:
+async def test_the_first_release_calls_the_failover_target() -> None:
     world = World()
     await world.sidecar("db", "10.0.0.2", status="critical")
     await world.sidecar("spare", "10.0.0.3")

@@ -1,4 +1,4 @@
-"""Every field of configuration entries has an effect on some proxy: changed, it is refused or changes a snapshot."""
+"""Every config entry field affects some proxy: changing it is either rejected or changes a snapshot."""
 
 import copy
 from collections.abc import Iterator
@@ -224,7 +224,7 @@ ENTRIES: list[tuple[str, dict[str, Any]]] = [
         },
     ),
 ]
-"""Entries with the proxy that heeds them."""
+"""Entries, each with the proxy that it affects."""
 
 OTHERS = {
     "http": "http2",
@@ -246,7 +246,7 @@ OTHERS = {
     "ring_hash": "maglev",
     "*.x.y": "*.z.y",
 }
-"""Texts that may not be just any."""
+"""Replacements for strings that cannot take arbitrary values."""
 ELSEWHERE = {
     "mesh HTTP.Incoming.RequestNormalization.MergeSlashes": "the intentions match paths, so slashes are merged anyway",
     "ingress-gateway Listeners.1.TLS.Enabled": "the certificate that is named there says it already",
@@ -256,7 +256,7 @@ ELSEWHERE = {
 
 
 def fields(found: Any, path: tuple[Any, ...] = ()) -> Iterator[tuple[Any, ...]]:
-    """The places of all single values."""
+    """The paths of all scalar values."""
     if isinstance(found, dict | list):
         for key, value in found.items() if isinstance(found, dict) else enumerate(found):
             yield from fields(value, (*path, key))
@@ -292,7 +292,7 @@ class _Mesh(World):
         return await self.register("edge", "10.0.0.7", Service=name, Kind=kind, Port=8443)
 
     async def seen(self, name: str) -> Snapshot:
-        """What a proxy is told."""
+        """The snapshot of a proxy."""
         await self.bind()
         return await self.compose(self.proxies[name])
 

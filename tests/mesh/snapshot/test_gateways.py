@@ -1,4 +1,4 @@
-"""What ingress, terminating and mesh gateways are told."""
+"""Snapshots of ingress, terminating and mesh gateways."""
 
 from pathlib import Path
 from typing import Any
@@ -144,7 +144,7 @@ async def test_dns_finds_the_api_gateways_of_a_service(world: World) -> None:
     assert await find_ports("other") == [] and await find_ports("web", "") == []
 
 
-async def test_a_terminating_gateway_stands_for_the_services_behind_it(world: World) -> None:
+async def test_a_terminating_gateway_represents_its_linked_services(world: World) -> None:
     await world.write(Kind="service-defaults", Name="legacy", Protocol="http")
     await world.write(Kind="service-intentions", Name="legacy", Sources=[{"Name": "client", "Action": "deny"}])
     linked = [{"Name": "legacy", "CAFile": "/ca.pem", "SNI": "legacy.example"}, {"Name": "db", "SNI": "db.example"}]
@@ -176,7 +176,7 @@ async def test_a_terminating_gateway_stands_for_the_services_behind_it(world: Wo
 
 
 async def test_a_terminating_gateway_listens_before_a_service_is_linked(world: World) -> None:
-    """Whoever checks it would call it critical, and callers would wait for the next check."""
+    """Otherwise its check would be critical, and callers would wait for the next check."""
     found = await world.compose(await gateway(world, "terminating-gateway"))
     assert listener(found, "default:").default is not None
 
@@ -213,7 +213,7 @@ async def test_addresses_outside_the_mesh_are_reached_through_a_terminating_gate
     assert f"destination.{name}" not in found.endpoints
 
 
-async def test_a_mesh_gateway_passes_on_by_name(world: World) -> None:
+async def test_a_mesh_gateway_forwards_by_server_name(world: World) -> None:
     await world.write(Kind="service-resolver", Name="web", Subsets={"v1": {"Filter": "Service.Meta.v == 1"}})
     await world.sidecar("web", "10.0.0.2")
     await world.register("node-plain", "10.0.0.3", Service="plain", Port=1)
@@ -244,8 +244,8 @@ async def test_a_mesh_gateway_passes_on_by_name(world: World) -> None:
     }
 
 
-async def test_a_mesh_gateway_leads_to_the_servers_of_all_datacenters_if_it_is_to(world: World) -> None:
-    """It learns of the other datacenter from the servers here: those there are reached only through it."""
+async def test_a_mesh_gateway_can_route_to_the_servers_of_all_datacenters(world: World) -> None:
+    """It learns of the other datacenter from the local servers: the remote ones are reachable only through it."""
     for number, name in ((7, "s1"), (8, "S2")):
         await world.register(name, f"10.0.0.{number}", Service="consul", Port=8300)
     far = []
@@ -271,7 +271,7 @@ async def test_a_mesh_gateway_leads_to_the_servers_of_all_datacenters_if_it_is_t
     assert isinstance(here.proxy, TcpProxy) and here.proxy.by_server_name
 
 
-async def test_an_api_gateway_tells_connections_apart_by_the_name_that_their_tls_asks_for(world: World) -> None:
+async def test_an_api_gateway_selects_chains_by_sni(world: World) -> None:
     own = {"Name": "own", "Port": 443, "Protocol": "tls", "Hostname": "*.example"}
     await world.write(Kind="api-gateway", Name="gw", Listeners=[own])
     shares = [{"Name": "db", "Weight": 3}, {"Refuse": True, "Weight": 1}]
@@ -287,8 +287,8 @@ async def test_an_api_gateway_tells_connections_apart_by_the_name_that_their_tls
     assert cluster(found, others.proxy.clusters[0].cluster).tls is None, "what is not in the mesh is called as it is"
 
 
-async def test_no_two_chains_of_a_port_are_for_one_name(world: World, tmp_path: Path) -> None:
-    """An Envoy would refuse the whole port, with everybody's listeners."""
+async def test_chains_of_a_port_have_distinct_server_names(world: World, tmp_path: Path) -> None:
+    """Envoy would reject the whole port, including all other listeners on it."""
     await world.write(Kind="proxy-defaults", Name="global", Config={"protocol": "http"})
     await world.write(Kind="service-defaults", Name="db", Protocol="tcp")
     for entry, host in (("old", "a.example"), ("new", "a.example"), ("b", "b.example"), ("c", "c.example")):

@@ -1,4 +1,4 @@
-"""Proxies and services of peers: whom they trust, by which names they call, and what gateways let through."""
+"""Proxies and the services of peers: trust, server names, and what gateways let through."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ async def test_only_services_that_are_exported_trust_a_peers_callers() -> None:
     assert [one.peer for one in other.trust] == [""]
 
 
-async def test_a_mesh_gateway_lets_peers_to_what_is_exported_to_them() -> None:
+async def test_a_mesh_gateway_lets_peers_reach_exported_services() -> None:
     world = World()
     await world.sidecar("web")
     await world.sidecar("db", "10.0.0.2")
@@ -62,7 +62,7 @@ async def test_a_mesh_gateway_lets_peers_to_what_is_exported_to_them() -> None:
     assert [one.name for one in snapshot.clusters if ".external." in one.name] == [SNI]
 
 
-async def test_the_servers_of_peers_speak_through_gateways_where_the_mesh_says_so() -> None:
+async def test_peering_traffic_uses_gateways_if_the_mesh_entry_says_so() -> None:
     world = World()
     gateway = await world.register("gw", "10.0.0.3", Service="gw", Kind="mesh-gateway", Port=8443)
     await world.register("s1", "10.0.0.1", Service="consul", Port=8300, Meta={"grpc_tls_port": "8503"})
@@ -76,7 +76,7 @@ async def test_the_servers_of_peers_speak_through_gateways_where_the_mesh_says_s
 
 
 async def _imported(trust_domain: str = THEIRS, **intentions: Any) -> World:
-    """A cluster that has heard of east's `web`, which is said to be in that trust domain."""
+    """A cluster that has imported east's `web`, which claims to be in that trust domain."""
     there, here = World(), World()
     await there.sidecar("web", LocalServicePorts=PORTS)
     await there.write(Kind="service-defaults", Name="web", Ports=[{"Name": "Metrics", "Protocol": "http"}])
@@ -104,7 +104,7 @@ async def test_a_service_of_a_peer_is_called_by_its_own_names_through_its_gatewa
     assert [one.peer for one in snapshot.trust] == ["", "east"]
 
 
-async def test_transparent_proxies_reach_services_of_peers_at_addresses_of_their_own() -> None:
+async def test_peer_services_have_their_own_virtual_addresses() -> None:
     here = await _imported()
     await here.sidecar("web", "10.0.0.2")
     client = await here.sidecar("client", Mode="transparent")
@@ -118,7 +118,7 @@ async def test_transparent_proxies_reach_services_of_peers_at_addresses_of_their
     assert clusters[(addresses.address("web"),)] == [f"web.{TAIL}"]
 
 
-async def test_servers_tell_services_apart_that_have_the_name_of_one_of_a_peer() -> None:
+async def test_virtual_names_shared_with_a_peer_are_left_to_the_servers() -> None:
     here = await _imported()
     await here.sidecar("web", "10.0.0.2")
     await here.sidecar("db", "10.0.0.3")
@@ -134,7 +134,7 @@ async def test_servers_tell_services_apart_that_have_the_name_of_one_of_a_peer()
     assert (egress.names, egress.recursors) == ((), here.recursors)
 
 
-async def test_transparent_proxies_know_a_way_only_to_what_a_peer_lets_them_call() -> None:
+async def test_transparent_proxies_route_only_to_what_a_peer_allows() -> None:
     deny = {"Name": "*", "Peer": "west", "Action": "deny"}
     for source, reached in (("client", 1), ("other", 0)):
         here = await _imported(Sources=[{"Name": source, "Peer": "west", "Action": "allow"}, deny])
@@ -143,7 +143,7 @@ async def test_transparent_proxies_know_a_way_only_to_what_a_peer_lets_them_call
         assert len(found) == reached
 
 
-async def test_calls_to_a_peer_leave_through_a_gateway_of_ours_where_that_is_said() -> None:
+async def test_calls_to_a_peer_use_the_local_gateway_if_configured() -> None:
     here = await _imported()
     gateway = await here.register("gw", "10.0.0.3", Service="gw", Kind="mesh-gateway", Port=8443)
     away = {"DestinationName": "web", "DestinationPeer": "east", "LocalBindPort": 9000}
@@ -158,13 +158,13 @@ async def test_calls_to_a_peer_leave_through_a_gateway_of_ours_where_that_is_sai
     assert (await here.compose(gateway)).endpoints[asked] == theirs
 
 
-async def test_a_peer_names_nothing_at_our_gateway_that_is_not_its_own() -> None:
+async def test_a_peer_cannot_claim_our_names_at_our_gateway() -> None:
     here = await _imported(trust_domain=TRUST)
     gateway = await here.register("gw", "10.0.0.3", Service="gw", Kind="mesh-gateway", Port=8443)
     assert not (await here.compose(gateway)).clusters
 
 
-async def test_a_named_port_of_a_peers_service_is_called_as_it_speaks() -> None:
+async def test_a_named_port_of_a_peers_service_keeps_its_protocol() -> None:
     here = await _imported()
     upstreams = [
         {"DestinationName": "web", "DestinationPeer": "east", "DestinationPort": port, "LocalBindPort": number}
@@ -181,7 +181,7 @@ async def test_a_named_port_of_a_peers_service_is_called_as_it_speaks() -> None:
     assert {one.port for one in chains if one.addresses == (address,)} == {0, 9090}
 
 
-async def test_what_a_peer_exports_takes_no_port_from_a_service_here(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_peers_exports_do_not_displace_local_ports(monkeypatch: pytest.MonkeyPatch) -> None:
     here = await _imported()
     await here.sidecar("db", "10.0.0.2", LocalServicePorts=[PORTS[0], {"Name": "admin", "Port": 9999}])
     client, addresses = await here.sidecar("client", Mode="transparent"), here.server.store.virtual_ips
@@ -192,7 +192,7 @@ async def test_what_a_peer_exports_takes_no_port_from_a_service_here(monkeypatch
         assert {one.port for one in chains if one.addresses == (addresses.address("web", peer="east"),)} == at_peer
 
 
-async def test_a_port_that_some_instance_lacks_is_not_told() -> None:
+async def test_a_port_that_some_instance_lacks_is_not_exported() -> None:
     there = World()
     await there.register("gw", "203.0.113.1", Service="gw", Kind="mesh-gateway", Port=8443)
 

@@ -1,4 +1,4 @@
-"""One service with several named ports: what its proxy takes, and what its callers' proxies are told."""
+"""A service with several named ports: what its proxy accepts, and the snapshots of its callers' proxies."""
 
 from typing import Any
 
@@ -35,7 +35,7 @@ def led_to(chain: FilterChain) -> str:
     return chain.proxy.clusters[0].cluster
 
 
-async def test_one_listener_tells_ports_apart_by_what_callers_offer_to_speak(world: World) -> None:
+async def test_one_listener_distinguishes_ports_by_alpn(world: World) -> None:
     found = await world.compose(await web(world))
     default, metrics, db = listener(found, "public_listener:").chains
     assert (default.protocols, metrics.protocols, db.protocols) == (
@@ -51,7 +51,7 @@ async def test_one_listener_tells_ports_apart_by_what_callers_offer_to_speak(wor
     assert cluster(found, "local_app").endpoints == (Endpoint("127.0.0.1", 8080),)
 
 
-async def test_the_default_port_speaks_something_else_to_those_who_name_it(world: World) -> None:
+async def test_the_default_port_uses_its_own_protocol_when_named(world: World) -> None:
     ports = [{"Name": "http", "Protocol": "grpc"}]
     await world.write(Kind="service-defaults", Name="web", Protocol="http", Ports=ports)
     found = await world.compose(await web(world))
@@ -77,7 +77,7 @@ async def test_an_upstream_names_a_port_and_reaches_only_instances_that_have_it(
     assert not found.problems
 
 
-async def test_splitters_hold_for_every_port_and_routers_for_the_default_one(world: World) -> None:
+async def test_splitters_apply_to_every_port_and_routers_to_the_default(world: World) -> None:
     subsets = {name: {"Filter": f"Service.Meta.v == {name}"} for name in ("v1", "v2")}
     await world.write(Kind="service-resolver", Name="web", Subsets=subsets)
     splits = [{"Weight": 90, "ServiceSubset": "v1"}, {"Weight": 10, "ServiceSubset": "v2"}]
@@ -92,10 +92,10 @@ async def test_splitters_hold_for_every_port_and_routers_for_the_default_one(wor
         (f"metrics~v1.web.{TAIL}", 9000),
         (f"metrics~v2.web.{TAIL}", 1000),
     ]
-    assert led_to(listener(found, "web?port=db:").chains[0]) == f"db~web.{TAIL}"  # It speaks TCP, which is not divided.
+    assert led_to(listener(found, "web?port=db:").chains[0]) == f"db~web.{TAIL}"  # It speaks TCP, which is not split.
 
 
-async def test_services_that_speak_the_meshs_tls_are_reached_at_each_port(world: World) -> None:
+async def test_native_services_are_reached_at_each_port(world: World) -> None:
     await world.register(
         "n", "10.0.0.4", Service="native", Port=0, Ports=PORTS, Connect={"Native": True}, Address="10.0.0.5"
     )
@@ -119,7 +119,7 @@ async def test_transparent_proxies_tell_ports_apart_by_number(world: World) -> N
     assert (default.routes, metrics.routes) == ("web", "web?port=metrics")
 
 
-async def test_a_dialed_number_has_routes_that_no_other_call_takes(world: World) -> None:
+async def test_dialed_port_routes_apply_only_to_that_port(world: World) -> None:
     await web(world)
     routes = [{"Match": {"DialedPort": 8081}, "Destination": {"DirectResponse": {"Status": 202}}}]
     await world.write(Kind="service-router", Name="web", Routes=routes)
@@ -136,7 +136,7 @@ async def test_a_dialed_number_has_routes_that_no_other_call_takes(world: World)
     }
 
 
-async def test_kubernetes_services_have_numbers_of_their_own(world: World) -> None:
+async def test_kubernetes_services_have_their_own_port_numbers(world: World) -> None:
     instance = await web(world)
     tagged = {"virtual": {"Address": "10.96.0.1", "Port": 80}, "virtual:metrics": {"Address": "10.96.0.1", "Port": 90}}
     await world.register(
@@ -155,7 +155,7 @@ async def test_kubernetes_services_have_numbers_of_their_own(world: World) -> No
     assert routes == {0: "web", 90: "web?port=metrics"}
 
 
-async def test_gateways_lead_to_named_ports(world: World) -> None:
+async def test_gateways_route_to_named_ports(world: World) -> None:
     await web(world)
     metrics, db = {"Name": "web", "Port": "Metrics"}, {"Name": "web", "Port": "db"}
     listeners = [
@@ -191,7 +191,7 @@ async def test_a_port_that_shares_its_number_hides_no_other_service(world: World
     assert {chain.port for chain in chains if chain.addresses == address} == {0, 9090, 5432}
 
 
-async def test_calls_to_a_port_that_leads_nowhere_do_not_end_at_the_default_one(world: World) -> None:
+async def test_calls_to_an_unroutable_port_do_not_reach_the_default_port(world: World) -> None:
     await web(world)
     await world.write(Kind="service-defaults", Name="web", Protocol="http")
     await world.write(
@@ -205,7 +205,9 @@ async def test_calls_to_a_port_that_leads_nowhere_do_not_end_at_the_default_one(
     assert TcpProxy(()) in chains
 
 
-async def test_ports_that_a_scheduler_deals_out_do_not_multiply(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_scheduler_assigned_ports_yield_a_bounded_number_of_chains(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(sidecar, "MAX_CHAINS", 22)
     for number in range(10):
         ports = [PORTS[0], {"Name": "metrics", "Port": 9090}, {"Name": "admin", "Port": 20000 + number}]
@@ -222,7 +224,7 @@ async def test_permissive_services_are_called_at_each_port_without_the_mesh(worl
     assert plain == {8080: "local_app", 9090: "local_app_metrics", 5432: "local_app_db"}
 
 
-async def test_a_named_port_behind_a_terminating_gateway(world: World) -> None:
+async def test_named_ports_are_reachable_behind_a_terminating_gateway(world: World) -> None:
     await world.write(Kind="terminating-gateway", Name="gw", Services=[{"Name": "web"}])
     gateway = await world.register("gw", "10.0.0.3", Service="gw", Kind="terminating-gateway", Port=8443)
     await world.register("old", "10.9.9.1", Service="web", Port=8080)

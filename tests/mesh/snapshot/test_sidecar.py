@@ -1,4 +1,4 @@
-"""What the proxy of a service is told, from entries and registrations."""
+"""The snapshot of a sidecar, composed from entries and registrations."""
 
 import gc
 import weakref
@@ -21,7 +21,7 @@ def world() -> World:
     return World()
 
 
-async def test_bytes_from_and_to_services(world: World) -> None:
+async def test_tcp_is_proxied_inbound_and_outbound(world: World) -> None:
     await world.sidecar("db", "10.0.0.2")
     client = await world.sidecar("client", Upstreams=[{"DestinationName": "db", "LocalBindPort": 5432}])
     found = await world.compose(client)
@@ -40,7 +40,7 @@ async def test_bytes_from_and_to_services(world: World) -> None:
     assert not found.problems
 
 
-async def test_the_document_reads_back(world: World) -> None:
+async def test_the_document_round_trips(world: World) -> None:
     await world.write(Kind="proxy-defaults", Name="global", Config={"protocol": "http"})
     await world.sidecar("web", "10.0.0.2")
     client = await world.sidecar("client", Upstreams=[{"DestinationName": "web", "LocalBindPort": 80}])
@@ -48,8 +48,8 @@ async def test_the_document_reads_back(world: World) -> None:
     assert msgspec.json.decode(msgspec.json.encode(found), type=Snapshot) == found
 
 
-def test_a_draft_goes_without_a_collector() -> None:
-    """One of a gateway has a hundred thousand objects, and each change makes another."""
+def test_a_draft_is_freed_without_the_garbage_collector() -> None:
+    """A gateway's draft has a hundred thousand objects, and each change creates a new draft."""
     draft = Draft(Registration(NodeService(), "10.0.0.1", "dc1"), {})
     seen = weakref.ref(draft)
     gc.disable()
@@ -70,7 +70,7 @@ async def test_a_changed_instance_leaves_all_else_as_it_was(world: World) -> Non
     assert (after.clusters, after.listeners, after.routes) == (before.clusters, before.listeners, before.routes)
 
 
-async def test_routers_splitters_and_resolvers(world: World) -> None:
+async def test_routers_splitters_and_resolvers_become_routes(world: World) -> None:
     await world.write(Kind="proxy-defaults", Name="global", Config={"protocol": "http"})
     await world.write(
         Kind="service-resolver",
@@ -103,7 +103,7 @@ async def test_routers_splitters_and_resolvers(world: World) -> None:
     assert Endpoints("web", "dc1", filter="Service.Meta.v == 2") in world.answers
 
 
-async def test_copies_go_to_a_subset(world: World) -> None:
+async def test_requests_are_mirrored_to_a_subset(world: World) -> None:
     await world.write(Kind="service-defaults", Name="web", Protocol="http")
     await world.write(Kind="service-resolver", Name="web", Subsets={"v2": {"Filter": "Service.Meta.v == 2"}})
     redirect = {"Service": "web", "ServiceSubset": "v2"}
@@ -116,7 +116,7 @@ async def test_copies_go_to_a_subset(world: World) -> None:
     assert mirror.cluster == f"v2.web.{TAIL}" and cluster(found, mirror.cluster)
 
 
-async def test_failover(world: World) -> None:
+async def test_failover_targets_become_an_ordered_list_of_clusters(world: World) -> None:
     await world.write(Kind="service-resolver", Name="web", Failover={"*": {"Service": "alt"}})
     client = await world.sidecar("client", Upstreams=[{"DestinationName": "web", "LocalBindPort": 80}])
     found = await world.compose(client)
@@ -127,8 +127,8 @@ async def test_failover(world: World) -> None:
     assert all(one is not None and one.max_ejection_percent == 100 for one in members), "another service takes over"
 
 
-async def test_what_is_near_comes_first(world: World) -> None:
-    """Endpoints by the zone and region of their proxies or nodes, and the targets of a fail-over by their nearest."""
+async def test_nearby_endpoints_come_first(world: World) -> None:
+    """Endpoints are ranked by their proxy's or node's zone and region, failover targets by their nearest endpoint."""
 
     async def instance(name: str, zone: str, address: str, node: bool = False) -> None:
         place = {"Region": zone.partition("-")[0], "Zone": zone}
@@ -179,7 +179,7 @@ async def test_what_is_near_comes_first(world: World) -> None:
     assert await targets(Mode="order-by-locality", Regions=["asia", "us"]) == ["web", "near", "other", "far"]
 
 
-async def test_a_broken_chain_costs_one_upstream(world: World) -> None:
+async def test_a_broken_chain_affects_only_its_upstream(world: World) -> None:
     upstreams = [{"DestinationName": name, "LocalBindPort": port} for name, port in (("web", 80), ("db", 81))]
     client = await world.sidecar("client", Upstreams=upstreams)
     original = world.answer
@@ -198,7 +198,7 @@ async def test_a_broken_chain_costs_one_upstream(world: World) -> None:
     assert [one.upstream for one in found.listeners if one.upstream] == ["db"]
 
 
-async def test_intentions_of_http(world: World) -> None:
+async def test_http_intentions_apply_to_requests(world: World) -> None:
     await world.write(Kind="service-defaults", Name="web", Protocol="http")
     permission = {"Action": "deny", "HTTP": {"PathPrefix": "/admin", "Header": [{"Name": "x", "Present": True}]}}
     sources = [{"Name": "*", "Action": "deny"}, {"Name": "client", "Permissions": [permission]}]
@@ -216,7 +216,7 @@ async def test_intentions_of_http(world: World) -> None:
     assert isinstance(handler, HttpProxy) and handler.client_certificate == "set"
 
 
-async def test_settings_that_nobody_judged(world: World) -> None:
+async def test_invalid_stored_settings_are_reported_as_problems(world: World) -> None:
     config = {"bind_port": "tall", "local_connect_timeout_ms": 1e99, "MaxInboundConnections": "7", "max_inbuond": 1}
     upstream = {
         "DestinationName": "db",
@@ -233,7 +233,7 @@ async def test_settings_that_nobody_judged(world: World) -> None:
     assert "the proxy's configuration: max_inbuond is unknown and has no effect" in found.problems
 
 
-async def test_what_a_registration_says_wrong_is_told(world: World) -> None:
+async def test_mistakes_in_a_registration_are_reported(world: World) -> None:
     upstream = {"DestinationName": "db", "LocalBindPort": 5, "Config": {"balance_outbound_connections": "all"}}
     named = {"DestinationName": "web", "LocalBindPort": 6, "LocalBindAddress": "app.example"}
     wrong = {"Mode": "open", "MutualTLSMode": "none", "EnvoyExtensions": [{"Name": "builtin/none"}]}
@@ -265,7 +265,7 @@ async def test_routes_of_a_service_come_before_what_operators_wrote(world: World
     assert await custom() == ("", "", (told,))
 
 
-async def test_settings_of_a_proxy(world: World) -> None:
+async def test_proxy_settings_reach_the_snapshot(world: World) -> None:
     config = {"xds_fetch_timeout_ms": 30_000, "handshake_timeout_ms": 2000, "local_service_address": "[::1]:9"}
     upstreams = [{"DestinationName": "db", "LocalBindPort": 1}]
     found = await world.compose(await world.sidecar("web", Config=config, Upstreams=upstreams))
@@ -275,7 +275,7 @@ async def test_settings_of_a_proxy(world: World) -> None:
     assert tls is not None and tls.handshake_timeout == 2 and not found.problems
 
 
-async def test_a_transparent_proxy_takes_what_was_redirected_by_ipv6(world: World) -> None:
+async def test_a_transparent_proxy_accepts_redirected_ipv6(world: World) -> None:
     world.has_ipv6 = True
     found = await world.compose(await world.sidecar("client", Mode="transparent"))
     first, second = listener(found, "outbound_listener:127."), listener(found, "outbound_listener:[::1]:")
@@ -300,7 +300,7 @@ async def test_a_transparent_proxy_reaches_virtual_addresses(world: World) -> No
     assert listener(await world.compose(client), "outbound_listener").default is None
 
 
-async def test_a_transparent_proxy_reaches_services_without_instances_by_chosen_addresses(world: World) -> None:
+async def test_chosen_virtual_addresses_reach_services_without_instances(world: World) -> None:
     await world.write(Kind="service-resolver", Name="web", Subsets={"v2": {"Filter": "Service.Meta.v == 2"}})
     await world.write(Kind="service-resolver", Name="web-v2", Redirect={"Service": "web", "ServiceSubset": "v2"})
     await world.sidecar("web", "10.0.0.2")
@@ -344,8 +344,8 @@ async def test_no_two_services_have_one_address_at_a_transparent_proxy(world: Wo
     assert await led() == {"10.96.0.6": [], "10.96.0.7": [f"v2.web.{TAIL}"]}, "neither gets the other's calls"
 
 
-async def test_a_transparent_proxy_passes_nothing_on_to_services_that_it_may_not_call(world: World) -> None:
-    """In plain text it would reach those whose own proxies are not transparent, whatever the intentions say."""
+async def test_a_transparent_proxy_has_no_passthrough_to_denied_services(world: World) -> None:
+    """Plaintext would reach services whose own proxies are not transparent, regardless of intentions."""
 
     async def add(name: str, address: str, **proxy: Any) -> None:
         tagged = {"virtual": {"Address": address, "Port": 80}}
@@ -366,7 +366,7 @@ async def test_a_transparent_proxy_passes_nothing_on_to_services_that_it_may_not
     assert await led() == {"10.96.0.1": 0, "10.96.0.2": 0}, "the third one refuses by itself"
 
 
-async def test_entries_let_callers_dial_pods_whose_registrations_say_nothing(world: World) -> None:
+async def test_service_defaults_can_enable_direct_dialing(world: World) -> None:
     await world.sidecar("db", "10.0.0.3", Mode="transparent")
     client = await world.sidecar("client", Mode="transparent")
 
@@ -388,7 +388,7 @@ async def test_named_ports_of_single_instances_are_told_apart(world: World) -> N
     assert {port: tls and tls.alpn for port, tls in ways.items()} == {0: (), 8081: (port_protocol("admin"),)}
 
 
-async def test_exposed_paths(world: World) -> None:
+async def test_exposed_paths_get_their_own_listeners(world: World) -> None:
     paths = [{"Path": "/health", "ListenerPort": 9000}, {"Path": "/m", "ListenerPort": 9001, "LocalPathPort": 99}]
     found = await world.compose(await world.sidecar("web", Expose={"Paths": paths}))
     first, second = (one for one in found.listeners if one.name.startswith("exposed_path_"))
@@ -398,7 +398,7 @@ async def test_exposed_paths(world: World) -> None:
     assert (first.port, second.port) == (9000, 9001)
 
 
-async def test_a_port_is_for_one_exposed_path(world: World) -> None:
+async def test_a_port_serves_only_one_exposed_path(world: World) -> None:
     paths = [{"Path": path, "ListenerPort": 9000} for path in ("/a", "/b")]
     await world.write(Kind="service-defaults", Name="web", Expose={"Paths": paths})
     found = await world.compose(await world.sidecar("web"))
@@ -406,7 +406,7 @@ async def test_a_port_is_for_one_exposed_path(world: World) -> None:
     assert "/b is not exposed: another path has the port 9000" in found.problems
 
 
-async def test_a_service_without_a_request_timeout_has_none_beside_others(world: World) -> None:
+async def test_the_request_timeout_defaults_to_none_with_or_without_a_resolver(world: World) -> None:
     await world.write(Kind="proxy-defaults", Name="global", Config={"protocol": "http"})
     await world.write(Kind="service-resolver", Name="web", RequestTimeout="61s")
     await world.write(Kind="service-resolver", Name="new", RequestTimeout="-1s")
@@ -416,7 +416,7 @@ async def test_a_service_without_a_request_timeout_has_none_beside_others(world:
     assert [table(snapshot, name).hosts[0].routes[0].timeout for name in ("web", "new")] == [0, 0]
 
 
-async def test_a_negative_time_is_no_bound_and_a_small_ring_has_a_minimum(world: World) -> None:
+async def test_negative_timeouts_are_unlimited_and_ring_minimums_are_capped(world: World) -> None:
     await world.write(Kind="proxy-defaults", Name="global", Config={"protocol": "http"})
     ring = {"Policy": "ring_hash", "RingHashConfig": {"MaximumRingSize": 5}}
     await world.write(Kind="service-resolver", Name="web", LoadBalancer=ring)

@@ -85,7 +85,7 @@ class World:
         )
 
     async def answer(self, need: Dependency[Any]) -> Any:
-        """What the agent would hear."""
+        """The response that the agent would receive."""
         self.asked.append(need)
         if isinstance(need, Identity):
             return Leaf(f"certificate of {need.service} for {need.dns_names}", "key", 1e10)
@@ -97,7 +97,7 @@ class World:
             return Unavailable(error.text)
 
     async def compose(self, service: NodeService) -> Snapshot:
-        """The snapshot of a proxy, asking until everything is known."""
+        """Compose a proxy's snapshot, resolving dependencies until none is missing."""
         config = await self.server.call(
             "ConfigEntry.ResolveServiceConfig",
             name=defaults_name(service),
@@ -120,7 +120,7 @@ class World:
 
 
 def listener(snapshot: Snapshot, begins: str) -> Listener:
-    """The one listener whose name begins so."""
+    """The only listener whose name starts with `begins`."""
     (found,) = [one for one in snapshot.listeners if one.name.startswith(begins)]
     return found
 

@@ -23,7 +23,7 @@ PREFIXES = 'key "a/b" { policy = "deny" } key_prefix "a/" { policy = "write" } k
         *(("a", "read", None), ("", "read", None)),
     ],
 )
-def test_the_rule_for_the_name_or_the_longest_beginning_decides(name: str, access: str, outcome: bool | None) -> None:
+def test_the_exact_rule_or_the_longest_prefix_decides(name: str, access: str, outcome: bool | None) -> None:
     assert decide(PREFIXES, "key", access, name) is outcome
 
 
@@ -32,9 +32,7 @@ def test_the_rule_for_the_name_or_the_longest_beginning_decides(name: str, acces
     ("name", "outcome"),
     [("DB", False), ("Db", False), ("DB2", True), ("PROD-web", False), ("Prod-Own", True), ("prod-x-1", True)],
 )
-def test_another_case_of_letters_does_not_evade_a_rule_that_forbids_writes(
-    resource: str, name: str, outcome: bool
-) -> None:
+def test_changing_case_does_not_evade_a_write_denial(resource: str, name: str, outcome: bool) -> None:
     rules = f"""
         {resource}_prefix "" {{ policy = "write" }}
         {resource} "db" {{ policy = "deny" }}
@@ -45,18 +43,18 @@ def test_another_case_of_letters_does_not_evade_a_rule_that_forbids_writes(
     assert decide(rules, resource, "write", name) is outcome
 
 
-def test_a_rule_for_intentions_covers_every_case_of_letters() -> None:
+def test_intention_rules_are_case_insensitive() -> None:
     rules = 'service_prefix "" { policy = "write" intentions = "write" } service "db" { policy = "write" }'
     assert [decide(rules, "intention", "write", name) for name in ("db", "DB", "Web")] == [False, False, True]
 
 
-def test_a_longer_allowance_opens_what_a_shorter_denial_closes() -> None:
+def test_a_longer_allow_prefix_overrides_a_shorter_deny() -> None:
     rules = 'key_prefix "" { policy = "deny" } key_prefix "a/" { policy = "read" } key "a/k" { policy = "write" }'
     assert [decide(rules, "key", "read", name) for name in ("x", "a/x", "a/k")] == [False, True, True]
     assert [decide(rules, "key", "write", name) for name in ("x", "a/x", "a/k")] == [False, False, True]
 
 
-def test_to_list_has_to_be_granted() -> None:
+def test_list_access_must_be_granted() -> None:
     for level, outcome in (("read", False), ("list", True), ("write", True), ("deny", False)):
         assert decide(f'key_prefix "a" {{ policy = "{level}" }}', "key", "list", "a") is outcome
         assert decide(f'key_prefix "a" {{ policy = "{level}" }}', "key", "read", "a") is (level != "deny")
@@ -78,14 +76,14 @@ def test_to_list_has_to_be_granted() -> None:
         ('key "a/x" { policy = "deny" }', False),
     ],
 )
-def test_all_below_a_prefix_may_be_written_when_nothing_there_forbids_it(rules: str, outcome: bool | None) -> None:
+def test_a_prefix_is_writable_if_no_rule_below_it_forbids_writes(rules: str, outcome: bool | None) -> None:
     assert decide(rules, "key", "write-prefix", "a/") is outcome
 
 
 SOME = 'service "a" { policy = "read" intentions = "write" } service_prefix "b" { policy = "deny" intentions = "read" }'
 
 
-def test_intentions_of_the_wildcard() -> None:
+def test_wildcard_intentions_need_any_read_or_all_write() -> None:
     assert decide(SOME, "intention", "read", "*") is True, "whoever may see some may see those of all"
     assert decide(SOME, "intention", "write", "*") is False
     assert decide("", "intention", "read", "*") is None
@@ -97,7 +95,7 @@ def test_intentions_of_the_wildcard() -> None:
     assert decide(SOME, "service", "write", "a") is False
 
 
-def test_every_and_some() -> None:
+def test_decide_all_and_decide_any_consider_every_rule() -> None:
     rules = RuleEvaluator(parse_rules('node_prefix "" { policy = "read" } node "x" { policy = "write" }'))
     assert (rules.decide_all("node", "read"), rules.decide_all("node", "write")) == (True, False)
     assert (rules.decide_any("node", "write"), rules.decide_any("node", "read")) == (True, True)
@@ -110,7 +108,7 @@ def test_every_and_some() -> None:
     assert denied.decide_any("node", "write") is False
 
 
-def test_operator_stands_for_mesh_and_peering_as_long_as_those_are_not_said() -> None:
+def test_mesh_and_peering_default_to_the_operator_rule() -> None:
     for other in ("mesh", "peering"):
         assert decide('operator = "write"', other, "write") is True
         assert decide('operator = "read"', other, "write") is False
@@ -123,7 +121,7 @@ def test_operator_stands_for_mesh_and_peering_as_long_as_those_are_not_said() ->
 
 @settings(max_examples=150, deadline=None)
 @given(st.data())
-def test_more_is_never_granted_by_one_more_denial(data: st.DataObject) -> None:
+def test_adding_a_denial_never_grants_more(data: st.DataObject) -> None:
     names = st.text("ab/", max_size=3)
     levels = st.sampled_from(("read", "list", "write"))
     some = st.lists(st.tuples(st.sampled_from(("", "_prefix")), names, levels), max_size=6)

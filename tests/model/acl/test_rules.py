@@ -1,4 +1,4 @@
-"""The language of rules: what is understood, what is refused and in which words, and how several policies are one."""
+"""The rule language: parsing, error messages, and merging of policies."""
 
 import json
 import random
@@ -40,7 +40,7 @@ IN_JSON = {
 ENTERPRISE = "EnterpriseRule:acl.EnterpriseRule{}"
 
 
-def test_hcl_and_json_say_the_same() -> None:
+def test_hcl_and_json_are_equivalent() -> None:
     rules = parse_rules(IN_HCL)
     assert rules == parse_rules(json.dumps(IN_JSON))
     assert rules.cluster == {"acl": Level.READ, "operator": Level.WRITE}
@@ -49,7 +49,7 @@ def test_hcl_and_json_say_the_same() -> None:
     assert rules.named["node"].prefix == {"": Level.WRITE}
 
 
-def test_intentions_follow_their_service_unless_something_is_said() -> None:
+def test_intentions_default_to_the_service_rule() -> None:
     rules = parse_rules(IN_HCL)
     assert rules.named["intention"].exact == {"web": Level.READ}
     assert rules.named["intention"].prefix == {"": Level.READ}
@@ -66,7 +66,7 @@ def test_intentions_follow_their_service_unless_something_is_said() -> None:
         *('acl = ""', "{}"),
     ],
 )
-def test_what_says_nothing(text: str) -> None:
+def test_empty_policies_have_no_rules(text: str) -> None:
     assert parse_rules(text) == empty_rules()
 
 
@@ -100,7 +100,7 @@ def test_what_says_nothing(text: str) -> None:
         *((f'{name} = "list"', f'Invalid {name} policy: "list"') for name in CLUSTER_RESOURCES),
     ],
 )
-def test_bad_rules_are_refused_in_consuls_words(text: str, error: str) -> None:
+def test_bad_rules_are_rejected_with_consuls_messages(text: str, error: str) -> None:
     with pytest.raises(RulesError) as caught:
         parse_rules(text)
     assert str(caught.value) == error
@@ -110,7 +110,7 @@ def test_bad_rules_are_refused_in_consuls_words(text: str, error: str) -> None:
     "text",
     ['key "a" { policy = "read"', 'key "a" policy', "}{", 'acl = ["read"]', 'key "a" = "x"', "key = 1", "acl = {}"],
 )
-def test_what_cannot_be_read_says_so(text: str) -> None:
+def test_syntax_errors_are_reported(text: str) -> None:
     with pytest.raises(RulesError, match=r"^Failed to parse ACL rules: "):
         parse_rules(text)
 
@@ -132,26 +132,26 @@ def test_what_cannot_be_read_says_so(text: str) -> None:
     ],
     ids=range(11),
 )
-def test_hostile_texts_are_refused_soon(text: str) -> None:
+def test_hostile_texts_are_rejected_quickly(text: str) -> None:
     with pytest.raises(RulesError):
         parse_rules(text)
 
 
-def test_many_rules_are_taken() -> None:
+def test_many_rules_are_accepted() -> None:
     text = "".join(f'key "k{number}" {{ policy = "read" }}\n' for number in range(2_000))
     assert len(parse_rules(text).named["key"].exact) == 2_000
 
 
 @settings(max_examples=200, deadline=None)
 @given(st.text(alphabet='key_prefix"{}=[]readwritpolcyacl \n#/*<,:\\', max_size=120))
-def test_any_text_is_understood_or_refused(text: str) -> None:
+def test_any_text_is_parsed_or_rejected(text: str) -> None:
     try:
         parse_rules(text)
     except RulesError:
         pass
 
 
-def test_of_several_rules_for_a_name_a_denial_wins_and_then_the_widest() -> None:
+def test_deny_wins_a_merge_and_then_the_widest_access() -> None:
     texts = [f'key "a" {{ policy = "{level}" }}' for level in ("read", "write", "list")]
     assert merge_rules(map(parse_rules, texts)).named["key"].exact == {"a": Level.WRITE}
     assert parse_rules("\n".join(texts)).named["key"].exact == {"a": Level.WRITE}
@@ -161,7 +161,7 @@ def test_of_several_rules_for_a_name_a_denial_wins_and_then_the_widest() -> None
         assert parse_rules("\n".join(order)).named["key"].exact == {"a": Level.DENY}
 
 
-def test_merging_goes_kind_by_kind_and_changes_no_part() -> None:
+def test_merging_is_per_kind_and_leaves_its_inputs_unchanged() -> None:
     first, second = parse_rules('acl = "read" key "a" { policy = "read" }'), parse_rules('acl = "deny" mesh = "write"')
     merged = merge_rules([first, second])
     assert merged.cluster == {"acl": Level.DENY, "mesh": Level.WRITE}

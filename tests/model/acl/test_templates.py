@@ -1,4 +1,4 @@
-"""Templated policies: what they give, what is refused, and that they are kept and copied."""
+"""Templated policies: what they grant, validation, storage and replication."""
 
 import msgspec
 import pytest
@@ -43,7 +43,7 @@ def may(server: AclServer, secret: str, resource: str, access: str, name: str = 
         (templated("builtin/service", "web", "dc1"), ("service", "write", "web"), ("key", "read", "a")),
     ],
 )
-async def test_a_token_has_what_its_template_says(
+async def test_a_token_gets_the_permissions_of_its_template(
     policy: ACLTemplatedPolicy, allowed: tuple[str, str, str], refused: tuple[str, str, str]
 ) -> None:
     server = await acl_server()
@@ -55,7 +55,7 @@ async def test_a_token_has_what_its_template_says(
         assert not may(server, secret, *refused)
 
 
-async def test_it_holds_in_its_datacenters_only_and_takes_nothing_from_others() -> None:
+async def test_a_template_applies_only_in_its_datacenters_and_revokes_nothing() -> None:
     server = await acl_server()
     elsewhere = await server.token(templated_policies=[templated("builtin/service", "web", "dc2")])
     assert not may(server, elsewhere.secret_id, "service", "write", "web")
@@ -78,7 +78,7 @@ async def test_it_holds_in_its_datacenters_only_and_takes_nothing_from_others() 
         (msgspec.structs.replace(templated("builtin/dns"), template_id="x"), "TemplateID is not that of builtin/dns"),
     ],
 )
-async def test_what_is_no_templated_policy_is_refused_by_field(policy: ACLTemplatedPolicy, problem: str) -> None:
+async def test_invalid_templated_policies_are_rejected_by_field(policy: ACLTemplatedPolicy, problem: str) -> None:
     server = await acl_server()
     before = len(server.store.acl.tokens)
     token = ACLToken(templated_policies=[policy])
@@ -88,7 +88,7 @@ async def test_what_is_no_templated_policy_is_refused_by_field(policy: ACLTempla
     assert len(server.store.acl.tokens) == before
 
 
-async def test_an_update_without_them_takes_them_away_and_a_clone_has_them() -> None:
+async def test_an_update_without_templates_removes_them_and_a_clone_keeps_them() -> None:
     server = await acl_server()
     token = await server.token(templated_policies=[templated("builtin/dns"), templated("builtin/dns")])
     assert token.templated_policies == [
@@ -102,7 +102,7 @@ async def test_an_update_without_them_takes_them_away_and_a_clone_has_them() -> 
     assert not may(server, token.secret_id, "query", "read", "q")
 
 
-async def test_they_are_copied_to_other_datacenters() -> None:
+async def test_templates_are_replicated_to_other_datacenters() -> None:
     primary = await acl_server()
     token = await primary.token(templated_policies=[templated("builtin/node", "n1")])
     secondary = Secondary(primary)
@@ -110,7 +110,7 @@ async def test_they_are_copied_to_other_datacenters() -> None:
     assert secondary.acl.authorizer(token.secret_id).allowed("node", "write", "n1")
 
 
-async def test_a_log_has_them_and_one_without_them_has_the_bytes_that_it_had() -> None:
+async def test_templates_survive_the_log_and_are_omitted_when_unset() -> None:
     server = await acl_server()
     token = await server.token(templated_policies=[templated("builtin/node", "n1")])
     again = Fsm(Store(clock=lambda: 0.0))
@@ -120,7 +120,7 @@ async def test_a_log_has_them_and_one_without_them_has_the_bytes_that_it_had() -
     assert "TemplatedPolicies" not in to_wire(ACLToken()) | to_wire(ACLRole())
 
 
-async def test_they_wait_for_the_upgrade_of_all_servers() -> None:
+async def test_templates_require_all_servers_to_be_upgraded() -> None:
     server = await acl_server()
     server.members.append(ServerMember("id-2", "old", "127.0.0.2:8300", "failed", log_format=1))
     token = ACLToken(templated_policies=[templated("builtin/dns")])

@@ -10,7 +10,7 @@ HEADERS = {"Content-Type": "application/x-www-form-urlencoded; charset=utf-8"}
 WHEN = "20150830T123600Z"
 
 
-def test_the_example_of_the_documentation() -> None:
+def test_signature_matches_the_documented_example() -> None:
     signed = sign_request(EXAMPLE, Scope("iam", "us-east-1"), "GET", URL, HEADERS, b"", WHEN)
     assert signed["Authorization"] == (
         "AWS4-HMAC-SHA256 Credential=AKIDEXAMPLE/20150830/us-east-1/iam/aws4_request, "
@@ -45,7 +45,7 @@ def test_everything_is_signed(changed: dict[str, object]) -> None:
     assert plain.rpartition("=")[2] != other.rpartition("=")[2]
 
 
-def test_order_and_blanks_do_not_matter() -> None:
+def test_order_and_whitespace_do_not_matter() -> None:
     one = sign_request(EXAMPLE, Scope("iam", "us-east-1"), "GET", URL, {"A": "1", "B": "x   y "}, b"", WHEN)
     two = sign_request(
         EXAMPLE, Scope("iam", "us-east-1"), "GET", "https://iam.amazonaws.com?Version=2010-05-08&Action=ListUsers",

@@ -1,4 +1,4 @@
-"""Protocol Buffers by hand, against the library."""
+"""The hand-written Protocol Buffers codec, checked against the library."""
 
 from typing import Any
 
@@ -25,14 +25,14 @@ def test_json_becomes_a_struct(value: dict[str, Any]) -> None:
 
 
 @given(st.integers(-(10**18), 10**18))
-def test_times(nanoseconds: int) -> None:
+def test_durations_are_readable_by_the_library(nanoseconds: int) -> None:
     found = [data for _, data in decode_fields(duration_field(1, nanoseconds))]
     decoded = duration_pb2.Duration.FromString(found[0]) if found else duration_pb2.Duration()  # type: ignore[arg-type]
     assert decoded.ToNanoseconds() == nanoseconds
 
 
 @given(st.integers(0, 2**64 - 1), st.text())
-def test_fields_read_back(number: int, words: str) -> None:
+def test_fields_round_trip(number: int, words: str) -> None:
     assert dict(decode_fields(int_field(1, number) + string_field(9, words))) == {
         **({1: number} if number else {}),
         **({9: words.encode()} if words else {}),
@@ -40,6 +40,6 @@ def test_fields_read_back(number: int, words: str) -> None:
 
 
 @pytest.mark.parametrize("data", [b"\x08", b"\x0a\x05abc", b"\x0b", b"\x08" + b"\xff" * 10 + b"\x01"])
-def test_what_is_no_message(data: bytes) -> None:
+def test_malformed_messages_are_rejected(data: bytes) -> None:
     with pytest.raises(ProtobufError):
         list(decode_fields(data))

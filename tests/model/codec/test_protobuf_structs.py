@@ -23,7 +23,7 @@ def test_a_message_has_the_published_numbers() -> None:
     assert wire == b"\x12\x01a\x2a\x01b\x42\x01c"
 
 
-def test_everything_comes_back() -> None:
+def test_all_fields_round_trip() -> None:
     response = AutoConfigResponse(
         ca_roots=IndexedCARoots(
             active_root_id="id", roots=[CARoot(active=True, serial_number=7, root_cert="pem")], trust_domain="domain"
@@ -40,13 +40,13 @@ def test_everything_comes_back() -> None:
 
 
 @pytest.mark.parametrize("raw", [b"\x12\x05a", b"\x10\x01", b"\xff"])
-def test_what_is_no_message_is_refused(raw: bytes) -> None:
+def test_malformed_messages_are_rejected(raw: bytes) -> None:
     with pytest.raises(WireError, match="AutoConfigRequest"):
         from_wire(AutoConfigRequest, raw)
 
 
 @pytest.mark.parametrize("raw", [b"\x0a\x00" * 2, b"\x78\x01" * 1001, b"\x10" + b"\xff" * 9 + b"\x7f"])
-def test_a_message_cannot_be_made_to_take_long(raw: bytes) -> None:
+def test_decoding_time_is_bounded(raw: bytes) -> None:
     with pytest.raises(ProtobufError):
         decode(PeerMessage, raw)
 

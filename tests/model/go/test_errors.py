@@ -1,4 +1,4 @@
-"""Failures in the words of Go's standard library."""
+"""Errors worded as in Go's standard library."""
 
 from __future__ import annotations
 
@@ -35,23 +35,23 @@ from model.go.errors import (
         (TimeoutError(110, "x"), "connect: connection timed out"),
     ],
 )
-def test_dialling(error: OSError, text: str) -> None:
+def test_dial_errors_match_gos(error: OSError, text: str) -> None:
     assert dial_text("tcp", "a:1", error) == f"dial tcp a:1: {text}"
 
 
-async def test_a_real_refusal_of_a_name_with_two_addresses() -> None:
+async def test_a_refused_dial_to_a_name_with_two_addresses_matches_gos_error() -> None:
     with pytest.raises(OSError) as caught:
         await asyncio.open_connection("localhost", 1)
     assert dial_text("tcp", "localhost:1", caught.value) == "dial tcp localhost:1: connect: connection refused"
 
 
-def test_names() -> None:
+def test_lookup_errors_match_gos() -> None:
     unknown = socket.gaierror(socket.EAI_NONAME, "Name or service not known")
     assert dial_text("tcp", "x.invalid:80", unknown) == "dial tcp: lookup x.invalid: no such host"
     assert lookup_text("x", socket.gaierror(socket.EAI_AGAIN, "")) == ("lookup x: Temporary failure in name resolution")
 
 
-def test_files_and_sockets() -> None:
+def test_file_and_socket_errors_match_gos() -> None:
     with pytest.raises(OSError) as caught:
         Path("/nosuch/file").read_text()
     assert go_text(caught.value) == "open /nosuch/file: no such file or directory"
@@ -66,7 +66,7 @@ def test_files_and_sockets() -> None:
     assert system_text(socket.gaierror(-2, "Name or service not known")) == "Name or service not known"
 
 
-def test_tls() -> None:
+def test_tls_errors_match_gos() -> None:
     unknown = ssl.SSLCertVerificationError(1, "x")
     unknown.verify_message = "self-signed certificate in certificate chain"
     assert go_text(unknown) == "x509: certificate signed by unknown authority"
@@ -91,7 +91,7 @@ def test_tls() -> None:
         ("a:nosuch", "lookup tcp/nosuch: unknown port"),
     ],
 )
-def test_addresses(address: str, found: tuple[str, int] | str) -> None:
+def test_addresses_are_parsed_as_in_go(address: str, found: tuple[str, int] | str) -> None:
     if isinstance(found, tuple):
         assert parse_endpoint(address) == found
         return
@@ -100,7 +100,7 @@ def test_addresses(address: str, found: tuple[str, int] | str) -> None:
     assert str(caught.value) == found
 
 
-def test_parts_of_addresses() -> None:
+def test_addresses_split_into_host_and_port() -> None:
     assert split_address("a:b") == ("a", "b")
     assert split_address(":") == ("", "")
 

@@ -41,7 +41,7 @@ def test_html_characters_are_escaped_and_garbage_is_replaced() -> None:
     assert "\ufffd".encode() in encode_json({"a": b"\xff".decode("utf-8", "surrogateescape")})
 
 
-def test_durations_are_texts_where_consul_writes_texts() -> None:
+def test_durations_are_strings_where_consul_writes_strings() -> None:
     shown = json.loads(encode_json(HealthCheckDefinition(interval=10_000_000_000, tcp="x:1")))
     assert shown == {"Interval": "10s", "TCP": "x:1"}
     read = decode_json(HealthCheckDefinition, b'{"Interval": "5s", "Timeout": 7}')
@@ -68,7 +68,7 @@ def test_names_ignore_case_and_null_is_zero() -> None:
         (b"[" * 100 + b"]" * 100, "exceeded max depth"),
     ],
 )
-def test_bad_bodies_are_named(body: bytes, error: str) -> None:
+def test_bad_bodies_get_descriptive_errors(body: bytes, error: str) -> None:
     with pytest.raises(JsonError) as caught:
         decode_json(ServiceDefinition, body)
     assert str(caught.value) == error
@@ -82,7 +82,7 @@ def test_agent_endpoints_take_snake_case_but_not_all_of_it() -> None:
         decode_json(ServiceDefinition, b'{"socket_path": "x"}', style="agent")
 
 
-def test_pretty_has_four_spaces() -> None:
+def test_pretty_output_is_indented_by_four_spaces() -> None:
     assert encode_json({"a": [1]}, pretty=True) == b'{\n    "a": [\n        1\n    ]\n}\n'
 
 
@@ -95,7 +95,7 @@ def test_every_key_survives_msgpack_and_json(key: str, value: bytes, flags: int)
 
 
 @given(st.integers(-(2**62), 2**62))
-def test_durations_read_back(nanoseconds: int) -> None:
+def test_durations_round_trip(nanoseconds: int) -> None:
     assert parse_duration(format_duration(nanoseconds)) == nanoseconds
 
 
@@ -123,26 +123,26 @@ def test_durations_are_rounded_as_in_go(text: str, nanoseconds: int) -> None:
         ("٣s", r'time: invalid duration "\xd9\xa3s"'),
     ],
 )
-def test_bad_durations(text: str, error: str) -> None:
+def test_bad_durations_are_rejected(text: str, error: str) -> None:
     with pytest.raises(DurationError) as caught:
         parse_duration(text)
     assert str(caught.value) == error
 
 
 @given(st.integers(-60_000_000_000, 250_000_000_000), st.integers(0, 999_999_999), st.sampled_from([-1, 90, -300]))
-def test_times_read_back(seconds: int, nanoseconds: int, offset: int) -> None:
+def test_times_round_trip(seconds: int, nanoseconds: int, offset: int) -> None:
     time = GoTime(seconds, nanoseconds, offset)
     assert GoTime.from_bytes(time.to_bytes()) == time
     assert GoTime.parse(time.rfc3339()) == time
 
 
-def test_the_zero_time() -> None:
+def test_the_zero_time_is_encoded_as_in_go() -> None:
     assert ZERO_TIME.rfc3339() == "0001-01-01T00:00:00Z"
     assert ZERO_TIME.to_bytes().hex() == "01000000000000000000000000ffff"
     assert unpack(CheckServiceNode, pack(CheckServiceNode())) == CheckServiceNode()
 
 
-def test_fields_that_are_passed_over() -> None:
+def test_raw_duration_fields_of_checks_are_ignored() -> None:
     from server.endpoints.discovery.registration import check_type
 
     raw = {"TCP": "a:1", "IntervalDuration": 10, "TimeoutDuration": "2s"}
@@ -177,18 +177,18 @@ def test_unknown_namespaces_are_explained() -> None:
         (DirEntry, '{"Value": "\u00e1"}'.encode(), "illegal base64 data at input byte 0"),
     ],
 )
-def test_what_fits_in_no_field_is_refused(cls: Any, raw: bytes, text: str) -> None:
+def test_values_that_fit_no_field_are_rejected(cls: Any, raw: bytes, text: str) -> None:
     with pytest.raises(JsonError, match=text):
         decode_json(cls, raw)
 
 
-def test_the_largest_numbers_that_fit() -> None:
+def test_the_largest_valid_numbers_are_accepted() -> None:
     found = decode_json(NodeService, b'{"Port": 9223372036854775807, "ModifyIndex": 18446744073709551615}')
     assert (found.port, found.modify_index) == ((1 << 63) - 1, (1 << 64) - 1)
     assert unpack(NodeService, pack(found)) == found
 
 
-def test_numbers_of_single_precision_have_no_more_digits_than_they_need() -> None:
+def test_single_precision_floats_use_the_fewest_digits() -> None:
     for weight in (33.33, 66.67, 0.01, 99.99, 50.0):
         (stored,) = struct.unpack("f", struct.pack("f", weight))
         assert repr(json.loads(encode_json(ServiceSplit(weight=stored)))["Weight"]) == f"{weight:g}"

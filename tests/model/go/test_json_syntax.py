@@ -1,4 +1,4 @@
-"""What is said of a text that is not JSON."""
+"""Error messages for invalid JSON."""
 
 import json
 
@@ -43,7 +43,7 @@ from model.structs.session import Session
         (b"[\xff]", "invalid character '\u00ff' looking for beginning of value"),
     ],
 )
-def test_texts(raw: bytes, text: str) -> None:
+def test_syntax_errors_have_the_expected_messages(raw: bytes, text: str) -> None:
     with pytest.raises(JsonError) as caught:
         parse_json(raw)
     assert str(caught.value) == text
@@ -57,12 +57,12 @@ def test_texts(raw: bytes, text: str) -> None:
     ),
     st.sampled_from((None, 2)),
 )
-def test_nothing_is_wrong_with_json(value: object, indent: int | None) -> None:
+def test_valid_json_has_no_syntax_error(value: object, indent: int | None) -> None:
     assert syntax_error(json.dumps(value, indent=indent).encode()) == ""
 
 
 @given(st.binary(max_size=60))
-def test_refused_by_both_or_by_none(raw: bytes) -> None:
+def test_every_syntax_error_is_rejected_by_the_parser(raw: bytes) -> None:
     refused = ""
     try:
         parse_json(raw)
@@ -71,7 +71,7 @@ def test_refused_by_both_or_by_none(raw: bytes) -> None:
     assert bool(refused) or syntax_error(raw) == ""
 
 
-def test_deep_nesting_costs_no_recursion() -> None:
+def test_deep_nesting_does_not_recurse() -> None:
     assert syntax_error(b"[" * 100_000) == "unexpected EOF"
 
 
@@ -82,7 +82,7 @@ def test_garbage_in_text_is_replaced() -> None:
 
 
 @pytest.mark.parametrize("number", ["99999999999999999999", "9223372036854775808", "1e30", "80.0", "1.5", "-1e30"])
-def test_numbers_that_fit_no_int(number: str) -> None:
+def test_numbers_that_fit_no_int_are_rejected(number: str) -> None:
     with pytest.raises(JsonError, match=r"cannot unmarshal number .* of type int"):
         decode_json(RegisterRequest, f'{{"Service": {{"Port": {number}}}}}'.encode())
 

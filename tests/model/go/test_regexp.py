@@ -1,4 +1,4 @@
-"""Regular expressions: Go's syntax and error texts, and time and memory that no pattern can run away with."""
+"""Regular expressions: Go's syntax and error texts, with bounded time and memory for any pattern."""
 
 from __future__ import annotations
 
@@ -52,20 +52,20 @@ def test_a_pattern_cannot_take_exponential_time() -> None:
         ("a" * 1001, "expression is too long"),
     ],
 )
-def test_a_wrong_pattern_is_refused_with_the_text_of_go(pattern: str, problem: str) -> None:
+def test_an_invalid_pattern_is_rejected_with_gos_message(pattern: str, problem: str) -> None:
     with pytest.raises(RegexpError) as caught:
         compile_regexp(pattern)
     assert str(caught.value) == f"error parsing regexp: {problem}"
 
 
-def test_what_python_does_not_have() -> None:
+def test_go_syntax_that_python_lacks_is_supported() -> None:
     assert compile_regexp(r"^[[:alpha:]]+\z").matches("web")
     assert compile_regexp(r"\p{Greek}").matches("α")
     assert compile_regexp("(?U)a+").groups("aaa") == ("a",)
     assert not compile_regexp(r"^\d$").matches("٣")
 
 
-def test_groups_and_bytes_that_are_no_text() -> None:
+def test_groups_are_captured_and_invalid_utf8_is_handled() -> None:
     assert compile_regexp(r"(\w+)-(x)?").groups("foo-") == ("foo-", "foo", "")
     assert compile_regexp("y").groups("foo") == ()
     assert compile_regexp("a").matches("\udcffa\ud800")

@@ -1,4 +1,4 @@
-"""Configuration entries as people write them, and what they are told when they err."""
+"""Configuration entries as users write them, and the errors for their mistakes."""
 
 from typing import Any
 
@@ -9,7 +9,7 @@ from model.structs.config_entries import ProxyConfigEntry, ServiceConfigEntry, T
 from model.structs.routing import ServiceResolverConfigEntry, ServiceSplitterConfigEntry
 
 
-def test_keys_in_any_spelling() -> None:
+def test_keys_are_accepted_in_any_spelling() -> None:
     entry = decode_weakly(
         ServiceConfigEntry,
         {"kind": "service-defaults", "NAME": "web", "transparent_proxy": {"outbound_listener_port": 15002}},
@@ -18,7 +18,7 @@ def test_keys_in_any_spelling() -> None:
     assert entry.transparent_proxy.outbound_listener_port == 15002
 
 
-def test_weak_types() -> None:
+def test_values_are_coerced_to_field_types() -> None:
     entry = decode_weakly(
         ServiceConfigEntry,
         {"Name": 5, "MaxInboundConnections": "7", "Expose": [{"Checks": "true", "Paths": {"Path": "/h"}}]},
@@ -80,7 +80,7 @@ def test_what_was_read_can_be_written_back() -> None:
         ),
     ],
 )
-def test_errors(cls: Any, value: dict[str, Any], text: str) -> None:
+def test_errors_have_the_expected_messages(cls: Any, value: dict[str, Any], text: str) -> None:
     with pytest.raises(WeakError) as caught:
         decode_weakly(cls, value)
     assert str(caught.value) == text

@@ -1,4 +1,4 @@
-"""Configuration entries as the newest clients write them: what is not set there is no reason to refuse them."""
+"""Configuration entries as the newest clients write them: unset fields are no reason to reject them."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""Configuration text: what HCL says, and that bad text is refused with its place."""
+"""Parsing HCL, and errors that give the position of bad input."""
 
 import json
 import textwrap
@@ -69,7 +69,7 @@ from model.parsers.hcl import MAX_HCL, parse_hcl
         ("true = 1", {"true": 1}),
     ],
 )
-def test_texts(text: str, value: dict[str, Any] | None) -> None:
+def test_texts_parse_to_the_expected_values(text: str, value: dict[str, Any] | None) -> None:
     if value is None:
         with pytest.raises(HclError):
             parse_hcl(text)
@@ -77,7 +77,7 @@ def test_texts(text: str, value: dict[str, Any] | None) -> None:
         assert parse_hcl(text) == value
 
 
-def test_services_with_checks_and_upstreams() -> None:
+def test_services_with_checks_and_upstreams_are_parsed() -> None:
     text = textwrap.dedent(
         """
         services {
@@ -136,7 +136,7 @@ def test_services_with_checks_and_upstreams() -> None:
         ('{"a": ' + "9" * 5000 + "}", "digits"),
     ],
 )
-def test_errors_name_the_place(text: str, problem: str) -> None:
+def test_errors_give_the_position(text: str, problem: str) -> None:
     with pytest.raises(HclError) as caught:
         parse_hcl(text)
     assert problem in str(caught.value)
@@ -180,12 +180,12 @@ def _written(value: Any) -> str:
 
 
 @given(st.dictionaries(_KEYS, _VALUES, max_size=5))
-def test_what_is_written_is_read_again(value: dict[str, Any]) -> None:
+def test_values_round_trip(value: dict[str, Any]) -> None:
     assert parse_hcl(" ".join(f"{key} = {_written(item)}" for key, item in value.items())) == value
     assert parse_json_text(json.dumps(value)) == value
 
 
-def test_the_deepest_that_is_allowed() -> None:
+def test_nesting_depth_is_limited() -> None:
     inside = MAX_DEPTH - 1
     assert parse_hcl("a {" * inside + "}" * inside)
     with pytest.raises(HclError):

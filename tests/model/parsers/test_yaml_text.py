@@ -5,7 +5,7 @@ import pytest
 from model.parsers.yaml_text import YamlError, parse_yaml
 
 
-def test_values_and_their_lines():
+def test_values_keep_their_line_numbers():
     first, second = parse_yaml("""# comment
 kind: A
 spec:
@@ -27,7 +27,7 @@ other: {x: 1.5, y: yes, z: 0x10, n: ~, t: true, v: 12:30, d: 2020-01-01}
     assert second.line_of("other.x") == 12
 
 
-def test_anchors_and_merged_mappings():
+def test_anchors_and_merge_keys_are_resolved():
     (found,) = parse_yaml("base: &a {x: 1, y: 2}\none: {<<: *a, y: 3}\ntwo: *a\n")
     assert found.value["one"] == {"x": 1, "y": 3}
     assert found.value["two"] == {"x": 1, "y": 2}
@@ -52,6 +52,6 @@ def test_anchors_and_merged_mappings():
     ],
     ids=["cut", "twice", "key", "alias", "byte", "deep", "loop", "very deep", "laughs"],
 )
-def test_what_is_wrong_is_named(text: str, reason: str):
+def test_errors_name_the_problem(text: str, reason: str):
     with pytest.raises(YamlError, match=reason):
         parse_yaml(text)

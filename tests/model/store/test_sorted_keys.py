@@ -1,4 +1,4 @@
-"""Keys in order behave as a sorted list does, whatever is done to them, across the borders of their chunks."""
+"""Sorted keys behave like a sorted list under any operation, across chunk boundaries."""
 
 import pytest
 from hypothesis import strategies as st
@@ -65,12 +65,12 @@ def _is_between(key: int, start: int | None, end: int | None) -> bool:
     return (start is None or key >= start) and (end is None or key < end)
 
 
-def test_any_sequence_of_changes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_any_sequence_of_changes_matches_a_sorted_list(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sorted_keys, "CHUNK", 4)
     BesideASortedList.TestCase().runTest()
 
 
-def test_many_keys_come_and_go() -> None:
+def test_many_inserts_and_deletes_keep_the_order() -> None:
     own = SortedKeys()
     for key in range(0, 200_000, 2):
         own.add(key)

@@ -1,9 +1,9 @@
-"""Tables: what is captured of one stays as it was, and comes in the order of its keys."""
+"""Tables: captured rows are unaffected by later changes, and are in key order."""
 
 from model.store.tables import Journal, Table
 
 
-def test_captured_rows_are_of_the_moment_and_in_order() -> None:
+def test_captured_rows_are_a_snapshot_in_key_order() -> None:
     table: Table[tuple[str, int]] = Table(Journal(), lambda row: row[0])
     for name in ("m", "b", "z", "a"):
         table.put((name, 1))

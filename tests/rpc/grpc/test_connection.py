@@ -25,7 +25,7 @@ def connected() -> tuple[H2Connection, Connection]:
     return client, server
 
 
-def test_messages_are_put_together_from_any_pieces() -> None:
+def test_messages_are_reassembled_from_any_fragments() -> None:
     client, server = connected()
     client.send_headers(1, HEAD)
     client.send_data(1, b"\0\0\0\0\x03abc\0\0\0\0\0\0\0\0")
@@ -37,7 +37,7 @@ def test_messages_are_put_together_from_any_pieces() -> None:
     assert server.receive(client.data_to_send()) == [Message(1, b"z")]
 
 
-def test_a_message_that_is_too_long_or_compressed_ends_its_call_alone() -> None:
+def test_an_oversized_or_compressed_message_ends_only_its_call() -> None:
     for prefix, code in ((b"\0" + (MAX_MESSAGE + 1).to_bytes(4, "big"), "8"), (b"\x01\0\0\0\x01z", "12")):
         client, server = connected()
         client.send_headers(1, HEAD)
@@ -48,7 +48,7 @@ def test_a_message_that_is_too_long_or_compressed_ends_its_call_alone() -> None:
         assert not server.closed
 
 
-def test_no_answer_goes_to_a_call_that_is_over() -> None:
+def test_nothing_is_sent_on_a_finished_call() -> None:
     client, server = connected()
     client.send_headers(1, HEAD)
     client.reset_stream(1)
@@ -58,7 +58,7 @@ def test_no_answer_goes_to_a_call_that_is_over() -> None:
     assert not server.closed
 
 
-def test_the_status_follows_what_waits_for_room() -> None:
+def test_trailers_follow_data_blocked_by_flow_control() -> None:
     client, server = connected()
     client.send_headers(1, HEAD, end_stream=True)
     server.receive(client.data_to_send())
@@ -74,7 +74,7 @@ def test_the_status_follows_what_waits_for_room() -> None:
     assert dict(trailers[0].headers or [])[b"grpc-message"] == b"over"
 
 
-def test_who_only_opens_and_resets_calls_loses_the_connection() -> None:
+def test_rapid_resets_close_the_connection() -> None:
     client, server = connected()
     for number in range(MAX_RESETS + 2):
         client.send_headers(2 * number + 1, HEAD)

@@ -1,4 +1,4 @@
-"""HTTP/2 as callers may speak it, and as they may not: what each costs them."""
+"""Valid and invalid HTTP/2 from clients, and the consequences of each."""
 
 import itertools
 import random
@@ -18,7 +18,7 @@ OPEN = frames.encode_headers(1, HEAD, last=False)
 
 
 def fate(*sent: bytes) -> tuple[Connection, ErrorCode | None]:
-    """What becomes of a connection on which this is said after the greeting: why it ends, if it does."""
+    """Send this after the preface; return why the connection closes, if it does."""
     server = Connection()
     server.receive(HELLO)
     server.output()
@@ -66,7 +66,7 @@ def fate(*sent: bytes) -> tuple[Connection, ErrorCode | None]:
     ],
     ids=lambda one: one.name if isinstance(one, ErrorCode) else "said",
 )
-def test_who_breaks_the_rules_of_the_connection_loses_it(sent: bytes, reason: ErrorCode | None) -> None:
+def test_protocol_violations_close_the_connection(sent: bytes, reason: ErrorCode | None) -> None:
     assert fate(sent)[1] == reason
     assert MAX_HEADERS <= frames.MAX_FRAME_PAYLOAD
 
@@ -82,13 +82,13 @@ def test_who_breaks_the_rules_of_the_connection_loses_it(sent: bytes, reason: Er
         [*HEAD, ("", "a")],
     ],
 )
-def test_a_malformed_request_is_refused_alone(head: list[tuple[str, str]]) -> None:
+def test_a_malformed_request_fails_only_its_stream(head: list[tuple[str, str]]) -> None:
     server, reason = fate(frames.encode_headers(1, head, last=False))
     assert reason is None
     assert server.receive(frames.encode_headers(3, HEAD, last=True))[0][0] == 3
 
 
-def test_only_so_many_calls_are_open() -> None:
+def test_concurrent_calls_are_limited() -> None:
     server = Connection(max_calls=1)
     assert len(server.receive(HELLO + OPEN)) == 1
     server.output()
@@ -98,7 +98,7 @@ def test_only_so_many_calls_are_open() -> None:
     assert len(server.receive(frames.encode_headers(5, HEAD, last=False))) == 1
 
 
-def test_headers_come_in_pieces_with_padding_and_priority() -> None:
+def test_headers_may_be_fragmented_with_padding_and_priority() -> None:
     whole = frames.encode_headers(1, HEAD, last=True)[9:]
     flags = frames.PADDED | frames.HAS_PRIORITY | frames.END_STREAM
     begin = encode_frame(frames.HEADERS, flags, 1, b"\x03" + bytes(5) + whole[:10] + bytes(3))
@@ -112,14 +112,14 @@ def test_headers_come_in_pieces_with_padding_and_priority() -> None:
     assert not server.closed
 
 
-def test_padding_is_no_part_of_a_message() -> None:
+def test_padding_is_not_part_of_a_message() -> None:
     server = Connection()
     server.receive(HELLO + OPEN)
     padded = encode_frame(frames.DATA, frames.PADDED | frames.END_STREAM, 1, b"\x02\0\0\0\0\x01a\0\0")
     assert server.receive(padded) == [Message(1, b"a"), HalfClosed(1)]
 
 
-def test_a_window_that_shrinks_is_heeded() -> None:
+def test_a_shrinking_window_is_respected() -> None:
     client, server = connected()
     client.send_headers(1, HEAD)
     server.receive(client.data_to_send())
@@ -134,7 +134,7 @@ def test_a_window_that_shrinks_is_heeded() -> None:
     assert server.unsent(1) == 0
 
 
-def test_h2_and_we_understand_each_other_whatever_is_said() -> None:
+def test_any_exchange_interoperates_with_h2() -> None:
     """Messages of all sizes on several calls, in pieces of all sizes; h2 holds both sides to the rules."""
     chance = random.Random(7)
     client, server = connected()
@@ -173,7 +173,7 @@ def _hear(client: H2Connection, data: bytes, echoed: dict[int, bytes]) -> None:
             echoed[call] += event.data or b""
 
 
-def test_thousands_of_calls_are_looked_at_once_however_often_a_window_grows(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_many_window_updates_cause_a_single_flush(monkeypatch: pytest.MonkeyPatch) -> None:
     server, times = Connection(), itertools.count()
     server.receive(HELLO + OPEN)
     server.send(1, bytes(frames.WINDOW))
@@ -191,7 +191,7 @@ def test_thousands_of_calls_are_looked_at_once_however_often_a_window_grows(monk
     assert next(times) == 1 and server.unsent(1) == 0
 
 
-def test_a_caller_without_room_for_tables_reads_the_answer() -> None:
+def test_a_client_with_no_header_table_can_read_the_response() -> None:
     client, server = H2Connection(), Connection()
     client.local_settings.update({SettingCodes.HEADER_TABLE_SIZE: 0})
     client.initiate_connection()
@@ -206,7 +206,7 @@ def test_a_caller_without_room_for_tables_reads_the_answer() -> None:
     assert any(isinstance(event, ResponseReceived) for event in client.receive_data(server.output()))
 
 
-def test_calls_may_finish_after_a_gentle_goodbye() -> None:
+def test_calls_may_finish_after_a_graceful_goaway() -> None:
     goodbye = encode_frame(frames.GOAWAY, 0, 0, encode_number(0) + encode_number(ErrorCode.NO_ERROR))
     server, reason = fate(OPEN, goodbye)
     assert reason is None
@@ -216,7 +216,7 @@ def test_calls_may_finish_after_a_gentle_goodbye() -> None:
     assert server.closed
 
 
-def test_only_who_does_nothing_else_is_stopped_for_giving_up() -> None:
+def test_resets_close_the_connection_only_without_completed_calls() -> None:
     server = Connection()
     server.receive(HELLO)
     for call in range(1, 8 * MAX_RESETS, 2):  # Every second one is answered.
@@ -233,7 +233,7 @@ def test_only_who_does_nothing_else_is_stopped_for_giving_up() -> None:
     assert server.closed
 
 
-def test_a_client_hears_the_end_of_its_call_after_a_gentle_goodbye() -> None:
+def test_a_client_receives_the_end_of_its_call_after_a_graceful_goaway() -> None:
     def goodbye(last: int, reason: int = 0) -> bytes:
         return encode_frame(frames.GOAWAY, 0, 0, encode_number(last) + encode_number(reason) + b"why")
 
@@ -241,5 +241,5 @@ def test_a_client_hears_the_end_of_its_call_after_a_gentle_goodbye() -> None:
     for size in (1, 7, 100):
         end, sent = frames.GracefulGoAwayFilter(3), ping + goodbye(3) + ping
         assert b"".join(end.filter_frames(sent[at : at + size]) for at in range(0, len(sent), size)) == ping + ping
-    assert frames.GracefulGoAwayFilter(3).filter_frames(goodbye(1)) == goodbye(1)  # The call was not taken.
+    assert frames.GracefulGoAwayFilter(3).filter_frames(goodbye(1)) == goodbye(1)  # The call was not accepted.
     assert frames.GracefulGoAwayFilter(3).filter_frames(goodbye(3, 1)) == goodbye(3, 1)

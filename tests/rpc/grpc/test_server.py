@@ -12,7 +12,7 @@ from rpc.grpc.status import CallError, Code
 
 
 class Echo:
-    """Answers each message with itself, until it hears "stop"."""
+    """Echoes each message until it receives "stop"."""
 
     ended_calls = 0
 
@@ -32,7 +32,7 @@ class Echo:
 
 
 class Slow(Echo):
-    """Takes one message at a time, each when it is told to."""
+    """Reads one message at a time, each when the test allows it."""
 
     calls: ClassVar[list[Call]] = []
     taken = 0
@@ -44,7 +44,7 @@ class Slow(Echo):
 
 
 class Asking(Echo):
-    """Says "read" once the caller has read its answer."""
+    """Sends "read" once the caller has read its response."""
 
     def on_message(self, message: bytes) -> None:
         self.call.send(message)
@@ -94,7 +94,7 @@ async def test_a_stream_goes_both_ways(channel: grpc.aio.Channel) -> None:
     assert await call.code() is grpc.StatusCode.OK
 
 
-async def test_a_caller_says_that_it_has_read_everything(channel: grpc.aio.Channel) -> None:
+async def test_the_server_learns_when_a_caller_has_read_everything(channel: grpc.aio.Channel) -> None:
     call = channel.stream_stream("/t.T/Asking")()
     for message in (b"a", b"b"):
         await call.write(message)
@@ -102,7 +102,7 @@ async def test_a_caller_says_that_it_has_read_everything(channel: grpc.aio.Chann
     call.cancel()
 
 
-async def test_a_caller_can_be_held(channel: grpc.aio.Channel) -> None:
+async def test_pausing_reads_applies_backpressure(channel: grpc.aio.Channel) -> None:
     call = channel.stream_stream("/t.T/Slow")()
     writing = asyncio.ensure_future(_write(call, 50, b"a" * 100_000))
     async with asyncio.timeout(60):
@@ -130,14 +130,14 @@ async def test_an_error_ends_a_call_with_its_code_and_text(channel: grpc.aio.Cha
         await channel.unary_unary("/t.T/Fail")(b"web")
 
 
-async def test_the_text_of_a_bug_is_not_told(channel: grpc.aio.Channel) -> None:
+async def test_the_text_of_an_internal_error_is_hidden(channel: grpc.aio.Channel) -> None:
     with pytest.raises(grpc.aio.AioRpcError) as caught:
         await channel.unary_unary("/t.T/Bug")(b"")
     assert caught.value.code() is grpc.StatusCode.INTERNAL
     assert "secret" not in str(caught.value)
 
 
-async def test_what_a_caller_has_no_room_for_waits(channel: grpc.aio.Channel) -> None:
+async def test_responses_wait_for_the_callers_window(channel: grpc.aio.Channel) -> None:
     answers = [one async for one in channel.unary_stream("/t.T/Many")(b"40")]
     assert [len(one) for one in answers] == [100_000] * 40
     assert [one[0] for one in answers] == list(range(40))
@@ -161,7 +161,7 @@ async def test_a_cancelled_call_ends_on_this_side_too(channel: grpc.aio.Channel)
 
 
 async def test_connections_that_never_open_are_not_kept_and_can_be_closed() -> None:
-    """As those whose TLS handshake fails, or goes on while the server stops."""
+    """For example those whose TLS handshake fails, or is in progress when the server stops."""
     server = GrpcServer({})
     waiting = [server.make_protocol() for _ in range(3)]
     assert not server._connections

@@ -45,7 +45,7 @@ async def test_policies_of_tokens_and_roles_are_merged() -> None:
     assert may(server, both.secret_id, "key", "write", "b")
 
 
-async def test_what_changes_holds_at_once() -> None:
+async def test_changes_take_effect_immediately() -> None:
     server = await acl_server()
     policy = await server.policy("a", READ_A)
     token = await server.token("a")
@@ -62,7 +62,7 @@ async def test_what_changes_holds_at_once() -> None:
         server.acl.authorizer(token.secret_id)
 
 
-async def test_identities() -> None:
+async def test_identities_grant_exactly_their_permissions() -> None:
     server = await acl_server()
     token = await server.token(
         service_identities=[
@@ -96,7 +96,7 @@ async def test_policies_of_other_datacenters_grant_nothing() -> None:
     assert not may(server, token.secret_id, "key", "read", "b")
 
 
-async def test_a_token_ends_at_its_time_even_if_its_rights_are_remembered() -> None:
+async def test_a_token_expires_on_time_even_if_cached() -> None:
     server = await acl_server()
     await server.policy("a", READ_A)
     token = await server.token("a", expiration_ttl=HOUR)
@@ -111,7 +111,7 @@ async def test_a_token_ends_at_its_time_even_if_its_rights_are_remembered() -> N
     assert server.store.acl.token(token.accessor_id)[0] is not None, "refused before anybody removes it"
 
 
-async def test_who_has_no_token_and_who_has_an_unknown_one() -> None:
+async def test_no_token_is_anonymous_and_an_unknown_token_is_rejected() -> None:
     for allow in (False, True):
         server = await acl_server(default_allow=allow)
         assert may(server, "", "key", "read", "a") is allow
@@ -138,7 +138,7 @@ async def test_allows_all_means_every_kind() -> None:
     assert not allowing.acl.authorizer(denied.secret_id).allows_all
 
 
-async def test_the_tokens_of_the_configuration_and_of_the_servers() -> None:
+async def test_recovery_and_server_tokens_resolve_without_being_stored() -> None:
     server = await acl_server()
     secret = "20000000-0000-4000-8000-000000000001"
     tokens = AgentTokens(AclConfig(tokens=AclTokens(agent_recovery=secret)), None)
@@ -154,7 +154,7 @@ async def test_the_tokens_of_the_configuration_and_of_the_servers() -> None:
     assert recovery_identities(tokens, "node1") == {}
 
 
-async def test_the_first_leader_writes_the_rows_that_every_cluster_has_once() -> None:
+async def test_the_first_leader_writes_the_builtin_rows_once() -> None:
     server = await acl_server()
     before = (server.raft.index, server.store.metadata.value(MANAGEMENT_SECRET_KEY))
     from server.leader.access import create_builtins
@@ -168,7 +168,7 @@ async def test_the_first_leader_writes_the_rows_that_every_cluster_has_once() ->
 
 
 class Asking:
-    """A client agent's way to the servers; `down` cuts it."""
+    """A client agent's connection to the servers; `down` cuts it."""
 
     def __init__(self, server: AclServer) -> None:
         self.server = server
@@ -185,7 +185,7 @@ class Asking:
 
 
 class Client:
-    """What a client agent knows of tokens, with a clock of its own."""
+    """A client agent's token cache, with its own clock."""
 
     def __init__(self, server: AclServer, down_policy: str = "extend-cache", recovery: str = "") -> None:
         self.now = 0.0
@@ -207,7 +207,7 @@ async def known_token(server: AclServer) -> ACLToken:
     return await server.token("a")
 
 
-async def test_a_client_remembers_for_its_ttl() -> None:
+async def test_a_client_caches_tokens_for_its_ttl() -> None:
     server = await acl_server()
     token = await known_token(server)
     client = Client(server)
@@ -233,7 +233,7 @@ async def test_a_client_remembers_for_its_ttl() -> None:
     ("down_policy", "known", "unknown"),
     [("extend-cache", True, False), ("async-cache", True, False), ("deny", False, False), ("allow", True, True)],
 )
-async def test_a_client_without_servers_does_as_it_is_told(down_policy: str, known: bool, unknown: bool) -> None:
+async def test_a_client_without_servers_follows_its_down_policy(down_policy: str, known: bool, unknown: bool) -> None:
     server = await acl_server()
     token = await known_token(server)
     client = Client(server, down_policy)
@@ -250,7 +250,7 @@ async def test_a_client_without_servers_does_as_it_is_told(down_policy: str, kno
         await client.may(UNKNOWN)
 
 
-async def test_a_token_that_was_not_there_stays_so_without_servers() -> None:
+async def test_an_unknown_token_stays_unknown_without_servers() -> None:
     client = Client(await acl_server())
     with pytest.raises(RpcError):
         await client.may(UNKNOWN)
@@ -268,7 +268,7 @@ async def test_the_recovery_token_needs_no_server() -> None:
     assert client.asking.calls == 0
 
 
-async def test_what_a_client_remembers_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_client_cache_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("server.acl.remote._MAX_CACHED_TOKENS", 8)
     server = await acl_server()
     token = await known_token(server)

@@ -1,4 +1,4 @@
-"""Autopilot: who is healthy, since when, what the cluster can lose; who may vote, and who is taken out."""
+"""Autopilot: server health and stability, failure tolerance, promotion and removal."""
 
 import pytest
 from hypothesis import given
@@ -30,7 +30,7 @@ NOW = 10_000.0
 def seen(
     name: str, status: str = "alive", voter: bool = True, healthy: bool | None = None, ago: float = 60
 ) -> Observation:
-    """A server that has been as it is for `ago` seconds."""
+    """A server whose state has been unchanged for `ago` seconds."""
     member = Member(name, status, "1.16.4")
     well = status == "alive" if healthy is None else healthy
     gone = None if status == "alive" else NOW - ago
@@ -48,11 +48,13 @@ def seen(
         (ALIVE, AutopilotStats(last_contact=0, last_index=1000, last_term=2), False),
     ],
 )
-def test_what_makes_a_server_healthy(member: Member, stats: AutopilotStats, healthy: bool) -> None:
+def test_a_server_is_healthy_only_if_it_meets_all_criteria(
+    member: Member, stats: AutopilotStats, healthy: bool
+) -> None:
     assert is_healthy(member, stats, GOOD, DEFAULT_AUTOPILOT) is healthy
 
 
-def test_a_cluster_of_three_may_lose_one_and_remembers_since_when() -> None:
+def test_three_servers_tolerate_one_failure_and_track_stable_since() -> None:
     servers = [Server(f"id-{number}", f"127.0.0.{number}:8300") for number in (1, 2, 3)]
     members = {server.id: ALIVE for server in servers}
     stats = {server.id: GOOD for server in servers}
@@ -91,7 +93,9 @@ def test_a_cluster_of_three_may_lose_one_and_remembers_since_when() -> None:
         (["failed", "alive", "alive"], {}, []),  # The leader is never dead, whatever gossip says.
     ],
 )
-def test_who_is_taken_out(statuses: list[str], settings: dict[str, int | bool], removed: list[str]) -> None:
+def test_dead_servers_are_removed_when_it_is_safe(
+    statuses: list[str], settings: dict[str, int | bool], removed: list[str]
+) -> None:
     fields = {"cleanup_dead_servers": True, **settings}
     rows = [seen(str(number), status) for number, status in enumerate(statuses)]
     assert [one.server.id for one in find_removable(rows, AutopilotConfig(**fields), "0", NOW)] == removed  # type: ignore[arg-type]
@@ -122,7 +126,9 @@ SERVERS = st.lists(
 
 
 @given(SERVERS, st.integers(0, 9), st.integers(0, 8))
-def test_a_quorum_and_the_living_always_stay(rows: list[tuple[str, bool, float]], min_quorum: int, leader: int) -> None:
+def test_removal_keeps_a_quorum_and_all_live_servers(
+    rows: list[tuple[str, bool, float]], min_quorum: int, leader: int
+) -> None:
     servers = [seen(str(number), status, voter, ago=ago) for number, (status, voter, ago) in enumerate(rows)]
     config = AutopilotConfig(cleanup_dead_servers=True, min_quorum=min_quorum)
     removed = find_removable(servers, config, str(leader), NOW)
@@ -135,13 +141,13 @@ def test_a_quorum_and_the_living_always_stay(rows: list[tuple[str, bool, float]]
             (one.server.voter and not is_dead(one, config, NOW)) or one.server.id == str(leader) for one in servers
         )
         assert alive >= quorum(voters)
-    # What is left over is still left over when the decision is made again and again.
+    # Repeating the decision on the remaining servers must not break the quorum either.
     rest = [one for one in servers if one not in removed]
     again = [one for one in find_removable(rest, config, str(leader), NOW) if one.server.voter]
     assert not again or voters - gone - len(again) >= max(quorum(voters - gone), min_quorum)
 
 
-async def test_the_leader_looks_at_its_servers() -> None:
+async def test_the_leader_reports_server_health_and_state() -> None:
     server = FakeServer()
     await server.call("Catalog.Register", node="node1", address="127.0.0.1", node_meta={"a": "b"})
     await AutopilotLoop(server).observe()
@@ -151,7 +157,7 @@ async def test_the_leader_looks_at_its_servers() -> None:
     assert state.servers["id-1"].server.meta == {"a": "b"} and state.leader == "id-1"
 
 
-async def test_the_leader_takes_a_dead_server_out_but_not_one_that_is_back() -> None:
+async def test_the_leader_removes_a_dead_server_but_not_one_that_is_back() -> None:
     server = FakeServer()
     for number in (2, 3, 4):
         server.raft.servers.append(Server(f"id-{number}", f"127.0.0.{number}:8300"))
@@ -169,7 +175,7 @@ async def test_the_leader_takes_a_dead_server_out_but_not_one_that_is_back() -> 
     assert [one.id for one in server.raft.servers] == ["id-1", "id-2", "id-4"] and server.left == ["node3"]
 
 
-async def test_the_leader_lets_a_steady_newcomer_vote() -> None:
+async def test_the_leader_promotes_a_stable_new_server() -> None:
     server = FakeServer()
     fields = {"config": AutopilotConfig(last_contact_threshold=10**9, server_stabilization_time=0)}
     await server.call("Operator.AutopilotSetConfiguration", **fields)
@@ -197,7 +203,7 @@ async def test_autopilot_settings_are_checked_and_set() -> None:
     assert AutopilotSetConfigRequest(**fields).cas
 
 
-async def test_the_first_settings_are_those_of_the_agents_configuration() -> None:
+async def test_initial_settings_come_from_the_agent_configuration() -> None:
     server = FakeServer()
     server.autopilot = Autopilot(AutopilotConfig(min_quorum=5))
     with pytest.raises(RpcError, match="not initialized yet"):

@@ -19,7 +19,7 @@ UPGRADING = msgspec.structs.replace(DEFAULT_AUTOPILOT, upgrade_version_tag="buil
 def servers(text: str) -> list[Observation]:
     """Parse `NAME[=VERSION]FLAGS …`. A name's letter is its zone if a digit follows, and the first server leads.
 
-    Flags: `*` votes, `!` has failed, `?` is unhealthy, `~` has been as it is for 9 seconds only, `%` is a read replica.
+    Flags: `*` votes, `!` has failed, `?` is unhealthy, `~` has been stable for only 9 seconds, `%` is a read replica.
     """
     rows = []
     for word in text.split():
@@ -62,11 +62,11 @@ def voters(text: str, config: AutopilotConfig = DEFAULT_AUTOPILOT) -> str:
         ("a1* a2* a3*", "a1 a2 a3"),
     ],
 )
-def test_who_votes(text: str, expected: str) -> None:
+def test_the_expected_servers_vote(text: str, expected: str) -> None:
     assert voters(text) == expected
 
 
-def test_standbys_fill_up_the_minimum() -> None:
+def test_standbys_are_promoted_to_reach_min_quorum() -> None:
     config = msgspec.structs.replace(DEFAULT_AUTOPILOT, min_quorum=5)
     assert voters("a1* a2 b1* b2 c1* c2", config) == "a1 a2 b1 b2 c1"
 
@@ -94,7 +94,7 @@ def test_standbys_fill_up_the_minimum() -> None:
         ("a1=1* b1=1* c1=1* a2=2 a3=2 b2=2 c2=2", "promoting", "a2 b2 c2"),
     ],
 )
-def test_upgrades(text: str, status: str, expected: str) -> None:
+def test_upgrades_plan_the_expected_status_and_voters(text: str, status: str, expected: str) -> None:
     rows = servers(text)
     assert plan_voters(rows, UPGRADING, rows[0].server.id, NOW).upgrade_status == status
     assert voters(text, UPGRADING) == expected
@@ -106,7 +106,7 @@ def test_an_upgrade_can_be_disabled() -> None:
     assert (plan.upgrade_status, plan.voters) == ("disabled", {"a", "b", "c", "x"})
 
 
-def test_the_order_of_versions() -> None:
+def test_versions_are_ordered_semantically() -> None:
     versions = ["latest", "0.9", "1.2.0-beta", "1.2.0-rc1", "v1.2+ent", "1.10.0"]
     assert all(version_order(older) < version_order(newer) for older, newer in itertools.pairwise(versions))
 
@@ -117,7 +117,7 @@ WORDS = st.tuples(
 
 
 @given(st.lists(WORDS, min_size=1, max_size=12), st.sampled_from([DEFAULT_AUTOPILOT, UPGRADING]))
-def test_plans_keep_a_quorum_and_come_to_rest(words: list[tuple[str, str, set[str]]], config: AutopilotConfig) -> None:
+def test_plans_keep_a_quorum_and_converge(words: list[tuple[str, str, set[str]]], config: AutopilotConfig) -> None:
     text = " ".join(f"{zone}{number}={version}{''.join(flags)}" for number, (zone, version, flags) in enumerate(words))
     rows = servers(f"a99=1* b99=1* c99=1* {text}")
     leader = "a99"

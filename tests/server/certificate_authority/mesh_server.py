@@ -1,4 +1,4 @@
-"""Servers with a certificate authority, for tests of what it issues; and how what it issued is judged."""
+"""Servers with a certificate authority, and helpers that verify the certificates it issues."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class MeshServer(FakeServer):
         self.lead_anew()
 
     def lead_anew(self) -> None:
-        """Another leader begins on the same state."""
+        """Start a new leader on the same state."""
 
         async def apply(kind: int, request: Any) -> Any:
             return await self.raft.propose(encode_command(CommandType(kind), request))
@@ -45,7 +45,7 @@ class MeshServer(FakeServer):
         return await (dispatch(self, method, args) if args is not None else super().call(method, **fields))
 
     async def follow(self) -> None:
-        """Hear once of the primary's roots."""
+        """Fetch the primary's roots once."""
         follower = SecondaryCa(self).follower()
         follower.start()
         heard = await follower.wait(0, 60)
@@ -72,7 +72,7 @@ def chain(issued: IssuedCert) -> list[x509.Certificate]:
 
 
 def is_trusted(issued: IssuedCert, root: x509.Certificate) -> bool:
-    """Whether somebody who knows nothing but a root believes a leaf by the certificates that come with it."""
+    """Whether a client that trusts only `root` accepts a leaf with its accompanying chain."""
     leaf, *known = chain(issued)
     reached = [leaf]
     for one in reached:

@@ -1,4 +1,4 @@
-"""The CA over states that others left: restored from Consul's snapshots, or kept by a provider elsewhere."""
+"""The CA with inherited state: restored from Consul's snapshots, or kept by an external provider."""
 
 import asyncio
 import io
@@ -42,7 +42,7 @@ def signed_by(pem: str, root: CARoot) -> bool:
     return True
 
 
-def test_the_state_is_called_what_consul_calls_it() -> None:
+def test_the_provider_state_has_consuls_id() -> None:
     assert provider_id(parse_config({"LeafCertTTL": "72h"})) == DEFAULTS
     assert provider_id(parse_config({"PrivateKeyType": "rsa", "PrivateKeyBits": 2048})) != DEFAULTS
 
@@ -76,7 +76,7 @@ async def test_a_state_under_an_older_name_is_renamed() -> None:
     assert [one.id for one in table] == [DEFAULTS] and server.store.connect_ca.active_root() == root
 
 
-async def test_a_root_whose_key_is_elsewhere_gets_a_successor_beside_it() -> None:
+async def test_a_root_with_an_external_key_is_kept_and_gets_a_successor() -> None:
     server = FakeServer()
     ca = authority(server)
     await ca.initialize()
@@ -94,7 +94,7 @@ async def test_a_root_whose_key_is_elsewhere_gets_a_successor_beside_it() -> Non
     assert signed_by(await leaf(ca), new)
 
 
-async def test_a_root_that_no_other_signs_is_trusted_before_it_signs(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_root_without_cross_signing_is_distributed_before_it_signs(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "PROPAGATION_DELAY", 3600.0)
     server = FakeServer()
     ca = authority(server)
@@ -108,8 +108,8 @@ async def test_a_root_that_no_other_signs_is_trusted_before_it_signs(monkeypatch
         await asyncio.sleep(0)
     assert signed_by(await leaf(ca), old)
     async with asyncio.timeout(60):
-        await ca.initialize()  # Who leads anew has other duties, too.
-    change.cancel()  # The server leads no longer, say.
+        await ca.initialize()  # Must not block: a new leader has other duties.
+    change.cancel()  # For example, the server lost leadership.
     await asyncio.gather(change, return_exceptions=True)
     monkeypatch.setattr(module, "PROPAGATION_DELAY", 0.0)
     await ca.configure(wanted)
@@ -117,7 +117,7 @@ async def test_a_root_that_no_other_signs_is_trusted_before_it_signs(monkeypatch
     assert new is not None and new.id != old.id and not new.intermediate_certs and signed_by(await leaf(ca), new)
 
 
-async def test_a_server_gets_no_name_but_the_one_that_peers_know() -> None:
+async def test_a_server_certificate_has_only_the_peering_name() -> None:
     ca = authority(FakeServer())
     await ca.initialize()
     own = f"server.dc1.peering.{ca.trust_domain}"

@@ -1,4 +1,4 @@
-"""The rows of the CA's roots: what stays trusted, and with what a leaf is issued."""
+"""The CA's root rows: which stay trusted, and which certificate issues leaves."""
 
 import asyncio
 import time
@@ -33,12 +33,12 @@ class Made:
         return certificates.to_pem(made)
 
     def cross_signed_by(self, other: "Made") -> str:
-        """A certificate that lets those trust this root who know the other one."""
+        """A certificate that lets clients of the other root trust this one."""
         signed = certificates.cross_sign(self.certificate, other.certificate, other.key, 3, NOW, 1e7)
         return certificates.to_pem(signed)
 
 
-def test_an_intermediate_certificate_is_replaced_and_the_way_to_the_old_root_stays() -> None:
+def test_replacing_an_intermediate_keeps_the_cross_signed_certificate() -> None:
     old, new = Made("old"), Made("new")
     first, second, crossed = new.intermediate(), new.intermediate(), new.cross_signed_by(old)
     row = roots.make_row(IssuingRoot(new.pem, (first,)), "vault", "c", (crossed,))
@@ -52,13 +52,13 @@ def test_an_intermediate_certificate_is_replaced_and_the_way_to_the_old_root_sta
     assert roots.with_issuer(renewed, first).intermediate_certs == [first, crossed]
 
 
-def test_a_root_that_issues_by_itself_has_no_issuer_though_another_one_signed_it() -> None:
+def test_a_cross_signed_certificate_is_not_mistaken_for_the_issuer() -> None:
     old, new = Made("old"), Made("new")
     row = roots.make_row(IssuingRoot(new.pem), "consul", "c", (new.cross_signed_by(old),))
     assert roots.find_issuer(row) is None
 
 
-def test_roots_are_trusted_until_their_last_leaf_has_ended() -> None:
+def test_roots_are_trusted_until_their_last_leaf_expires() -> None:
     signs, kept, over = (
         CARoot(id="a", active=True),
         CARoot(id="b"),
@@ -68,7 +68,7 @@ def test_roots_are_trusted_until_their_last_leaf_has_ended() -> None:
     assert roots.without_expired([signs, kept, over], 3600.0, 1e9 + 7200) == [signs, kept]
 
 
-async def test_so_many_are_signed_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_concurrent_signing_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "WAIT_TIMEOUT", 0.01)
     turns = SigningLimits()
     async with turns.slot(1):

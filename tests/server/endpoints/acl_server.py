@@ -1,4 +1,4 @@
-"""The server of one with access control on, and its management token."""
+"""A single server with ACLs enabled, and its management token."""
 
 from typing import Any
 
@@ -15,7 +15,7 @@ ROOT = "10000000-0000-4000-8000-000000000001"
 
 
 class AclServer(FakeServer):
-    """A server of one whose policy is to deny; `settings` are those of `AclSettings`."""
+    """A single server whose default policy is deny; `settings` are those of `AclSettings`."""
 
     def __init__(self, **settings: Any) -> None:
         super().__init__()
@@ -46,7 +46,7 @@ async def acl_server(**settings: Any) -> AclServer:
 
 
 async def refusal(call: Any) -> str:
-    """With which text a call is refused."""
+    """The error text with which a call is refused."""
     with pytest.raises(RpcError) as caught:
         await call
     return caught.value.text

@@ -1,4 +1,4 @@
-"""A server of one: the real state machine and endpoints over a log that commits at once."""
+"""A single server: the real state machine and endpoints over a log that commits immediately."""
 
 import asyncio
 import random
@@ -60,7 +60,7 @@ class FakeRaft:
     async def propose(self, command: bytes, timeout: float = 30.0) -> Any:
         if not self.is_leader:
             raise NotLeader("", "")
-        await asyncio.sleep(0)  # As with the real one, others get their turn before the command is applied.
+        await asyncio.sleep(0)  # As with real Raft, other tasks run before the command is applied.
         self.index += 1
         self.commands.append((self.index, command))
         return self.fsm.apply(self.index, 1, command)
@@ -159,10 +159,10 @@ class FakeServer:
         return self.elsewhere.get("survivors", [])
 
     async def restart_leadership(self) -> None:
-        """There are no tasks of a leader."""
+        """Do nothing: the fake has no leader tasks."""
 
     async def wait_until_reconciled(self) -> None:
-        """There is nobody to wait for."""
+        """Return immediately: there is nothing to wait for."""
 
     def uuid(self) -> str:
         return str(uuid.UUID(int=self._random.getrandbits(128)))

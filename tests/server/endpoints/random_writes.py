@@ -1,4 +1,4 @@
-"""Writes of all kinds that hypothesis draws: to compare what is kept with what is fresh after each of them."""
+"""Hypothesis strategies for writes of all kinds, to compare cached and fresh replies after each."""
 
 from typing import Any
 
@@ -41,7 +41,7 @@ def defaults_of(name: str, protocol: str) -> ServiceConfigEntry:
 
 
 async def write(server: FakeServer, what: str, *words: Any) -> None:
-    """One write; what the server refuses is as good as any other."""
+    """Perform one write; the server may reject it."""
     try:
         if what in ("set", "delete", "delete-tree"):
             entry = DirEntry(key=words[0], value=words[1] if len(words) > 1 else None)

@@ -1,4 +1,4 @@
-"""Writes at the same time: whatever was acknowledged is there afterwards, as if they had come one after the other."""
+"""Concurrent writes: every acknowledged write is present afterwards, as if they had run in sequence."""
 
 import asyncio
 import io
@@ -151,14 +151,14 @@ READING = ("ACL.ReplicationStatus", "Operator.ServerHealth", "Operator.Autopilot
 REMOVING = ("Delete", "Deregister", "Logout", "RaftRemovePeer")
 
 
-def test_every_write_is_looked_at() -> None:
+def test_every_write_endpoint_is_covered() -> None:
     known = {name.partition(",")[0] for name in CASES} | set(ELSEWHERE) | set(READING)
     missing = [name for name in WRITES if name not in known and not any(part in name for part in REMOVING)]
     assert not missing, "fire them at the same time, or say why that loses nothing"
 
 
 @pytest.mark.parametrize("name", CASES)
-async def test_the_result_contains_all_of_them(name: str) -> None:
+async def test_no_concurrent_write_is_lost(name: str) -> None:
     server, case = await acl_server(), CASES[name]
     if name == "Session.Apply":
         await server.call("Catalog.Register", node="n1", address="10.0.0.1", token=ROOT)
@@ -185,12 +185,12 @@ async def test_changes_and_deletions_of_intentions_with_ids_leave_the_others_alo
 
 
 async def raced(server: AclServer, delete: Awaitable[Any], update: Awaitable[Any]) -> None:
-    """Delete something and change it at the same time: if the deletion was first, the change fails."""
+    """Delete and update something concurrently: if the deletion comes first, the update fails."""
     _, changed = await asyncio.gather(delete, update, return_exceptions=True)
     assert isinstance(changed, RpcError), changed
 
 
-async def test_what_is_deleted_is_not_brought_back_by_a_change_at_the_same_time() -> None:
+async def test_a_concurrent_update_does_not_resurrect_a_deleted_row() -> None:
     server = await acl_server()
     acl = server.store.acl
     policy = await server.policy("p", "")
@@ -225,7 +225,7 @@ async def test_what_is_deleted_is_not_brought_back_by_a_change_at_the_same_time(
     assert query_id not in server.store.queries.rows
 
 
-async def test_an_accessor_is_given_once() -> None:
+async def test_an_accessor_id_is_assigned_only_once() -> None:
     server = await acl_server()
     accessor = "20000000-0000-4000-8000-000000000002"
     wanted = ACLToken(accessor_id=accessor)
@@ -236,7 +236,7 @@ async def test_an_accessor_is_given_once() -> None:
     assert server.store.acl.token(accessor)[0] == winners[0]
 
 
-async def test_changes_of_one_token_all_succeed() -> None:
+async def test_concurrent_updates_of_one_token_all_succeed() -> None:
     server = await acl_server()
     token = await server.token()
     wanted = [ACLToken(accessor_id=token.accessor_id, description=str(number)) for number in range(N)]
@@ -244,13 +244,13 @@ async def test_changes_of_one_token_all_succeed() -> None:
     assert len({one.secret_id for one in made}) == 1
 
 
-async def test_the_first_token_is_made_once() -> None:
+async def test_the_bootstrap_token_is_created_only_once() -> None:
     server = await acl_server(initial_management="")
     made = await asyncio.gather(*(server.call("ACL.BootstrapTokens") for _ in range(N)), return_exceptions=True)
     assert sum(isinstance(one, ACLToken) for one in made) == 1
 
 
-async def test_roots_that_change_at_the_same_time_follow_one_another() -> None:
+async def test_concurrent_root_changes_are_serialized() -> None:
     server = await acl_server()
 
     async def apply(kind: int, request: Any) -> Any:
@@ -267,7 +267,7 @@ async def test_roots_that_change_at_the_same_time_follow_one_another() -> None:
     assert [root.active for root in roots] == [False, False, False, True]
 
 
-async def test_a_method_that_goes_takes_rules_made_meanwhile_with_it() -> None:
+async def test_deleting_a_method_deletes_rules_created_concurrently() -> None:
     server = await acl_server()
     method = ACLAuthMethod(name="m", type="jwt", config={})
     server.store.acl.methods.put(method)
@@ -281,7 +281,7 @@ async def test_a_method_that_goes_takes_rules_made_meanwhile_with_it() -> None:
     assert not len(server.store.acl.rules)
 
 
-async def test_a_restore_waits_for_a_write_that_was_validated_against_the_state_before() -> None:
+async def test_a_restore_waits_for_a_write_validated_against_the_old_state() -> None:
     server = FakeServer()
     archive = io.BytesIO()
     write_archive(archive, ArchiveMeta(1, 1, 0), server.fsm.export(), 0.0)

@@ -14,7 +14,7 @@ ADDRESS = "127.0.0.1:1"
 
 
 async def started(folder: Path, threshold: int) -> tuple[FakeServer, RaftNode]:
-    """A server of one over the log in `folder`."""
+    """A single server over the log in `folder`."""
     server = FakeServer()
     node = RaftNode(
         node_id="id-1",

@@ -21,7 +21,7 @@ VOLATILE = {"Index", "CreateIndex", "ModifyIndex", "ID", "SessionID"}
 
 
 def _builtin(value: Any) -> Any:
-    """The recorded notation of bytes back to bytes."""
+    """Convert the recorded notation of bytes back to bytes."""
     if isinstance(value, dict):
         if set(value) == {"base64"}:
             return base64.b64decode(value["base64"])
@@ -98,7 +98,7 @@ def json_replace(value: Any, old: str, new: str) -> Any:
 
 
 def _without_self(value: Any) -> Any:
-    """Leave out the recorded server's own node, service and checks, and values that time changes."""
+    """Leave out the recorded server's own node, service and checks, and time-dependent values."""
     if isinstance(value, dict):
         hidden = ("consul", "Session", "LockIndex", "Flags", "Value")
         return {key: _without_self(item) for key, item in value.items() if key not in hidden}

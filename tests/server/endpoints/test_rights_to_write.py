@@ -1,4 +1,4 @@
-"""What a token may write, where the name in the request is not all that the write is about."""
+"""What a token may write when a write affects more than the name in the request."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ async def test_a_proxy_for_a_service_needs_the_right_to_write_it(by: str) -> Non
             assert bool(reply.errors) is not allowed
 
 
-async def test_who_has_requests_copied_to_a_service_needs_the_right_to_read_it() -> None:
+async def test_mirroring_to_a_service_needs_the_right_to_read_it() -> None:
     """Callers' proxies send the copies, with the callers' certificates."""
     server = await acl_server()
     await server.policy("own", 'service "own" { policy = "write" }')

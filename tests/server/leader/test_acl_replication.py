@@ -18,7 +18,7 @@ from tests.server.endpoints.fake import FakeServer
 
 
 class Secondary(FakeServer):
-    """A server of dc2, whose calls in dc1 the primary's answers."""
+    """A server of dc2 whose calls to dc1 are answered by the primary server."""
 
     def __init__(self, primary: AclServer, secret: str = ROOT) -> None:
         super().__init__()
@@ -43,7 +43,7 @@ class Secondary(FakeServer):
                 raise RpcError(str(follower.error))
 
 
-def test_what_differs_is_fetched_and_what_is_gone_removed() -> None:
+def test_changed_rows_are_fetched_and_deleted_rows_removed() -> None:
     own = {"same": b"1", "changed": b"1", "gone": b"1"}
     theirs = {"same": b"1", "changed": b"2", "new": b"1"}
     assert diff_hashes(own, theirs) == (["changed", "new"], ["gone"])
@@ -70,7 +70,7 @@ async def test_rows_are_the_same_afterwards_and_changes_follow() -> None:
     assert ours.role(role.id)[0].policies is None  # type: ignore[union-attr]
 
 
-async def test_a_token_is_never_here_without_its_rights() -> None:
+async def test_a_token_is_never_replicated_without_its_permissions() -> None:
     primary = await acl_server()
     policy = await primary.policy("p", 'key "a" { policy = "read" }')
     role = await primary.call("ACL.RoleSet", role=ACLRole(name="r", policies=[ACLLink(id=policy.id)]), token=ROOT)
@@ -103,7 +103,7 @@ async def test_a_token_that_may_not_see_secrets_copies_none() -> None:
     assert not len(secondary.store.acl.tokens)
 
 
-async def test_a_failure_is_told_and_tried_again(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_failure_is_reported_and_retried(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("server.leader.acl_replication.MIN_PAUSE", 0.001)
     primary = await acl_server()
     secondary = Secondary(primary, "nobody")
@@ -123,7 +123,7 @@ async def test_a_failure_is_told_and_tried_again(monkeypatch: pytest.MonkeyPatch
     assert not secondary.acl.replication.running
 
 
-async def test_whose_token_is_known_over_there_is_asked_about_again_and_again() -> None:
+async def test_a_token_resolved_in_the_primary_is_rechecked_after_its_ttl() -> None:
     primary = await acl_server()
     await primary.policy("a", 'key "a" { policy = "read" }')
     token = await primary.token("a")
@@ -151,7 +151,7 @@ async def test_whose_token_is_known_over_there_is_asked_about_again_and_again() 
     assert len(asked) == 2
 
 
-async def test_a_read_that_waits_asks_again_about_its_token() -> None:
+async def test_a_blocking_read_rechecks_its_token() -> None:
     primary = await acl_server()
     await primary.policy("a", 'key "a" { policy = "read" }')
     token = await primary.token("a")

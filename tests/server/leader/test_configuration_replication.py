@@ -29,7 +29,7 @@ LISTENERS = [APIGatewayListener(name="l", port=8080, protocol="http")]
 
 
 class Secondary(FakeServer):
-    """A server of dc2; what it asks of dc1, the primary answers."""
+    """A server of dc2 whose calls to dc1 are answered by the primary server."""
 
     def __init__(self, primary: FakeServer) -> None:
         super().__init__()
@@ -52,7 +52,7 @@ class Secondary(FakeServer):
         return [(row.hash, type(row)) for row in self.store.config_entries.rows]
 
 
-def test_only_what_says_something_else_is_written() -> None:
+def test_only_entries_that_differ_are_written() -> None:
     assert not diff_entries([WEB], [msgspec.structs.replace(WEB, hash=5, create_index=7, modify_index=9)])
     found = diff_entries([WEB, MeshConfigEntry()], [ROUTER, msgspec.structs.replace(WEB, protocol="grpc")])
     assert [(change.op, type(change.entry)) for change in found] == [
@@ -74,7 +74,7 @@ async def test_writes_go_to_the_primary_datacenter_and_come_back() -> None:
     assert secondary.said() == [(row.hash, type(row)) for row in primary.store.config_entries.rows]
 
 
-async def test_entries_that_need_one_another_are_written_and_removed_in_a_working_order() -> None:
+async def test_entries_are_written_and_removed_in_dependency_order() -> None:
     primary = FakeServer()
     secondary = Secondary(primary)
     await primary.call("ConfigEntry.Apply", entry=WEB)
@@ -99,7 +99,7 @@ async def test_what_is_bound_to_a_gateway_is_copied_with_it() -> None:
     assert not diff_entries(list(secondary.store.config_entries.rows), list(primary.store.config_entries.rows))
 
 
-async def test_a_token_that_sees_a_part_removes_nothing() -> None:
+async def test_a_token_with_a_partial_view_removes_nothing() -> None:
     primary = FakeServer()
     secondary = Secondary(primary)
     await primary.call("ConfigEntry.Apply", entry=WEB)
@@ -111,11 +111,11 @@ async def test_a_token_that_sees_a_part_removes_nothing() -> None:
 
 
 async def write_here(server: FakeServer, entry: Any) -> None:
-    """Write an entry as the first release did: in the datacenter that was asked."""
+    """Write an entry as the first release did: in the datacenter that received the request."""
     await propose(server, CommandType.CONFIG_ENTRY, ConfigEntryRequest(op="upsert", entry=entry))
 
 
-async def test_what_a_datacenter_wrote_with_the_first_release_stays_until_it_is_written_again(
+async def test_local_entries_of_the_first_release_stay_until_rewritten(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     primary = FakeServer()

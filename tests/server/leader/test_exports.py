@@ -1,4 +1,4 @@
-"""What peers tell each other of a service, and what is believed of that."""
+"""What peers send each other about a service, and how much of it is trusted."""
 
 from __future__ import annotations
 
@@ -86,7 +86,7 @@ async def hear(server: FakeServer, said: Said) -> None:
         await apply_changes(server, diff_service(server.store.catalog.for_peer("east"), "east", name, rows))  # type: ignore[arg-type]
 
 
-async def test_a_peer_hears_where_a_service_is_and_no_more() -> None:
+async def test_a_peer_learns_only_where_a_service_is() -> None:
     said = exported(await exporter())
     assert "secret" not in repr(said) and "another" not in repr(said)
     plain, gateway = (row.service for rows in said.values() for row in rows)
@@ -97,7 +97,7 @@ async def test_a_peer_hears_where_a_service_is_and_no_more() -> None:
     assert meta.spiffe_id == [f"spiffe://{TRUST}/ns/default/dc/dc1/svc/web", f"spiffe://{TRUST}/gateway/mesh/dc/dc1"]
 
 
-async def test_a_peer_hears_which_of_its_services_may_call() -> None:
+async def test_a_peer_learns_which_of_its_services_may_call() -> None:
     server = await exporter()
     await put(server, Kind="service-defaults", Name="web", Protocol="http")
 
@@ -148,7 +148,7 @@ async def test_gateways_are_as_healthy_as_the_best_proxy_behind_them() -> None:
     assert statuses == ["passing", "critical"]
 
 
-async def test_what_is_told_twice_changes_nothing_and_what_is_not_told_goes() -> None:
+async def test_repeated_exports_change_nothing_and_omitted_ones_are_removed() -> None:
     said = exported(await exporter())
     server = FakeServer()
     await hear(server, said)
@@ -202,12 +202,12 @@ def row(**service: Any) -> CheckServiceNode:
         row(connect=ServiceConnect(peer_meta=PeeringServiceMeta(sni=["a\0"]))),
     ],
 )
-def test_a_peer_cannot_say_of_a_service_what_is_not_about_it(said: CheckServiceNode) -> None:
+def test_an_export_with_unrelated_data_is_rejected(said: CheckServiceNode) -> None:
     with pytest.raises(InvalidExport):
         list(diff_service(FakeServer().store.catalog, "east", "web", [said]))
 
 
-async def test_whatever_a_peer_says_stays_in_its_own_catalog() -> None:
+async def test_imports_stay_in_the_peers_own_catalog() -> None:
     node = Node(node="n", address="10.0.0.1", peer_name="", datacenter="dc1")
     addresses = {"consul-virtual": ServiceAddress(address="10.0.0.9"), "lan": ServiceAddress(address="10.0.0.1")}
     lying = msgspec.structs.replace(row(socket_path="/run/docker.sock", tagged_addresses=addresses), node=node)
@@ -218,7 +218,7 @@ async def test_whatever_a_peer_says_stays_in_its_own_catalog() -> None:
 
 
 class Line:
-    """A call on which a peer hears nothing, and which notes what is said."""
+    """A fake call to a peer that only records the messages sent."""
 
     def __init__(self) -> None:
         self.said: list[bytes] = []
@@ -237,13 +237,13 @@ class Line:
 
 
 def tell(stream: PeerStream, url: str, name: str, resource: Wire) -> None:
-    """Have the peer tell of a resource; its name is the nonce, too."""
+    """Have the peer send a resource; its name is also the nonce."""
     content = Content(type_url=url, value=encode(resource))
     response = Response(nonce=name, resource=content, resource_id=name, resource_url=url)
     stream.receive(encode(PeerMessage(response=response)))
 
 
-async def test_a_peer_that_tells_much_has_to_wait_and_keeps_its_stream() -> None:
+async def test_a_peer_that_sends_too_much_is_throttled_and_keeps_its_stream() -> None:
     server, line = MeshServer(), Line()
     await server.ca.initialize()
     stream = PeerStream(server, EAST, line)  # type: ignore[arg-type]
@@ -264,7 +264,7 @@ async def test_a_peer_that_tells_much_has_to_wait_and_keeps_its_stream() -> None
     running.cancel()
 
 
-async def test_instances_that_are_told_before_their_names_count_once_these_come() -> None:
+async def test_instances_sent_before_their_names_apply_once_the_names_arrive() -> None:
     server, line = MeshServer(), Line()
     await server.ca.initialize()
     stream = PeerStream(server, EAST, line)  # type: ignore[arg-type]
@@ -327,7 +327,7 @@ async def test_a_peer_cannot_fill_the_memory(monkeypatch: pytest.MonkeyPatch) ->
     assert [one.service.meta for one in server.store.catalog.for_peer(EAST.name).instances] == [None]
 
 
-async def test_a_service_with_too_many_instances_for_one_message_does_not_end_the_stream(
+async def test_a_service_too_large_for_one_message_does_not_end_the_stream(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(peer_stream, "MAX_RESOURCE", 1000)
@@ -355,7 +355,7 @@ async def test_a_service_with_too_many_instances_for_one_message_does_not_end_th
     assert told() == {"b"}
 
 
-async def test_a_service_too_large_for_the_loop_is_told_all_the_same(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_service_too_large_for_the_loop_is_still_exported(monkeypatch: pytest.MonkeyPatch) -> None:
     def too_long(*_: object) -> None:
         raise offload.BudgetExceeded
 

@@ -1,4 +1,4 @@
-"""What datacenters are told of one another's mesh gateways."""
+"""What datacenters learn about each other's mesh gateways."""
 
 from __future__ import annotations
 

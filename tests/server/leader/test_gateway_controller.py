@@ -1,4 +1,4 @@
-"""Bindings of API gateways are computed beside the leader's event loop when there are many."""
+"""When there are many API gateway bindings, they are computed off the leader's event loop."""
 
 import asyncio
 import os
@@ -16,7 +16,7 @@ from tests.server.endpoints.fake import FakeServer
 LISTENERS = [APIGatewayListener(name="l", port=8080, protocol="http")]
 
 
-async def test_what_takes_long_is_computed_by_a_child_and_no_change_is_missed(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_slow_bindings_are_computed_in_a_child_and_no_change_is_missed(monkeypatch: pytest.MonkeyPatch) -> None:
     server, loop, real, broken_off = FakeServer(), os.getpid(), module.bind, list[None]()
 
     def bind(*args: Any) -> Any:

@@ -66,7 +66,7 @@ async def register_critical(server: FakeServer, service: NodeService, **definiti
     await server.call("Catalog.Register", node="n", address="127.0.0.1", service=service, checks=[check])
 
 
-async def test_the_timeout_of_a_check_counts_instead_of_the_default() -> None:
+async def test_the_timeout_of_a_check_overrides_the_default() -> None:
     server = FakeServer()
     await server.call("Operator.RetentionSet", retention=Retention(dead_service_timeout=10 * MINUTE))
     for name, timeout in (("soon", 1), ("default", 0), ("late", 60 * MINUTE)):
@@ -77,7 +77,7 @@ async def test_the_timeout_of_a_check_counts_instead_of_the_default() -> None:
         assert catalog(server) == {"n", *["n/late", "n/default", "n/soon"][:left]}
 
 
-async def test_what_is_critical_through_maintenance_stays_until_that_ends() -> None:
+async def test_nothing_in_maintenance_is_removed_until_maintenance_ends() -> None:
     server = FakeServer()
     await server.call("Operator.RetentionSet", retention=Retention(dead_service_timeout=MINUTE))
     await register(server, "n", "web", **{"_service_maintenance:web": "critical"})

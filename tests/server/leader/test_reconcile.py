@@ -31,7 +31,7 @@ def test_a_node_that_registers_itself_meanwhile_keeps_its_meta_data() -> None:
     assert missing_registration(machine.store, MEMBER, "dc1") is None
 
 
-def test_a_missing_node_is_made_and_a_moved_one_is_updated() -> None:
+def test_a_missing_node_is_created_and_a_moved_one_is_updated() -> None:
     machine = Fsm()
     for index, address in ((5, "10.0.0.1"), (6, "10.0.0.9")):
         member = Member("n1", address, 8301, MEMBER.tags, Status.ALIVE)
@@ -41,13 +41,13 @@ def test_a_missing_node_is_made_and_a_moved_one_is_updated() -> None:
         assert machine.store.catalog.nodes.get("n1").address == address  # type: ignore[union-attr]
 
 
-async def test_a_node_that_gossip_does_not_know_goes_only_when_that_lasts() -> None:
+async def test_a_node_unknown_to_gossip_is_removed_only_after_a_delay() -> None:
     server = FakeServer()
     now = 0.0
     reconciler = Reconciler(server, server.raft, lambda: now)  # type: ignore[arg-type]
     other = Member("n2", "10.0.0.2", 8301, client_tags("b" + NODE_ID[1:], "dc1", "1.16.4"), Status.ALIVE)
     await reconciler.reconcile_all([MEMBER, other])
-    await reconciler.reconcile_all([other])  # As after a restart, before everybody was heard of.
+    await reconciler.reconcile_all([other])  # As after a restart, before all members are known.
     now = ABSENCE_TIMEOUT - 0.1
     await reconciler.reconcile_all([other])
     assert server.store.catalog.nodes.get("n1") is not None
@@ -60,7 +60,7 @@ async def test_a_node_that_gossip_does_not_know_goes_only_when_that_lasts() -> N
     assert server.store.catalog.nodes.get("n1") is None and server.store.catalog.nodes.get("n2") is not None
 
 
-async def test_a_node_whose_proxies_go_on_stays_for_a_while() -> None:
+async def test_a_node_whose_proxies_keep_running_stays_for_a_while() -> None:
     server = FakeServer()
     now = 0.0
     reconciler = Reconciler(server, server.raft, lambda: now)  # type: ignore[arg-type]
@@ -78,7 +78,7 @@ async def test_a_node_whose_proxies_go_on_stays_for_a_while() -> None:
     now += GRACE_PERIOD - 1
     await reconciler.reconcile_all([left])
     assert catalog.nodes.get("n1") is not None
-    await stop()  # It was back meanwhile, so its time begins anew.
+    await stop()  # It came back meanwhile, so its timer restarts.
     now += GRACE_PERIOD
     await reconciler.reconcile_all([left])
     assert catalog.nodes.get("n1") is None and reconciler.seconds_until_removal == math.inf
@@ -87,7 +87,7 @@ async def test_a_node_whose_proxies_go_on_stays_for_a_while() -> None:
     assert catalog.nodes.get("n1") is None
 
 
-async def test_an_agent_that_lost_its_data_replaces_the_node_that_it_was() -> None:
+async def test_an_agent_that_lost_its_data_replaces_its_old_node() -> None:
     server = FakeServer()
     reconciler = Reconciler(server, server.raft)  # type: ignore[arg-type]
     await reconciler.reconcile_member(MEMBER)
@@ -103,7 +103,7 @@ async def test_an_agent_that_lost_its_data_replaces_the_node_that_it_was() -> No
     assert node is not None and node.id == new_id and not len(server.store.catalog.instances)
 
 
-async def test_a_restored_node_keeps_what_hangs_on_it() -> None:
+async def test_a_restored_node_keeps_its_dependent_rows() -> None:
     server = FakeServer()
     own = {"node": "n1", "id": "c" + NODE_ID[1:], "address": "10.0.0.1"}
     await server.call("Catalog.Register", **own, service=NodeService(service="web", port=80))

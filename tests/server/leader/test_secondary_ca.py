@@ -50,7 +50,7 @@ async def test_leaves_of_both_datacenters_lead_to_the_same_root() -> None:
     assert own != primary.store.connect_ca.provider_states.rows()[0].private_key
 
 
-async def test_an_answer_that_says_the_same_changes_nothing() -> None:
+async def test_an_unchanged_response_changes_nothing() -> None:
     _, secondary = await federation()
     await secondary.follow()
     index = secondary.raft.index
@@ -58,7 +58,7 @@ async def test_an_answer_that_says_the_same_changes_nothing() -> None:
     assert secondary.raft.index == index
 
 
-async def test_a_datacenter_of_consuls_whose_provider_is_unknown_gets_the_built_in_one() -> None:
+async def test_an_unknown_provider_from_consul_is_replaced_by_the_builtin_one() -> None:
     _, secondary = await federation()
     await secondary.follow()
     before = secondary.store.connect_ca
@@ -81,7 +81,7 @@ async def test_a_rotation_and_another_kind_of_key_are_followed() -> None:
     assert len(secondary.store.connect_ca.roots) == 2
     leaf, intermediate, crossed = chain(await secondary.leaf())
     leaf.verify_directly_issued_by(intermediate)
-    intermediate.verify_directly_issued_by(crossed)  # For those who have not heard of the new root yet.
+    intermediate.verify_directly_issued_by(crossed)  # For clients that do not have the new root yet.
     crossed.verify_directly_issued_by(before)
     await secondary.ca.configure(CAConfiguration(provider="consul", config={"PrivateKeyBits": 521}))
     await secondary.follow()
@@ -90,7 +90,7 @@ async def test_a_rotation_and_another_kind_of_key_are_followed() -> None:
     assert key.key_size == 521  # type: ignore[union-attr]
 
 
-async def test_a_new_root_is_trusted_before_it_lets_this_datacenter_issue(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_new_root_is_trusted_before_this_datacenter_issues_under_it(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(authority, "PROPAGATION_DELAY", 0.0)
     primary, secondary = await federation()
     await secondary.follow()
@@ -126,7 +126,7 @@ async def test_the_intermediate_is_renewed_in_time(monkeypatch: pytest.MonkeyPat
     assert new.not_valid_after_utc > old.not_valid_after_utc
 
 
-async def test_who_may_have_an_authority_signed() -> None:
+async def test_only_the_primary_signs_intermediates_and_only_for_its_domain() -> None:
     primary, secondary = await federation()
     key = certificates.generate_key()
     for identity, reason in (

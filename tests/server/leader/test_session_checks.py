@@ -52,7 +52,7 @@ async def test_a_session_that_cannot_be_created_leaves_the_check_as_it_was() -> 
     assert status(server) == "critical"
 
 
-async def test_older_servers_hold_such_checks_up() -> None:
+async def test_session_checks_require_upgraded_servers() -> None:
     server = FakeServer()
     server.members = [ServerMember("id-2", "old", "127.0.0.1:8300", "alive", log_format=3)]
     with pytest.raises(RpcError, match="checks of the type session need newer servers: upgrade old first"):

@@ -1,4 +1,4 @@
-"""Blocking reads of a server whose rights change while they wait, on the query path and in the agent's cache."""
+"""Blocking reads whose permissions change while they wait, on the query path and in the agent's cache."""
 
 import asyncio
 import time
@@ -49,7 +49,7 @@ class World:
         await self.server.call("ACL.TokenDelete", token_id=self.made.accessor_id, token=ROOT)
 
     def blocked(self, method: str = "KVS.Get", key: str = "a/1", wait: int = WAIT) -> asyncio.Task[Any]:
-        """A read that waits for something later than now."""
+        """A read that blocks on the current index."""
         index = self.server.raft.index
         args = KeyRequest(key=key, token=self.secret, min_query_index=index, max_query_time=wait)
         return asyncio.get_running_loop().create_task(dispatch(self.server, method, args))
@@ -65,7 +65,7 @@ async def _waits(world: World, task: asyncio.Task[Any]) -> None:
     assert not task.done()
 
 
-async def test_a_revoked_token_is_told_at_once(world: World) -> None:
+async def test_a_revoked_token_fails_its_read_immediately(world: World) -> None:
     task = world.blocked()
     await _waits(world, task)
     await world.revoke()
@@ -81,7 +81,7 @@ async def test_a_policy_that_grants_less_ends_a_read(world: World) -> None:
         await asyncio.wait_for(task, 60)
 
 
-async def test_a_list_that_waits_out_its_time_shows_what_may_be_seen_then(world: World) -> None:
+async def test_a_list_that_times_out_uses_current_permissions(world: World) -> None:
     await world.write("a/2")
     task = world.blocked("KVS.List", "a", wait=SECOND)
     await _waits(world, task)
@@ -90,7 +90,7 @@ async def test_a_list_that_waits_out_its_time_shows_what_may_be_seen_then(world:
     assert [entry.key for entry in reply.entries] == ["a/2"] and reply.results_filtered_by_acls
 
 
-async def test_a_token_that_ends_while_it_waits_is_refused(world: World) -> None:
+async def test_a_token_that_expires_while_waiting_is_rejected(world: World) -> None:
     task = world.blocked(wait=SECOND)
     await _waits(world, task)
     world.server.now += 3600
@@ -98,7 +98,7 @@ async def test_a_token_that_ends_while_it_waits_is_refused(world: World) -> None
         await asyncio.wait_for(task, 60)
 
 
-async def test_other_changes_of_rights_wake_nobody_for_long(world: World) -> None:
+async def test_unrelated_acl_changes_do_not_end_a_read(world: World) -> None:
     task = world.blocked()
     await _waits(world, task)
     await world.server.policy("other", READ)
@@ -133,7 +133,7 @@ async def kept(world: World) -> AsyncIterator[Kept]:
     made.cache.close()
 
 
-async def test_the_cache_forgets_what_is_denied_and_tells_who_waits(world: World, kept: Kept) -> None:
+async def test_the_cache_drops_denied_entries_and_notifies_waiters(world: World, kept: Kept) -> None:
     reply = await kept.fresh()
     task = asyncio.get_running_loop().create_task(kept.fresh(index=reply.index))
     await until(lambda: world.server.store.watches.waiting_reads == 1)
@@ -145,7 +145,7 @@ async def test_the_cache_forgets_what_is_denied_and_tells_who_waits(world: World
     assert len(kept.cache) == 0
 
 
-async def test_the_cache_follows_rights_though_the_index_stays(world: World, kept: Kept) -> None:
+async def test_the_cache_follows_permissions_even_if_the_index_is_unchanged(world: World, kept: Kept) -> None:
     await world.write("a/2")
     assert len((await kept.fresh("KVS.List")).entries) == 2
     await world.rules('key "a/2" { policy = "read" }')
@@ -155,7 +155,7 @@ async def test_the_cache_follows_rights_though_the_index_stays(world: World, kep
         await asyncio.sleep(0.05)
 
 
-async def test_a_plain_answer_stands_for_rights_for_a_while_only(world: World, kept: Kept) -> None:
+async def test_a_cached_plain_reply_outlives_its_permissions_only_briefly(world: World, kept: Kept) -> None:
     args = KeyRequest(key="a/1", token=world.secret)
     assert not (await kept.cache.plain("KVS.Get", args, CacheControl())).hit
     assert (await kept.cache.plain("KVS.Get", args, CacheControl())).hit

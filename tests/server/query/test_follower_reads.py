@@ -13,7 +13,7 @@ from tests.server.endpoints.fake import FakeServer
 
 
 class Pair:
-    """A leader, and a follower with HTTP that applies the leader's commands when it is told to."""
+    """A leader, and a follower with HTTP that applies the leader's commands on demand."""
 
     def __init__(self, is_cached: bool) -> None:
         self.world, self.leader, self._is_cached = World(), FakeServer(), is_cached
@@ -54,7 +54,7 @@ class Pair:
 
 
 async def settle() -> None:
-    """Return when the loop has nothing left to run but timers, so that whatever still waits, waits for the test."""
+    """Return when the loop has only timers left, so that anything still waiting is waiting for the test."""
     await asyncio.sleep(0)
     while asyncio.get_running_loop()._ready:
         await asyncio.sleep(0)
@@ -71,7 +71,7 @@ async def pair(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) 
     assert not pair.follower.store.watches.waiting_reads
 
 
-async def test_watchers_share_one_question_to_the_leader_and_get_its_response(pair: Pair) -> None:
+async def test_watchers_share_one_query_to_the_leader_and_get_its_response(pair: Pair) -> None:
     index = pair.leader.raft.index
     watchers = [await pair.watch(index) for _ in range(5)]
     assert pair.forwarded == [] and pair.follower.store.watches.waiting_reads == 5
@@ -124,9 +124,7 @@ async def test_a_response_has_nothing_that_the_leader_has_not_applied(
     assert (await watcher).endswith(b"third")
 
 
-async def test_a_follower_that_falls_behind_leaves_its_watchers_to_the_leader(
-    pair: Pair, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_lagging_follower_hands_its_watchers_to_the_leader(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(follower_reads, "RECHECK", 0.01)
     monkeypatch.setattr(follower_reads, "MAX_LAG", 0.05)
     watcher = await pair.watch(pair.leader.raft.index)
@@ -164,7 +162,7 @@ async def test_reads_wait_at_the_leader_while_there_are_older_servers(pair: Pair
     assert (await watcher).endswith(b"second") and pair.forwarded == ["KVS.Get"]
 
 
-async def test_only_the_leader_tells_what_it_has_applied() -> None:
+async def test_only_the_leader_reports_its_applied_index() -> None:
     server = FakeServer()
     assert (await server.call("Status.AppliedIndex", index=3)).index == server.raft.index
     with pytest.raises(RpcError, match="No cluster leader"):

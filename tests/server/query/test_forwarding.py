@@ -1,4 +1,4 @@
-"""Calls that servers pass on: to the leader, to other datacenters, and never in a circle."""
+"""Calls that servers forward to the leader or to other datacenters, and never in a loop."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.server.endpoints.fake import FakeServer
 
 
 def follower(leader: str = "10.0.0.9:8300") -> FakeServer:
-    """A server that takes another for the leader."""
+    """A server that believes another one is the leader."""
     server = FakeServer()
     server.raft.is_leader = False
     server.raft.known_leader = Server("other", leader)
@@ -20,7 +20,7 @@ def follower(leader: str = "10.0.0.9:8300") -> FakeServer:
 
 
 @pytest.mark.parametrize("method", ["Catalog.ListNodes", "KVS.Apply"])
-async def test_two_servers_that_take_each_other_for_the_leader_send_nothing_in_a_circle(method: str) -> None:
+async def test_servers_that_each_think_the_other_leads_do_not_forward_in_a_loop(method: str) -> None:
     one, other = follower(), follower()
     one.forward_to, other.forward_to = other, one
     with pytest.raises(RpcError, match=NO_LEADER):
@@ -29,8 +29,8 @@ async def test_two_servers_that_take_each_other_for_the_leader_send_nothing_in_a
     assert not other.forwarded
 
 
-async def test_a_datacenter_that_leads_to_itself_ends_after_two_steps() -> None:
-    """Whoever can gossip can say that the servers of another datacenter are where ours are."""
+async def test_a_datacenter_routed_to_itself_fails_after_two_hops() -> None:
+    """Any gossip member can claim that another datacenter's servers have the addresses of ours."""
     one = FakeServer()
     one.elsewhere = {"dc2": ["10.0.0.1:8300"]}
     one.forward_to = one
@@ -52,12 +52,12 @@ async def test_from_another_datacenter_a_call_still_reaches_the_leader() -> None
 @pytest.mark.parametrize(
     "passed", [ForwardingInfo(), ForwardingInfo(True, 1), ForwardingInfo(False, 2, "10.0.0.1", True)]
 )
-def test_the_way_of_a_call_is_in_its_header(passed: ForwardingInfo) -> None:
+def test_the_forwarding_state_of_a_call_is_in_its_header(passed: ForwardingInfo) -> None:
     values = ValueReader()
     values.feed(encode_request(1, "Status.Ping", Empty(), passed))
     assert parse_forwarding(values.next_value()) == passed
 
 
-def test_a_way_that_makes_no_sense_is_the_end_of_it() -> None:
+def test_an_invalid_hop_count_stops_forwarding() -> None:
     for nonsense in (-1, "x", None, 2.5):
         assert parse_forwarding({"Datacenters": nonsense}).datacenters > 2

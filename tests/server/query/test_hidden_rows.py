@@ -1,6 +1,6 @@
-"""Two clusters that differ only in what a token may not see must answer all of its questions alike.
+"""Two clusters that differ only in what a token may not see must answer all of its queries alike.
 
-Whatever an answer depends on, its length, order, errors or `results_filtered_by_acls`, is found out by asking often.
+Repeated queries can reveal anything that affects a response's length, order, errors or `results_filtered_by_acls`.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ SECRETS = ("hunter2", "letmein")
 
 
 async def world(secret: str) -> tuple[AclServer, str]:
-    """A server and a token; everything hidden says `secret`."""
+    """A server and a token; all hidden rows contain `secret`."""
     server = await acl_server()
     meta = {"k": secret}
 
@@ -58,7 +58,7 @@ async def world(secret: str) -> tuple[AclServer, str]:
     for key in ("only", f"{secret}/a", "x"):
         value = b"1" if key == "only" else secret.encode()
         await server.call("KVS.Apply", op="set", dir_ent=DirEntry(key=key, value=value), token=ROOT)
-    # The hidden node is beside a visible one in one world, beside the other in the other.
+    # The hidden node is close to a different visible node in each world.
     places = {"near": 0.0, "far": 1.0, "hidden": 0.1 if secret == SECRETS[0] else 0.9}
     server.store.coordinates.put_all(
         server.raft.index,
@@ -159,11 +159,11 @@ async def test_hidden_rows_change_no_answer() -> None:
         if mine != theirs:
             told.append(f"{question}\n  {mine}\n  {theirs}")
     assert not told, "\n".join(told)
-    # The questions are good ones: whoever may see all gets other answers.
+    # The queries are meaningful: a token that may see everything gets different answers.
     assert await _answer(one, questions[1], ROOT) != await _answer(other, questions[1], ROOT)
 
 
-async def test_the_index_of_a_prefix_is_that_of_the_keys_that_may_be_read() -> None:
+async def test_the_index_of_a_prefix_covers_only_readable_keys() -> None:
     server, token = await world(SECRETS[0])
     before = await server.call("KVS.List", key="hu", token=token)
     missing = await server.call("KVS.List", key="zz", token=token)
@@ -175,7 +175,7 @@ async def test_the_index_of_a_prefix_is_that_of_the_keys_that_may_be_read() -> N
 
 
 @pytest.mark.parametrize("method", ["Catalog.ListNodes", "Health.ChecksInState"])
-async def test_a_bad_filter_is_refused_though_nothing_may_be_seen(method: str) -> None:
+async def test_a_bad_filter_is_rejected_even_if_no_row_is_visible(method: str) -> None:
     server, _ = await world(SECRETS[0])
     fields = {"state": "any"} if method == "Health.ChecksInState" else {}
     with pytest.raises(RpcError, match="boolean expression"):

@@ -61,7 +61,7 @@ async def test_a_blocking_read_on_a_missing_key_sees_it_appear(server: FakeServe
 
 
 @pytest.mark.parametrize("method", ["KVS.List", "KVS.ListKeys"])
-async def test_a_blocking_read_of_a_prefix_without_keys_hears_of_the_nearest(server: FakeServer, method: str) -> None:
+async def test_a_blocking_read_of_an_empty_prefix_wakes_on_the_nearest_keys(server: FakeServer, method: str) -> None:
     await put(server, "config/shop/greeting")
     await put(server, "other")
     prefix = {"key" if method == "KVS.List" else "prefix": "config/shop,default/"}
@@ -117,7 +117,7 @@ async def test_a_restore_wakes_blocked_readers(server: FakeServer) -> None:
     assert reply.entries[0].value == b"x"
 
 
-async def test_who_was_not_waiting_during_a_restore_hears_of_it_too(server: FakeServer) -> None:
+async def test_a_reader_that_was_not_waiting_during_a_restore_sees_it_too(server: FakeServer) -> None:
     await put(server, "k")
     target = io.BytesIO()
     server.fsm.snapshot()(target)
@@ -144,7 +144,7 @@ async def test_the_index_is_never_zero(server: FakeServer) -> None:
         assert reply.index == 1 and reply.known_leader, method
 
 
-async def test_only_consistent_reads_cost_a_round(server: FakeServer) -> None:
+async def test_only_consistent_reads_cost_a_round_trip(server: FakeServer) -> None:
     await server.call("KVS.Get", key="k")
     await server.call("KVS.Get", key="k", allow_stale=True)
     assert server.raft.barriers == 0
@@ -160,7 +160,7 @@ def follower_of(leader: FakeServer) -> FakeServer:
     return made
 
 
-async def test_a_follower_passes_on_writes_and_reads_but_answers_stale_ones(server: FakeServer) -> None:
+async def test_a_follower_forwards_all_calls_except_stale_reads(server: FakeServer) -> None:
     follower = follower_of(server)
     await put(follower, "k")
     assert (await follower.call("KVS.Get", key="k")).entries[0].value == b"x"
@@ -170,7 +170,7 @@ async def test_a_follower_passes_on_writes_and_reads_but_answers_stale_ones(serv
     assert len(follower.forwarded) == 2
 
 
-async def test_a_server_that_comes_back_answers_nothing_before_it_knows_what_others_know(server: FakeServer) -> None:
+async def test_a_restarted_server_forwards_stale_reads_until_it_has_caught_up(server: FakeServer) -> None:
     await put(server, "k")
     back = follower_of(server)
     back.raft.has_caught_up = False
@@ -197,7 +197,7 @@ async def test_without_a_leader_calls_are_held_and_then_fail(server: FakeServer)
             await call
 
 
-async def test_without_a_leader_stale_reads_answer_from_what_is_there(server: FakeServer) -> None:
+async def test_without_a_leader_stale_reads_use_local_state(server: FakeServer) -> None:
     await put(server, "k")
     server.raft.is_leader = server.raft.ready_for_reads = False
     server.raft.known_leader = None
@@ -207,7 +207,7 @@ async def test_without_a_leader_stale_reads_answer_from_what_is_there(server: Fa
     assert (reply.known_leader, reply.last_contact) == (False, 60 * SECOND)
 
 
-async def test_a_server_that_was_not_let_in_yet_passes_stale_reads_to_one_with_the_state(server: FakeServer) -> None:
+async def test_a_server_that_has_not_joined_yet_forwards_stale_reads(server: FakeServer) -> None:
     await put(server, "k")
     new = FakeServer()
     new.raft.is_leader = new.raft.ready_for_reads = False
@@ -232,8 +232,8 @@ async def test_a_held_call_goes_through_when_a_leader_appears(server: FakeServer
     assert (await server.call("KVS.Get", key="k")).entries[0].key == "k"
 
 
-async def test_a_consistent_read_whose_leader_is_deposed_meanwhile_is_passed_on(server: FakeServer) -> None:
-    """Found under faults: the read failed with an internal error."""
+async def test_a_consistent_read_is_forwarded_if_its_leader_is_deposed(server: FakeServer) -> None:
+    """The read must not fail with an internal error."""
     await put(server, "k")
     deposed = FakeServer()
 
@@ -257,7 +257,7 @@ async def test_a_write_is_not_repeated_on_a_broken_connection() -> None:
     assert len(alone.forwarded) == 1
 
 
-async def test_passed_on_calls_do_not_go_round_in_circles(server: FakeServer) -> None:
+async def test_forwarded_calls_do_not_loop(server: FakeServer) -> None:
     follower = follower_of(server)
     follower.forward_to = follower
     with pytest.raises(RpcError, match="No cluster leader"):
@@ -272,7 +272,7 @@ async def test_passed_on_calls_do_not_go_round_in_circles(server: FakeServer) ->
         ("Nope", "rpc: service/method request ill-formed: Nope"),
     ],
 )
-async def test_unknown_methods(server: FakeServer, method: str, text: str) -> None:
+async def test_unknown_methods_are_rejected(server: FakeServer, method: str, text: str) -> None:
     from model.structs.base import Empty
     from server.query.dispatch import dispatch
 
@@ -358,7 +358,7 @@ async def test_markers_are_set_once(server: FakeServer) -> None:
     assert (await server.call("Operator.AutopilotGetConfiguration")).max_trailing_logs == 250
 
 
-async def test_near_sorts_by_distance_and_puts_unknown_places_last(server: FakeServer) -> None:
+async def test_near_sorts_by_distance_and_puts_unknown_coordinates_last(server: FakeServer) -> None:
     for node, place in (("a", 0.0), ("b", 0.03), ("c", 0.01), ("d", None)):
         await server.call("Catalog.Register", node=node, address="10.0.0.1", service=NodeService(service="web"))
         if place is not None:
@@ -418,7 +418,9 @@ async def test_tags_and_node_meta_narrow_an_answer(server: FakeServer) -> None:
         ),
     ],
 )
-async def test_a_wrong_registration_is_refused_in_words(server: FakeServer, fields: dict[str, Any], text: str) -> None:
+async def test_an_invalid_registration_is_rejected_with_a_reason(
+    server: FakeServer, fields: dict[str, Any], text: str
+) -> None:
     with pytest.raises(RpcError) as failure:
         await server.call("Catalog.Register", **fields)
     assert failure.value.text == text
@@ -441,13 +443,13 @@ async def test_a_wrong_registration_is_refused_in_words(server: FakeServer, fiel
         (TxnOp(service=TxnServiceOp(verb="set", service=NodeService(service="s"))), "Missing node registration"),
     ],
 )
-async def test_a_transaction_refuses_what_a_registration_does(server: FakeServer, op: TxnOp, text: str) -> None:
+async def test_a_transaction_is_validated_like_a_registration(server: FakeServer, op: TxnOp, text: str) -> None:
     await server.call("Catalog.Register", node="n", address="1.1.1.1")
     reply = await server.call("Txn.Apply", ops=[op])
     assert [one.what for one in reply.errors] == [text]
 
 
-async def test_a_stale_read_goes_on_when_its_server_leads_for_a_moment(server: FakeServer) -> None:
+async def test_a_stale_read_continues_when_its_server_briefly_leads(server: FakeServer) -> None:
     async def lose_leadership(timeout: float) -> int:
         server.raft.is_leader = False
         raise NotLeader

@@ -1,4 +1,4 @@
-"""The cache of replies: what is shared by those who wait, and reads that are too long for the event loop.
+"""The cache of replies: what waiters share, and reads that are too long for the event loop.
 
 That replies are never out of date is shown in `tests/agent/http/transport/test_response_cache.py`.
 """
@@ -22,7 +22,7 @@ async def put(server: FakeServer, value: bytes) -> None:
 
 
 async def blocked(server: FakeServer, number: int) -> list[asyncio.Task[Any]]:
-    """So many reads of a key that wait for a change."""
+    """Start `number` blocking reads of a key."""
     index = (await server.call("KVS.Get", key="k")).index
     args = {"key": "k", "min_query_index": index, "max_query_time": 300 * SECOND}
     tasks = [asyncio.create_task(server.call("KVS.Get", **args)) for _ in range(number)]
@@ -36,7 +36,7 @@ def refuse(question: Callable[[], Any]) -> Any:
     raise WouldBlock
 
 
-async def test_a_hundred_who_wait_for_the_same_cost_one_watch_and_one_read() -> None:
+async def test_a_hundred_identical_waiters_cost_one_watch_and_one_read() -> None:
     server = FakeServer()
     await put(server, b"1")
     tasks = await blocked(server, 100)
@@ -48,7 +48,7 @@ async def test_a_hundred_who_wait_for_the_same_cost_one_watch_and_one_read() -> 
     assert server.replies.reads == reads + 1 and server.store.watches.waiting_reads == 0
 
 
-async def test_who_waits_for_a_long_read_hears_of_changes_too(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_waiters_on_a_long_read_are_notified_of_changes_too(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(state_cache, "compute_now", refuse)
     server = FakeServer()
     await put(server, b"1")
@@ -60,7 +60,7 @@ async def test_who_waits_for_a_long_read_hears_of_changes_too(monkeypatch: pytes
     assert not server.store.watches._by_topic
 
 
-async def test_a_long_read_is_kept_for_who_asks_for_it_often(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_long_read_is_cached_when_requested_often(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(state_cache, "compute_now", refuse)
     server = FakeServer()
     await put(server, b"1")

@@ -1,9 +1,9 @@
 """Whole clusters in one process, from a seed: the real core, the real log on a simulated disk, everything else hostile.
 
 Servers `0`…`6` of which some are voters. The network loses, delays, repeats and reorders messages and is cut in one or
-both directions; servers lose power (also in the middle of a flush), stand still, meet disk errors and full disks;
+both directions; servers lose power (also in the middle of a flush), pause, hit disk errors and full disks;
 clocks run at different speeds; members come, go, are promoted and demoted; snapshots are taken and sent all the while.
-Some lose their whole disk and come back under the same name; the leader then has them begin as learners again.
+Some lose their whole disk and come back under the same name; the leader then re-adds them as learners.
 
 After every step: at most one leader in a term; no two servers apply different entries at one index; a new leader has
 everything that was committed. At the end the clients' history is checked for linearizability, with the log as witness:
@@ -38,7 +38,7 @@ class Broken(AssertionError):
 
 @dataclass
 class Snapshot:
-    """What `server.raft.storage.snapshot` keeps: durable as soon as it is there."""
+    """What `server.raft.storage.snapshot` stores: durable as soon as it exists."""
 
     meta: SnapshotMeta
     state: dict[str, tuple[str, int]]
@@ -46,7 +46,7 @@ class Snapshot:
 
 @dataclass
 class Operation:
-    """A client's wish and what became of it; times are steps of the simulation."""
+    """A client's request and its outcome; times are steps of the simulation."""
 
     key: str
     began: int
@@ -59,7 +59,7 @@ class Operation:
 
 @dataclass(frozen=True)
 class Faults:
-    """How often what happens, for each step; and how slow network and disks are at best, in steps."""
+    """The probability of each fault per step, and the minimum latency of network and disks, in steps."""
 
     crash: float = 0.010
     bounce: float = 0.010
@@ -84,7 +84,7 @@ class Faults:
 
 
 CALM = Faults(0, 0, 0.2, 0, 0.05, 0, 0, 0, 0, 0.01, 0, 0, 0, 0.02, 0.02)
-"""Almost nothing happens; what a profile is made from."""
+"""Almost no faults; the base of other profiles."""
 
 
 class Server:
@@ -109,7 +109,7 @@ class Server:
         self.first: Configuration | None = None
 
     def new_disk(self) -> None:
-        """What was on the old one is gone."""
+        """Replace the disk with an empty one."""
         self.disk = SimulatedFolder(self.cluster.dice)
         self.disk.cut_at_sync = self.cluster.faults.cut_at_sync
         self.snapshot: Snapshot | None = None
@@ -117,7 +117,7 @@ class Server:
 
     @property
     def disk_name(self) -> str:
-        """Tells this disk from the ones before it."""
+        """Distinguishes this disk from earlier ones."""
         return f"{self.name}/{self.disks}"
 
     def boot(self) -> None:
@@ -184,13 +184,13 @@ class Server:
         return self.cluster.now * self.speed
 
     def lose_power(self) -> None:
-        """Off, at once."""
+        """Switch off immediately."""
         self.up = False
         self.disk.lose_power()
 
     @property
     def awake(self) -> bool:
-        """Whether it runs and is not standing still."""
+        """Whether it is running and not paused."""
         return self.up and self.cluster.now >= self.paused_until
 
     def turn(self) -> None:
@@ -212,7 +212,7 @@ class Server:
             until, ready = self.flushing
             if self.cluster.now >= until:
                 self._finish(ready)
-        if self.flushing is not None:  # Also when the disk is full: the driver tries again.
+        if self.flushing is not None:  # Even if the disk is full: the driver retries.
             self._do_at_once(self.core.ready(disk_busy=True))
             return
         ready = self.core.ready()
@@ -230,7 +230,7 @@ class Server:
         self.flushing = (self.cluster.now + takes, ready)
 
     def _finish(self, ready: Ready) -> None:
-        """The disk had its time: `RaftNode._do` from the installing of a snapshot on."""
+        """The flush has finished: `RaftNode._do`, from installing a snapshot onwards."""
         core = self.core
         if ready.snapshot is not None:
             assert self.arrived is not None
@@ -248,7 +248,7 @@ class Server:
         self.cluster.check_leader(self)
 
     def _do_at_once(self, ready: Ready) -> None:
-        """What need not wait for the disk."""
+        """Do the work that need not wait for the disk."""
         self._send(ready.messages)
         for entry in ready.committed:
             self._apply(entry)
@@ -259,11 +259,11 @@ class Server:
         self.cluster.check_leader(self)
 
     def persist(self, ready: Ready) -> None:
-        """Write what must not be forgotten."""
+        """Write the state that must be durable."""
         self.wal.save(ready.hard_state, ready.entries)
 
     def _reset(self, state: m.HardState, meta: SnapshotMeta) -> None:
-        full, self.disk.full = self.disk.full, False  # The driver waits for space; here it is there at once.
+        full, self.disk.full = self.disk.full, False  # The driver waits for space; here it frees up at once.
         self.wal.reset(state, meta.index, meta.term)
         self.disk.full = full
 
@@ -305,7 +305,7 @@ class Server:
             self.wal.compact(core.log.compact(keep))
 
     def receive_snapshot(self, sender: str, term: int, snapshot: Snapshot) -> bool:
-        """A snapshot has arrived whole; what `RaftNode._keep_received` does. Returns whether it was taken."""
+        """A snapshot has arrived whole; what `RaftNode._keep_received` does. Returns whether it was accepted."""
         if term < self.core.term or self.arrived is not None:
             return False
         if self.snapshot is None or snapshot.meta.index > self.snapshot.meta.index:
@@ -325,7 +325,7 @@ class Server:
 
 
 def without_snapshot(ready: Ready) -> Ready:
-    """The same wish once more, its snapshot being installed already."""
+    """Return the same `Ready` without its snapshot, which is already installed."""
     ready.snapshot = None
     return ready
 
@@ -341,7 +341,7 @@ def apply(state: dict[str, tuple[str, int]], index: int, command: bytes) -> obje
 
 @dataclass
 class Cluster:
-    """See the module's text."""
+    """A simulated cluster; see the module docstring."""
 
     seed: int
     faults: Faults = field(default_factory=Faults)
@@ -374,14 +374,14 @@ class Cluster:
     # One step
 
     def step(self) -> None:
-        """A second goes by."""
+        """Advance by one second."""
         self.now += 1
         self._misfortune()
         for sender, receiver, message in self.network.pop(self.now, ()):
             server = self.servers[receiver]
             if not server.up or (sender, receiver) in self.cuts:
                 if isinstance(message, tuple) and self.servers[sender].up:
-                    self.servers[sender].core.report_snapshot(receiver, False)  # After the driver's time-out, that is.
+                    self.servers[sender].core.report_snapshot(receiver, False)  # As the driver would after its timeout.
                 continue
             if not server.awake:
                 self.network.setdefault(server.paused_until + 1, []).append((sender, receiver, message))
@@ -455,7 +455,7 @@ class Cluster:
                 pass
 
     def _victim(self) -> Server:
-        """Whom misfortune meets: a leader more often than others, a member more often than the rest."""
+        """Pick a fault's victim: leaders more often than others, members more often than non-members."""
         leader = self.some_leader()
         if leader is not None and self.dice.random() < 0.4:
             return leader
@@ -477,7 +477,7 @@ class Cluster:
         self.disks_lost += 1
 
     def _begin_anew(self, leader: Server) -> None:
-        """What `server.leader.autopilot_loop` does about a member with another disk than it had."""
+        """What `server.leader.autopilot_loop` does with a member whose disk has changed."""
         for name, disk in leader.core.configuration.disks.items():
             if disk != self.servers[name].disk_name:
                 with contextlib.suppress(RaftError):
@@ -494,7 +494,7 @@ class Cluster:
             pass
 
     def some_leader(self) -> Server | None:
-        """One of those that believe to lead."""
+        """One of the servers that believe they lead."""
         now, leader = self.now, Role.LEADER
         leaders = [
             server
@@ -529,7 +529,7 @@ class Cluster:
         self.network.setdefault(when, []).append((sender, receiver, message))
 
     def send(self, message: m.CoreMessage) -> None:
-        """Hand a message to the network, through the bytes that it would be."""
+        """Hand a message to the network, after encoding and decoding it."""
         if self.dice.random() < self.faults.loss:
             return
         self._later(message.sender, message.to, m.decode_message(m.encode_message(message)))
@@ -556,14 +556,14 @@ class Cluster:
     # What must hold
 
     def check_applied(self, name: str, entry: Entry) -> None:
-        """State machine safety: an index has one entry for all."""
+        """State machine safety: all servers apply the same entry at an index."""
         known = self.applied.setdefault(entry.index, entry)
         if (known.term, known.kind, known.data) != (entry.term, entry.kind, entry.data):
             raise Broken(f"{name} applies {entry} where {known} was applied")
         self.applied_up_to = max(self.applied_up_to, entry.index)
 
     def check_leader(self, server: Server) -> None:
-        """Election safety, and leader completeness when somebody begins to lead."""
+        """Election safety, and leader completeness when a server becomes leader."""
         core = server.core
         if not core.is_leader:
             server.leads = False
@@ -580,7 +580,7 @@ class Cluster:
                 raise Broken(f"leader {server.name} of term {core.term} lacks committed entry {index}")
 
     def check_history(self) -> None:
-        """Linearizability, with the log as witness; see the module's text."""
+        """Linearizability, with the log as witness; see the module docstring."""
         state: dict[str, tuple[str, int]] = {}
         states: dict[int, dict[str, tuple[str, int]]] = {0: {}}
         results: dict[int, object] = {}
@@ -599,7 +599,7 @@ class Cluster:
                     raise Broken(f"{operation} is not what the register held at that index")
             elif results.get(operation.index) != operation.answer:
                 raise Broken(f"{operation} answered otherwise than the register does")
-        # Who ended before another began must not come after it in the log.
+        # An operation that ended before another began must not come after it in the log.
         highest = 0
         by_end = sorted(ended, key=lambda operation: operation.ended or 0)
         position = 0
@@ -613,14 +613,14 @@ class Cluster:
     # Runs
 
     def run(self, steps: int) -> "Cluster":
-        """So many steps, then the clients' history is checked."""
+        """Run `steps` steps, then check the clients' history."""
         for _ in range(steps):
             self.step()
         self.check_history()
         return self
 
     def heal(self, steps: int = 400) -> None:
-        """Let everything work until all members agree."""
+        """Remove all faults and run until all members agree."""
         self.faults = replace(CALM, loss=0, repeat=0, snapshot=0)
         self.cuts.clear()
         for server in self.servers.values():

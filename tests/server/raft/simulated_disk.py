@@ -1,4 +1,4 @@
-"""A disk that does what real ones do when the power goes: forgets what was not flushed, sector by sector."""
+"""A disk that, like a real one, loses unflushed data sector by sector in a power cut."""
 
 import errno
 import random
@@ -53,10 +53,10 @@ class SimulatedFile:
             self.dirty.update(range(offset // SECTOR, (length - 1) // SECTOR + 1))
 
     def close(self) -> None:
-        """Nothing."""
+        """Do nothing."""
 
     def lose_power(self) -> None:
-        """Of what was not flushed, some sectors got there and some did not."""
+        """Keep some of the unflushed sectors and lose the others."""
         self._flush({sector for sector in self.dirty if self.folder.dice.random() < 0.5})
         self.cached = bytearray(self.durable)
         self.dirty = set()
@@ -113,7 +113,7 @@ class SimulatedFolder:
             raise DiskError(errno.EIO, "Input/output error")
 
     def lose_power(self) -> None:
-        """The machine goes off: what was made durable stays, of the rest any part may."""
+        """Cut the power: durable data stays, and any part of the rest may."""
         files = dict(self.durable_files)
         for name, file in self.files.items():
             if name not in files and self.dice.random() < 0.5:
@@ -127,7 +127,7 @@ class SimulatedFolder:
         self.durable_files = dict(files)
 
     def rot(self) -> bool:
-        """Flip a bit somewhere in what is there, or cut a file off. Returns whether there was anything."""
+        """Flip a bit in some file, or truncate one. Returns whether there was anything to damage."""
         candidates = [file for file in self.files.values() if any(file.durable)]
         if not candidates:
             return False

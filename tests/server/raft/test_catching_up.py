@@ -90,13 +90,13 @@ def test_a_follower_whose_disk_lost_acknowledged_entries_gets_them_again() -> No
     assert nodes["b"].log.last_index == nodes["b"].commit == 11
 
 
-def test_a_heartbeat_commits_no_entries_that_a_disk_has_brought_back() -> None:
+def test_a_heartbeat_commits_no_entries_resurrected_by_a_disk() -> None:
     follower = core("c", term=1, entries=5)
     follower.step(m.Heartbeat("c", "a", 2, 5, 1, 5))
     assert follower.commit == 0
 
 
-def test_heartbeats_that_waited_during_a_short_pause_are_not_taken_for_new() -> None:
+def test_heartbeats_queued_during_a_short_pause_do_not_count_as_fresh() -> None:
     follower = core("c", term=1, entries=5)
     for number, follower.now in enumerate((10.0, 10.125, 10.625, 10.625)):
         follower.step(m.Heartbeat("c", "a", 1, 5, number, 5))
@@ -126,7 +126,7 @@ async def test_a_state_ages_from_when_it_was_last_known_to_be_current(monkeypatc
     server._on_event(link.Status("Leader", 1, "a", VOTERS, 1, False))
     server._on_event(link.EngineStats(now, 0, 0, 0, 0, 0, 0.0))
     assert server.staleness == 0.0
-    now += 60.0  # It stands still, and then finds that it has no majority.
+    now += 60.0  # It pauses, and then finds that it has no majority.
     server._on_event(link.Status("Follower", 1, "", VOTERS, 1, False))
     server._on_event(link.EngineStats(now, 0, 0, 0, 0, 0, 0.0))
     assert server.staleness == 60.0

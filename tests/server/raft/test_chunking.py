@@ -1,4 +1,4 @@
-"""Commands in pieces: whole on every server or on none, whatever lies between the pieces."""
+"""Chunked commands: applied whole on every server or on none, whatever lies between the chunks."""
 
 import asyncio
 from pathlib import Path
@@ -15,7 +15,7 @@ from tests.server.raft.test_driver import Host, cluster, the_leader, until
 
 
 @given(st.binary(max_size=200), st.integers(0, 2**63), st.integers(1, 40))
-def test_pieces_come_together_again(command: bytes, number: int, size: int) -> None:
+def test_chunks_are_reassembled(command: bytes, number: int, size: int) -> None:
     assembler = ChunkReassembler()
     *parts, last = split(command, number, size)
     assert [assembler.add(part) for part in parts] == [None] * len(parts)
@@ -25,7 +25,7 @@ def test_pieces_come_together_again(command: bytes, number: int, size: int) -> N
     assert not assembler.has_unfinished
 
 
-def test_a_piece_that_does_not_follow_is_refused() -> None:
+def test_an_out_of_order_chunk_is_rejected() -> None:
     first, second, third = split(b"abcdef", 7, 2)
     for wrong in ([second], [first, third], [first, second, second], [first, *split(b"xy", 8, 9), third], [b""]):
         assembler = ChunkReassembler()
@@ -36,7 +36,7 @@ def test_a_piece_that_does_not_follow_is_refused() -> None:
             assembler.add(last)
 
 
-def test_pieces_of_two_commands_may_lie_between_each_other() -> None:
+def test_chunks_of_two_commands_may_interleave() -> None:
     assembler = ChunkReassembler()
     pieces = [piece for pair in zip(split(b"abcd", 1, 2), split(b"efgh", 2, 2), strict=True) for piece in pair]
     assert [assembler.add(piece) for piece in pieces[:3]] == [None, None, b"abcd"]
@@ -47,7 +47,7 @@ def test_pieces_of_two_commands_may_lie_between_each_other() -> None:
     assert not assembler.has_unfinished
 
 
-def test_too_many_pieces_are_refused() -> None:
+def test_too_many_chunks_are_rejected() -> None:
     with pytest.raises(ProposalRejected, match="larger than"):
         list(split(b"x" * 5000, 1, 1))
 
@@ -75,7 +75,7 @@ async def test_a_large_command_reaches_every_server_and_survives_a_restart(
         await host.stop()
 
 
-async def test_what_a_leader_left_unfinished_is_gone_and_holds_up_no_snapshot(tmp_path: Path) -> None:
+async def test_a_leaders_unfinished_command_is_dropped_and_blocks_no_snapshot(tmp_path: Path) -> None:
     host = Host("a", tmp_path / "a", {})
     await host.start()
     await host.node.bootstrap([driver.Server("a", "x")])
@@ -83,7 +83,7 @@ async def test_what_a_leader_left_unfinished_is_gone_and_holds_up_no_snapshot(tm
     first, second = split(b"unfinished", 1, 5)
     await host.node._propose(first, m.CHUNK, 10)
     await host.node.snapshot()
-    assert host.node._snapshotter.index == 0  # It would lack the first piece.
+    assert host.node._snapshotter.index == 0  # It would lack the first chunk.
     await host.stop()
     await host.start()
     await until(lambda: host.node.ready_for_reads)

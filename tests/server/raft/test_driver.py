@@ -1,4 +1,4 @@
-"""Real nodes over loopback: election, replication, fail-over, restart from disk, snapshots to those who are behind."""
+"""Real nodes over loopback: election, replication, fail-over, restart from disk, snapshots for lagging followers."""
 
 import asyncio
 import threading
@@ -125,7 +125,7 @@ async def the_leader(hosts: list[Host]) -> Host:
     return found
 
 
-async def test_a_single_server_leads_at_once_and_remembers(tmp_path: Path) -> None:
+async def test_a_single_server_leads_at_once_and_keeps_its_state(tmp_path: Path) -> None:
     host = Host("a", tmp_path / "a", {})
     await host.start()
     await host.node.bootstrap([Server("a", "x")])
@@ -142,7 +142,7 @@ async def test_a_single_server_leads_at_once_and_remembers(tmp_path: Path) -> No
     await host.stop()
 
 
-async def test_three_servers_go_on_without_the_leader(tmp_path: Path) -> None:
+async def test_three_servers_survive_the_loss_of_the_leader(tmp_path: Path) -> None:
     hosts = await cluster(tmp_path)
     leader = await the_leader(hosts)
     await asyncio.gather(*(leader.node.propose(b"%d" % n) for n in range(200)))
@@ -228,7 +228,7 @@ async def test_a_change_of_members_waits_for_an_earlier_one(tmp_path: Path) -> N
         await host.stop()
 
 
-async def test_strangers_are_refused(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+async def test_unknown_servers_are_rejected(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     hosts = await cluster(tmp_path)
     leader = await the_leader(hosts)
     for hello in (b"\x01GARBAGE!!", b"\x01LICTRAFT\x00\x00\x00\x03xyz", b"\x01LICTRAFT\xff\xff\xff\xff"):
@@ -242,7 +242,7 @@ async def test_strangers_are_refused(tmp_path: Path, caplog: pytest.LogCaptureFi
         await host.stop()
 
 
-async def test_a_server_that_alone_cannot_apply_a_command_stops_before_it_differs(tmp_path: Path) -> None:
+async def test_a_server_that_alone_cannot_apply_a_command_stops_before_diverging(tmp_path: Path) -> None:
     host = Host("a", tmp_path / "a", {})
     await host.start()
     await host.node.bootstrap([Server("a", "x")])

@@ -1,4 +1,4 @@
-"""What the raft side of the server port refuses, with one line in the log, while others go on."""
+"""What the Raft side of the server port rejects, with one log line and without affecting other peers."""
 
 import asyncio
 import struct
@@ -38,7 +38,7 @@ async def listening() -> AsyncIterator[tuple[list[m.Message], int]]:
 
 
 async def ends(port: int, data: bytes) -> None:
-    """Send something and wait for the other side to hang up without a word."""
+    """Send data and wait for the other side to close without replying."""
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     writer.write(data)
     assert await reader.read() == b""
@@ -71,7 +71,7 @@ GOOD = hello() + frame(m.encode_message(VOTE))
         (hello() + frame(b"\x97\x01\xa2me\xa6friend\xff\x01\x01\xc2"), "closed a Raft connection"),
     ],
 )
-async def test_a_stranger_is_disconnected_with_the_reason(
+async def test_an_unknown_server_is_disconnected_with_the_reason(
     data: bytes, line: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with listening() as (heard, port):
@@ -88,7 +88,7 @@ async def test_a_stranger_is_disconnected_with_the_reason(
         writer.close()
 
 
-async def test_a_member_that_is_taken_out_is_not_heard_any_more() -> None:
+async def test_a_removed_member_is_ignored() -> None:
     transport = Transport("me", lambda peer: "")
     members = {"friend"}
     transport.accepts_peer = lambda peer: peer in members
@@ -109,7 +109,7 @@ async def test_a_member_that_is_taken_out_is_not_heard_any_more() -> None:
     await transport.close()
 
 
-async def test_a_connection_that_says_nothing_is_closed() -> None:
+async def test_a_silent_connection_is_closed() -> None:
     transport = Transport("me", lambda peer: "", dial_timeout=0.05)
     server = await asyncio.start_server(transport.accept, "127.0.0.1", 0)
     async with asyncio.timeout(60):

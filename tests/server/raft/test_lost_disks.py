@@ -1,4 +1,4 @@
-"""Servers that come back without their disks, a survivor that goes on alone, and who returns after that."""
+"""Servers that return without their disks, a survivor that continues alone, and servers that return after that."""
 
 import pytest
 
@@ -32,7 +32,7 @@ def cluster() -> dict[str, Raft]:
     return nodes
 
 
-def test_only_the_disk_that_the_vote_rests_on_votes() -> None:
+def test_a_vote_counts_only_from_the_members_registered_disk() -> None:
     for disk, granted in (("b1", True), ("b2", False)):
         nodes = {"a": node("a", "a1", 10), "b": node("b", disk)}
         nodes["a"].campaign()
@@ -40,7 +40,7 @@ def test_only_the_disk_that_the_vote_rests_on_votes() -> None:
         assert nodes["a"].is_leader is granted
 
 
-def test_who_lost_its_disk_does_not_stand_for_election_with_the_log_that_it_gets() -> None:
+def test_a_server_that_lost_its_disk_does_not_campaign_with_its_new_log() -> None:
     returned = node("b", "b2", 10)
     returned.campaign()
     assert not work(returned)
@@ -50,7 +50,7 @@ def test_a_member_that_comes_back_empty_catches_up_as_a_learner_and_votes_again(
     nodes = cluster()
     nodes["b"] = node("b", "b2")
     for now in range(3):
-        heartbeat(nodes, float(now))  # Its leader does not believe that it lacks what it had, and must not spin on it.
+        heartbeat(nodes, float(now))  # The leader assumes that it still has its old entries, and must not spin on it.
     assert nodes["b"].log.last_index == 0
     with pytest.raises(ConfigurationError, match="must begin as a learner"):
         nodes["a"].propose_change([MembershipChange("voter", "b", "x", "b2")])
@@ -64,7 +64,7 @@ def test_a_member_that_comes_back_empty_catches_up_as_a_learner_and_votes_again(
     assert any(isinstance(message, m.RequestVote) for message in work(nodes["b"]))
 
 
-def test_the_survivor_of_a_lost_quorum_goes_on_alone_when_it_is_told_to() -> None:
+def test_the_survivor_of_a_lost_quorum_continues_alone_on_command() -> None:
     survivor = node("a", "a1", 10, commit=4)
     survivor.campaign()
     work(survivor)
@@ -79,7 +79,7 @@ def test_the_survivor_of_a_lost_quorum_goes_on_alone_when_it_is_told_to() -> Non
         node("b", "b2").recover()
 
 
-def test_who_returns_after_a_recovery_with_more_than_the_survivor_had_harms_nobody() -> None:
+def test_a_server_returning_after_a_recovery_with_a_longer_log_is_harmless() -> None:
     survivor, returned = node("a", "a1", 10), node("b", "b1", 20, commit=20)
     survivor.recover()
     work(survivor)

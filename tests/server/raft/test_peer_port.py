@@ -1,4 +1,4 @@
-"""The door of the peers: nobody can keep others out by taking all the room."""
+"""The port for peers: no client can lock others out by using up all connections."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from server.raft import peer_port
 from server.raft.peer_port import PeerPort
 
 
-async def test_one_address_has_only_so_many_connections() -> None:
+async def test_connections_per_address_are_limited() -> None:
     served = 0
     release = asyncio.Event()
 
@@ -44,8 +44,8 @@ async def test_one_address_has_only_so_many_connections() -> None:
     await port.close()
 
 
-def test_what_was_read_before_comes_first() -> None:
-    """Found by killing leaders: votes that had arrived meanwhile were taken for the beginning of the connection."""
+def test_bytes_already_read_are_delivered_first() -> None:
+    """Votes that arrive meanwhile must not be mistaken for the beginning of the connection."""
 
     async def main() -> None:
         heard: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()

@@ -1,4 +1,4 @@
-"""The engine beside its server: what holds one of them up, or ends it, is nothing to the other."""
+"""The engine in its own process: a stall or crash of the engine or the server does not affect the other."""
 
 import asyncio
 import os
@@ -42,7 +42,7 @@ async def three(folder: Path) -> list[Apart]:
 
 
 @pytest.mark.system
-async def test_a_leader_leads_on_while_its_server_is_held_up(tmp_path: Path) -> None:
+async def test_a_leader_keeps_leading_while_its_server_is_stalled(tmp_path: Path) -> None:
     hosts = await three(tmp_path)
     leader = await the_leader(list(hosts))
     assert await leader.node.propose(b"one") == 1
@@ -95,7 +95,7 @@ async def test_a_server_that_hangs_hands_over_leadership(tmp_path: Path) -> None
     second = await the_leader([host for host in hosts if host is not leader])
     await second.node.propose(b"on")
     await asyncio.sleep(0.5)
-    assert second.node.is_leader  # The one that hangs does not stand.
+    assert second.node.is_leader  # The hung server does not campaign.
     other_end.receive = hear
     await until(lambda: engine.core.may_lead)
     await second.node.transfer_leadership(leader.name)

@@ -1,4 +1,4 @@
-"""A snapshot on its way: chunk by chunk, on again where it broke off, refused when it is not what was promised."""
+"""Snapshot transfer: sent in chunks, resumed after an interruption, rejected if it is not as announced."""
 
 import asyncio
 import hashlib
@@ -33,7 +33,7 @@ def chunk(offset: int, length: int = CHUNK_BYTES, data: bytes = DATA) -> m.Snaps
     return m.SnapshotChunk("b", "a", 3, META, len(DATA), digest, offset, data[offset : offset + length])
 
 
-async def test_a_snapshot_arrives_in_chunks_and_goes_on_where_it_broke_off(tmp_path: Path) -> None:
+async def test_a_snapshot_arrives_in_chunks_and_resumes_after_an_interruption(tmp_path: Path) -> None:
     source, target = MemorySnapshots(), DiskSnapshots(tmp_path)
     source.create(META, write)
     receiver = SnapshotReceiver("b", target)
@@ -50,7 +50,7 @@ async def test_a_snapshot_arrives_in_chunks_and_goes_on_where_it_broke_off(tmp_p
 
     finished: list[m.SnapshotChunk] = []
     sender = SnapshotSender("a", source, deliver)
-    receiver.receive(chunk(0), 3)  # An earlier attempt got so far.
+    receiver.receive(chunk(0), 3)  # An earlier attempt got this far.
     assert await sender.send("b", 3)
     assert offsets == [0, CHUNK_BYTES, 2 * CHUNK_BYTES]
     kept.append(await receiver.verify_and_store(finished[0]))
@@ -75,7 +75,7 @@ async def test_a_refused_snapshot_has_not_arrived_and_is_not_sent_again_at_once(
     assert not await SnapshotSender("a", MemorySnapshots(), print).send("b", 3)
 
 
-async def test_a_snapshot_that_is_not_what_was_promised_is_refused(tmp_path: Path) -> None:
+async def test_a_snapshot_that_is_not_as_announced_is_rejected(tmp_path: Path) -> None:
     target = DiskSnapshots(tmp_path)
     receiver = SnapshotReceiver("b", target)
     rotten = b"x" + DATA[1:]
@@ -89,7 +89,7 @@ async def test_a_snapshot_that_is_not_what_was_promised_is_refused(tmp_path: Pat
     assert huge is not None and "larger than" in huge.refused
 
 
-def test_gaps_repeats_and_too_much_are_not_taken(tmp_path: Path) -> None:
+def test_gaps_duplicates_and_excess_data_are_not_accepted(tmp_path: Path) -> None:
     receiver = SnapshotReceiver("b", DiskSnapshots(tmp_path))
 
     def arrived(one: m.SnapshotChunk) -> int:
@@ -102,6 +102,6 @@ def test_gaps_repeats_and_too_much_are_not_taken(tmp_path: Path) -> None:
     assert arrived(chunk(0)) == CHUNK_BYTES
     assert arrived(msgspec.structs.replace(chunk(CHUNK_BYTES), data=bytes(4 * CHUNK_BYTES))) == CHUNK_BYTES
     other = msgspec.structs.replace(chunk(0), snapshot=SnapshotMeta(8, 2))
-    assert arrived(other) == CHUNK_BYTES  # Another snapshot begins anew.
+    assert arrived(other) == CHUNK_BYTES  # A different snapshot starts from the beginning.
     assert arrived(chunk(CHUNK_BYTES)) == 0
     receiver.discard()

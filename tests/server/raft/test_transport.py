@@ -21,14 +21,14 @@ async def _until(condition: object, seconds: float = 60) -> None:
             await asyncio.sleep(0.01)
 
 
-def test_messages_arrive_after_the_peer_was_killed_and_restarted_while_nothing_was_sent() -> None:
+def test_messages_arrive_after_the_peer_was_killed_and_restarted_while_idle() -> None:
     async def main() -> None:
         listener = socket.create_server(("127.0.0.1", 0))
         listener.setblocking(False)
         address = f"127.0.0.1:{listener.getsockname()[1]}"
         loop = asyncio.get_running_loop()
         sender = Transport("a", lambda peer: address)
-        for _ in range(3):  # The first life of the peer, then two in which it was restarted.
+        for _ in range(3):  # The peer's first run, then two restarts.
             accepted = loop.create_task(loop.sock_accept(listener))
             connection = None
             async with asyncio.timeout(60):

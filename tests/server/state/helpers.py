@@ -58,7 +58,7 @@ class Machine:
         self.apply(CommandType.REGISTER, RegisterRequest(node=node, service=service, checks=bound, **fields))
 
     def serve(self) -> None:
-        """Register a server of today: until one is there, the log means what it did in the first release."""
+        """Register a current server: until there is one, the log is applied by the first release's rules."""
         self.register("server", service("consul", meta={"version": "1.16.4"}))
 
     def deregister(self, node: str, **fields: Any) -> None:
@@ -79,7 +79,7 @@ class Machine:
         return noting
 
     def restored(self) -> Store:
-        """The state as another server has it that reads this one's snapshot."""
+        """The state of another server that has restored this one's snapshot."""
         other = Fsm(Store())
         other.restore(io.BytesIO(self.snapshot()))
         return other.store

@@ -74,7 +74,7 @@ class AclMachine(Machine):
         return row
 
     def links(self, number: int) -> tuple[list[str], list[str]]:
-        """The names that a token's links have today: of policies, of roles."""
+        """The current names of a token's linked policies and roles."""
         row, _ = self.acl.token(uuid(number))
         assert row is not None
         return [link.name for link in row.policies or ()], [link.name for link in row.roles or ()]
@@ -95,7 +95,7 @@ def machine() -> AclMachine:
     return made
 
 
-def test_links_have_the_names_of_today_and_none_to_what_is_gone(machine: AclMachine) -> None:
+def test_links_show_current_names_and_omit_deleted_targets(machine: AclMachine) -> None:
     machine.token(0x21, (1, 2), (0x11,))
     assert machine.links(0x21) == (["one", "two"], ["role"])
     machine.policy(1, "renamed")
@@ -111,7 +111,7 @@ def test_links_have_the_names_of_today_and_none_to_what_is_gone(machine: AclMach
     assert known is not None and known.roles is None
 
 
-def test_a_link_to_nothing_is_refused_unless_it_may_be_missing(machine: AclMachine) -> None:
+def test_a_dangling_link_is_rejected_unless_allowed(machine: AclMachine) -> None:
     with pytest.raises(RpcError, match=f"^No such policy with ID: {uuid(9)}$"):
         machine.token(0x21, (9,))
     with pytest.raises(RpcError, match=f"^No such role with ID: {uuid(9)}$"):
@@ -125,7 +125,7 @@ def test_a_link_to_nothing_is_refused_unless_it_may_be_missing(machine: AclMachi
     assert machine.links(0x21) == (["late", "one"], [])
 
 
-def test_names_are_taken_whatever_their_case(machine: AclMachine) -> None:
+def test_names_are_unique_regardless_of_case(machine: AclMachine) -> None:
     with pytest.raises(RpcError, match='A policy with name "ONE" already exists'):
         machine.policy(3, "ONE")
     with pytest.raises(RpcError, match='A role with name "Role" already exists'):
@@ -134,7 +134,7 @@ def test_names_are_taken_whatever_their_case(machine: AclMachine) -> None:
     assert machine.acl.role_by_name("ROLE")[0] == machine.acl.role(uuid(0x11))[0]
 
 
-def test_tokens_need_ids_of_their_own(machine: AclMachine) -> None:
+def test_token_ids_must_be_unique(machine: AclMachine) -> None:
     machine.token(0x21)
     with pytest.raises(RpcError, match="in use by another"):
         machine.token(0x22, secret_id=uuid(0x1021))
@@ -146,7 +146,7 @@ def test_tokens_need_ids_of_their_own(machine: AclMachine) -> None:
         machine.token(0x22, auth_method="none")
 
 
-def test_a_cas_takes_only_what_was_not_changed(machine: AclMachine) -> None:
+def test_a_cas_succeeds_only_on_an_unchanged_row(machine: AclMachine) -> None:
     machine.token(0x21, cas=True)
     first, _ = machine.acl.token(uuid(0x21))
     assert first is not None
@@ -158,7 +158,7 @@ def test_a_cas_takes_only_what_was_not_changed(machine: AclMachine) -> None:
     assert (changed.create_index, changed.modify_index) == (first.create_index, index)
 
 
-def test_the_bootstrap_happens_once_or_with_the_index_of_the_last(machine: AclMachine) -> None:
+def test_a_second_bootstrap_needs_the_index_of_the_last(machine: AclMachine) -> None:
     def bootstrap(number: int, reset: int = 0) -> Any:
         token = ACLToken(accessor_id=uuid(number), secret_id=uuid(number + 0x1000))
         return machine.apply(CommandType.ACL_BOOTSTRAP, ACLTokenBootstrapRequest(token=token, reset_index=reset))
@@ -179,7 +179,7 @@ def test_the_bootstrap_happens_once_or_with_the_index_of_the_last(machine: AclMa
         bootstrap(0x33, last)
 
 
-def test_an_auth_method_takes_its_rules_and_tokens_with_it(machine: AclMachine) -> None:
+def test_deleting_an_auth_method_deletes_its_rules_and_tokens(machine: AclMachine) -> None:
     for name in ("First", "second"):
         methods = ACLAuthMethodBatchSetRequest(auth_methods=[ACLAuthMethod(name=name, type="jwt")])
         machine.apply(CommandType.ACL_AUTH_METHOD, methods)
@@ -204,7 +204,7 @@ def test_an_auth_method_takes_its_rules_and_tokens_with_it(machine: AclMachine) 
         machine.apply(CommandType.ACL_BINDING_RULE, ACLBindingRuleBatchSetRequest(binding_rules=[orphan]))
 
 
-def test_every_change_of_rights_wakes_who_has_them(machine: AclMachine) -> None:
+def test_every_permission_change_wakes_the_affected_watchers(machine: AclMachine) -> None:
     machine.token(0x21, (1,))
     own, another, anybody = (
         machine.noting(token_topic(uuid(0x1021))),
@@ -238,14 +238,14 @@ def test_a_failed_batch_leaves_nothing_behind(machine: AclMachine) -> None:
     assert machine.acl.version >= version
 
 
-def test_expiry_is_at_the_very_nanosecond() -> None:
+def test_expiry_is_exact_to_the_nanosecond() -> None:
     token = ACLToken(expiration_time=GoTime.from_unix_nanoseconds(5_000_000_007))
     assert [is_expired(token, now) for now in (5_000_000_006, 5_000_000_007, 6_000_000_000)] == [False, True, True]
     assert not is_expired(ACLToken(), 1 << 62)
     assert not is_expired(ACLToken(expiration_time=GoTime()), 1 << 62)
 
 
-def test_all_rows_go_through_a_snapshot(machine: AclMachine) -> None:
+def test_all_rows_survive_a_snapshot(machine: AclMachine) -> None:
     machine.apply(CommandType.ACL_AUTH_METHOD, ACLAuthMethodBatchSetRequest(auth_methods=[ACLAuthMethod(name="m")]))
     rule = ACLBindingRule(id=uuid(0x40), auth_method="m")
     machine.apply(CommandType.ACL_BINDING_RULE, ACLBindingRuleBatchSetRequest(binding_rules=[rule]))

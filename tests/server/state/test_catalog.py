@@ -1,4 +1,4 @@
-"""The catalog: registration rules, indexes, and that a change wakes exactly those whom it concerns."""
+"""The catalog: registration rules, indexes, and that a change wakes exactly the affected watchers."""
 
 import pytest
 from hypothesis import given, settings
@@ -54,7 +54,7 @@ def test_skip_node_update_leaves_the_node_alone_but_makes_a_missing_one() -> Non
     assert nodes["n2"].address == "10.0.0.2"
 
 
-def test_a_node_is_renamed_by_its_id_and_what_was_on_it_goes() -> None:
+def test_renaming_a_node_by_its_id_drops_what_was_registered_on_it() -> None:
     machine = Machine()
     machine.register("old", service("web"), id=ID_A)
     machine.register("new", id=ID_A)
@@ -63,7 +63,7 @@ def test_a_node_is_renamed_by_its_id_and_what_was_on_it_goes() -> None:
     assert machine.store.catalog.service_instances("web")[0] == []
 
 
-def test_a_node_is_found_by_what_only_its_id_begins_with() -> None:
+def test_a_node_is_found_by_a_unique_id_prefix() -> None:
     machine = Machine()
     machine.register("n1", id="40e4a748-2192-161a-0510-9bf59fe950b5")
     machine.register("n2", id="40e4ffff-2192-161a-0510-9bf59fe950b5")
@@ -75,7 +75,7 @@ def test_a_node_is_found_by_what_only_its_id_begins_with() -> None:
         return node.node if node is not None else ""
 
     assert found("40E4A7") == found("40e4a748-2192-16") == found("40e4a748-2192-161a-0510-9bf59fe950b5") == "n1"
-    assert found("40e4f") == ""  # An odd digit does not count, and "40e4" is how two of them begin.
+    assert found("40e4f") == ""  # A trailing odd digit is ignored, and two IDs begin with "40e4".
     assert found("40e4ff0") == "n2"
     assert found("40e4a748") == "40e4a748"  # Names come first.
     assert found("40e4a748-2192") == found("40e4a748-219") == ""  # Eleven digits, without an odd character.
@@ -83,7 +83,7 @@ def test_a_node_is_found_by_what_only_its_id_begins_with() -> None:
         assert found(text) == ""
 
 
-def test_who_found_a_node_by_its_id_hears_when_that_is_ambiguous() -> None:
+def test_a_lookup_by_id_prefix_is_woken_when_it_becomes_ambiguous() -> None:
     machine = Machine()
     machine.register("n1", id=ID_A)
     watch = machine.watch(machine.store.catalog.node_services, ID_A[:4])
@@ -139,7 +139,7 @@ def test_the_index_of_a_service_is_its_own() -> None:
         (lambda m: m.kv("set", "k", b"v"), set()),
     ],
 )
-def test_a_change_wakes_those_whom_it_concerns(change: object, woken: set[str]) -> None:
+def test_a_change_wakes_the_affected_watchers(change: object, woken: set[str]) -> None:
     machine = Machine()
     machine.register("n1", service("web"), [check("alive"), check("web", service_id="web")])
     machine.register("n1", proxy("web"))
@@ -172,7 +172,7 @@ def test_proxies_and_native_instances_serve_a_name_in_the_mesh() -> None:
     assert rows == [] and later > index
 
 
-def test_mesh_services_get_virtual_addresses_which_are_used_again() -> None:
+def test_mesh_services_get_virtual_addresses_which_are_reused() -> None:
     machine = Machine()
     marker = SystemMetadataEntry(key="virtual-ips", value="true")
     machine.apply(CommandType.SYSTEM_METADATA, SystemMetadataRequest(op="upsert", entry=marker))
@@ -206,7 +206,7 @@ def test_a_service_of_a_peer_has_a_virtual_address_of_its_own() -> None:
     assert (addresses.address("web"), addresses.address("web", peer="east")) == ("240.0.0.1", "")
 
 
-def test_a_virtual_address_is_kept_while_the_service_has_instances_or_intentions() -> None:
+def test_a_virtual_address_is_kept_while_instances_or_intentions_exist() -> None:
     machine = Machine()
     machine.serve()
     marker = SystemMetadataEntry(key="virtual-ips", value="true")
@@ -223,7 +223,7 @@ def test_a_virtual_address_is_kept_while_the_service_has_instances_or_intentions
     assert machine.store.virtual_ips.address("web") == ""
 
 
-def test_an_instance_has_weights_also_when_its_registration_has_none() -> None:
+def test_an_instance_gets_default_weights() -> None:
     machine = Machine()
     machine.register("n1", service("web"))
     assert machine.store.catalog.service_instances("web")[0][0].service.weights == Weights(passing=1, warning=1)
@@ -311,7 +311,7 @@ def test_no_reader_misses_a_change(ops: list[tuple[str, str, str, object]]) -> N
             assert index >= old_index or not old_answer, f"{what} went back"
 
 
-def test_where_a_node_runs_stays_known_when_a_registration_does_not_say_it() -> None:
+def test_a_nodes_locality_is_kept_when_a_registration_omits_it() -> None:
     machine = Machine()
     machine.register("n1", locality=Locality(region="eu", zone="eu-1"))
     first = machine.store.catalog.nodes.get("n1")

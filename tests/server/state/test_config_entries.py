@@ -32,7 +32,7 @@ def stored(machine: Machine, name: str = "web") -> ServiceConfigEntry:
     return entry
 
 
-def test_the_hash_changes_with_what_an_entry_says_and_with_nothing_else() -> None:
+def test_the_hash_depends_only_on_an_entrys_content() -> None:
     machine = Machine()
     write(machine, defaults())
     first = stored(machine)
@@ -45,7 +45,7 @@ def test_the_hash_changes_with_what_an_entry_says_and_with_nothing_else() -> Non
     assert stored(machine).hash == first.hash
 
 
-def test_a_service_that_only_entries_describe_has_a_virtual_address_for_as_long() -> None:
+def test_a_service_known_only_from_entries_has_an_address_while_they_exist() -> None:
     machine = Machine()
     machine.serve()
     entry = SystemMetadataEntry(key="virtual-ips", value="true")
@@ -62,8 +62,8 @@ def test_a_service_that_only_entries_describe_has_a_virtual_address_for_as_long(
     assert machine.store.virtual_ips.address("api") == "240.0.0.1", "a freed address is given out again"
 
 
-def test_what_consuls_leader_writes_of_intentions() -> None:
-    """It clears a table of old Consuls when it begins to lead, and sends empty times along with an intention."""
+def test_intention_commands_of_a_consul_leader_are_applied() -> None:
+    """On election it clears a legacy table, and it sends empty times along with an intention."""
     machine = Machine()
     assert machine.apply(CommandType.INTENTION, IntentionRequest(op="delete-all")) is None
     value = SourceIntention(name="api", action="allow", legacy_create_time=ZERO_TIME, legacy_update_time=ZERO_TIME)
@@ -75,14 +75,14 @@ def test_what_consuls_leader_writes_of_intentions() -> None:
 
 
 def test_an_entry_that_came_with_consuls_hash_is_the_same_entry() -> None:
-    """Servers that have it from a snapshot of Consul's and others from the log must keep the same indexes."""
+    """Servers that got it from Consul's snapshot and those that got it from the log must keep the same indexes."""
     machine = Machine()
     machine.store.config_entries._load(ConfigEntryRequest(entry=defaults(hash=7, create_index=3, modify_index=3)))
     write(machine, defaults())
     assert stored(machine).modify_index == 3
 
 
-def test_what_the_leader_judged_takes_effect_whatever_the_rules_and_only_on_the_state_that_it_saw() -> None:
+def test_a_leader_validated_entry_skips_the_rules_but_needs_the_same_state() -> None:
     machine = Machine()
     machine.serve()
     write(machine, defaults("api", "grpc"))
@@ -100,7 +100,7 @@ def test_what_the_leader_judged_takes_effect_whatever_the_rules_and_only_on_the_
     assert machine.store.config_entries.get("service-resolver", "web")[0] is not None
 
 
-def test_services_that_entries_describe_get_addresses_when_the_last_server_of_the_first_release_goes() -> None:
+def test_entry_only_services_get_addresses_once_the_first_release_is_gone() -> None:
     machine = Machine()
     entry = SystemMetadataEntry(key="virtual-ips", value="true")
     machine.apply(CommandType.SYSTEM_METADATA, SystemMetadataRequest(op="upsert", entry=entry))
@@ -112,7 +112,7 @@ def test_services_that_entries_describe_get_addresses_when_the_last_server_of_th
     assert machine.store.virtual_ips.address("api") == "240.0.0.1"
 
 
-def test_servers_whose_states_differ_agree_which_commands_came_too_late() -> None:
+def test_diverged_servers_agree_on_which_commands_are_stale() -> None:
     """As after an upgrade in which one of them refused an entry."""
     here, there = Machine(), Machine()
     write(here, defaults("web", "http"))

@@ -79,7 +79,7 @@ def test_an_ingress_wildcard_takes_what_is_in_the_mesh() -> None:
     assert links(machine, "igw") == []
 
 
-def test_an_entry_that_goes_takes_its_links_and_wakes_who_waits() -> None:
+def test_deleting_an_entry_removes_its_links_and_wakes_watchers() -> None:
     machine = Machine()
     write(machine, ingress("web", protocol="tcp"))
     watch = machine.watch(machine.store.gateways.list_services, "igw")
@@ -103,7 +103,7 @@ def test_a_restored_state_has_the_same_links() -> None:
     assert restored.gateways.list_services("igw")[1] == index
 
 
-def test_a_restored_state_says_the_same_of_the_linked_services() -> None:
+def test_a_restored_state_describes_linked_services_alike() -> None:
     machine = Machine()
     machine.register("n1", service("before"))
     write(machine, ingress("before", "after", protocol="tcp"))
@@ -115,7 +115,7 @@ def test_a_restored_state_says_the_same_of_the_linked_services() -> None:
     assert {(row.gateway.name, row.service.name): row.service_kind for row in restored} == kinds
 
 
-def test_a_name_that_an_entry_gives_to_a_place_outside_is_marked_as_such() -> None:
+def test_an_external_destination_is_marked_as_such() -> None:
     machine = Machine()
     outside = ServiceConfigEntry(
         kind="service-defaults",
@@ -132,7 +132,7 @@ def test_a_name_that_an_entry_gives_to_a_place_outside_is_marked_as_such() -> No
     assert links(machine, "tgw") == [("web", "", 3, 4)]
 
 
-def test_a_terminating_wildcard_covers_places_outside() -> None:
+def test_a_terminating_wildcard_covers_external_destinations() -> None:
     machine = Machine()
     outside = ServiceConfigEntry(
         kind="service-defaults", name="shop", destination=DestinationConfig(addresses=["example.com"], port=443)

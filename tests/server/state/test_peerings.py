@@ -1,4 +1,4 @@
-"""Peers in the replicated state: their catalogs beside the own one, and the records of snapshots."""
+"""Peers in the replicated state: their catalogs beside the local one, and their snapshot records."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ def cluster() -> Cluster:
     return made
 
 
-def test_what_a_peer_exports_is_not_among_the_own_services() -> None:
+def test_imported_services_are_not_among_the_local_ones() -> None:
     made = cluster()
     assert (made.services(), made.services("east"), made.services("west")) == (["web"], ["db"], [])
     own = made.fsm.store.catalog.service_names()[1]
@@ -100,7 +100,7 @@ def test_a_snapshot_keeps_peers_and_what_came_from_them() -> None:
     assert store.indexes.snapshot() == made.fsm.store.indexes.snapshot()
 
 
-def test_with_a_peer_goes_all_that_came_from_it() -> None:
+def test_deleting_a_peer_deletes_all_of_its_imports() -> None:
     made = cluster()
     made.apply(CommandType.PEERING_DELETE, PeeringDelete(id=EAST.id))
     peerings = made.fsm.store.peerings
@@ -108,7 +108,7 @@ def test_with_a_peer_goes_all_that_came_from_it() -> None:
     assert (made.services(), made.services("east")) == (["web"], [])
 
 
-def test_a_name_is_one_peer_and_what_is_being_deleted_stays_so() -> None:
+def test_peer_names_are_unique_and_deletion_cannot_be_undone() -> None:
     made = cluster()
     other = Peering(id="33333333-2222-3333-4444-555555555555", name="east", state=PENDING)
     with pytest.raises(RpcError, match="already exists"):
@@ -119,7 +119,7 @@ def test_a_name_is_one_peer_and_what_is_being_deleted_stays_so() -> None:
 
 
 @pytest.mark.parametrize("data", [b"\x0a", b"\x0a\x05ab", b"\xff" * 11, b"\x0b", 5])
-def test_a_record_that_is_no_protobuf_is_refused(data: Any) -> None:
+def test_a_record_that_is_not_protobuf_is_rejected(data: Any) -> None:
     record = next(one for one in Fsm().store.peerings.records() if one.kind == CommandType.PEERING)
     with pytest.raises(WireError):
         record.load_value(data)

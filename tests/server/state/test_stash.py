@@ -1,4 +1,4 @@
-"""The return to Consul 1.16: an archive has nothing that stops it, and what it drops comes back to lictor."""
+"""Returning to Consul 1.16: it can restore an archive, and what it drops is recovered on the way back to lictor."""
 
 import io
 import logging
@@ -226,7 +226,7 @@ async def test_changes_made_in_consul_are_kept_and_the_lost_fields_are_logged(ca
     assert "api-gateway/edge has been changed since Consul dropped Listeners[0].Default" in caplog.text
 
 
-async def test_a_new_status_does_not_keep_a_gateway_from_getting_its_fields_back() -> None:
+async def test_a_gateway_with_a_new_status_still_gets_its_fields_back() -> None:
     status = Status([Condition(type="Accepted", status="True")])
     records = through_consul(export(await filled_server()), gateway={"modify_index": 90, "status": status, "hash": 7})
     gateway = (await restore(records)).store.config_entries.get("api-gateway", "edge")[0]

@@ -1,4 +1,4 @@
-"""Virtual addresses of what stands behind terminating gateways."""
+"""Virtual addresses of services behind terminating gateways."""
 
 from model.commands import CommandType
 from model.structs.catalog import NodeService, ServiceConnect
@@ -46,7 +46,7 @@ def test_a_gateway_that_comes_later_lists_them_too() -> None:
     assert listed(made, "other") == {}
 
 
-def test_what_is_no_longer_named_gives_its_address_back() -> None:
+def test_a_service_that_is_no_longer_linked_releases_its_address() -> None:
     made = machine()
     made.register("n1", gateway())
     write(made, terminating("api", "db"))
@@ -61,7 +61,7 @@ def test_what_is_no_longer_named_gives_its_address_back() -> None:
     assert made.store.virtual_ips.address("db") == ""
 
 
-def test_services_in_the_mesh_keep_theirs() -> None:
+def test_services_in_the_mesh_keep_their_addresses() -> None:
     made = machine()
     made.register("n1", proxy("web"))
     address = made.store.virtual_ips.address("web")

@@ -5,7 +5,7 @@ from model.structs.operator import AssignVirtualIPsRequest
 from server.state.virtual_ips import VirtualIps
 
 
-def test_an_address_belongs_to_the_last_who_got_it() -> None:
+def test_an_address_belongs_to_the_service_last_assigned_it() -> None:
     journal = Journal()
     table = VirtualIps(journal, Indexes(journal))
     (assign,) = (one.apply for one in table.commands())
@@ -21,7 +21,7 @@ def test_an_address_belongs_to_the_last_who_got_it() -> None:
     assert table.manual_ips("web") == []
 
 
-def test_many_get_freed_addresses_first_and_then_new_ones() -> None:
+def test_bulk_assignment_uses_freed_addresses_first() -> None:
     journal = Journal()
     table = VirtualIps(journal, Indexes(journal))
     assert table.assign_all(1, ["a", "b", "c"]) == ["240.0.0.1", "240.0.0.2", "240.0.0.3"]

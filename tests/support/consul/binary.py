@@ -17,7 +17,7 @@ class ConsulServer(ServerInNamespace):
 
     def __init__(self, folder: Path, host: Host, join: Sequence[Host], expect: int = 0, **more: Any) -> None:
         self._program = need_consul()
-        # Its leader steps down where a busy machine keeps it waiting for half a second times this.
+        # On a busy machine its leader steps down after stalling for half a second times this.
         performance = {"raft_multiplier": 5, "leave_drain_time": "1s"}
         super().__init__(folder, host, join, expect, disable_update_check=True, performance=performance, **more)
 

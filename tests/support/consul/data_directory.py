@@ -38,7 +38,7 @@ def _tree_page(number: int, flags: int, elements: list[tuple[bytes, bytes]], is_
 
 
 def bolt_file(buckets: dict[bytes, dict[bytes, bytes]], per_leaf: int = 10, transaction: int = 5) -> bytes:
-    """A BoltDB file with these buckets; an empty or small one lies inside its parent, as Bolt has it."""
+    """A BoltDB file with these buckets; an empty or small one lies inside its parent, as in Bolt."""
     pages: list[bytes] = []
 
     def add(flags: int, elements: list[tuple[bytes, bytes]], is_bucket: bool = False) -> int:
@@ -70,7 +70,7 @@ def _meta(number: int, root: int, transaction: int) -> bytes:
 
 
 def segment_file(base: int, number: int, writes: list[list[LogEntry]], size: int = 1 << 16) -> bytes:
-    """A segment of Consul's write-ahead log: the entries of each write, then the sum that ends it."""
+    """A segment of Consul's write-ahead log: the entries of each write, then the checksum that ends it."""
     data = struct.pack("<I3xBQQQ", 0x58EB6B0D, 0, base, number, 1)
     for entries in writes:
         written = b""
@@ -104,7 +104,7 @@ def put(index: int, term: int, key: str, value: bytes) -> LogEntry:
 
 
 def record(entry: LogEntry) -> bytes:
-    """An entry as `raft.db` has it."""
+    """An entry as `raft.db` stores it."""
     fields = {"Index": entry.index, "Term": entry.term, "Type": entry.kind, "Data": entry.data or None}
     more = {"Extensions": entry.extensions or None, "AppendedAt": b"\x01" + bytes(14)}
     return bytes(msgpack.packb({**fields, **more}, use_bin_type=False))

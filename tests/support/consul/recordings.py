@@ -26,7 +26,7 @@ def command_of(text: str) -> list[str]:
 def chosen(root: Path, words: Sequence[str]) -> dict[str, Path]:
     """Find the scenarios below a folder by their names, FAMILY/NAME.
 
-    With words those that have one of them in the name, or lie where it leads as a path.
+    With `words`, only those whose name contains one of them, or whose path starts with one.
     """
     found = {path.relative_to(root).with_suffix("").as_posix(): path for path in sorted(root.rglob("*.json"))}
     if not words:
@@ -40,7 +40,7 @@ def chosen(root: Path, words: Sequence[str]) -> dict[str, Path]:
 
 
 def spelled(scenario: dict[str, Any]) -> str:
-    """Spell a scenario as JSON with one step, answer, service or entry a line."""
+    """Format a scenario as JSON with one step, answer, service or entry per line."""
 
     def rows(value: Any) -> str:
         if isinstance(value, dict):
@@ -59,7 +59,7 @@ def _compact(value: Any) -> str:
 
 
 def worse_than(baseline: Path, passed: dict[str, int], write_progress: bool) -> list[str]:
-    """Tell which scenarios pass fewer steps than the baseline has for them; write into it those that pass more."""
+    """Return the scenarios that pass fewer steps than their baseline; update it for those that pass more."""
     held: dict[str, int] = json.loads(baseline.read_text()) if baseline.exists() else {}
     if write_progress:
         best = held | {name: max(count, held.get(name, 0)) for name, count in passed.items()}

@@ -1,6 +1,6 @@
-"""A service for Pods: answers every request with a text. `app.py PORTS TEXT` runs it, `ask` asks it.
+"""A service for Pods: answers every request with a text. `app.py PORTS TEXT` runs it, `ask` sends it a request.
 
-`/slow` takes a moment. After the first port it says which one was asked.
+`/slow` takes a moment. On any port but the first, the response also names the port.
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ APP = Path(__file__)
 
 
 class Handler(BaseHTTPRequestHandler):
-    """Answers."""
+    """Handles the service's requests."""
 
     protocol_version = "HTTP/1.1"
-    wbufsize = -1  # An answer goes out as a whole: in two pieces the second one waits 40 ms for an acknowledgement.
+    wbufsize = -1  # Send each response whole: a second piece would wait 40 ms for an ACK.
 
     def do_GET(self) -> None:
-        """Any path."""
+        """Respond to any path."""
         if self.path == "/slow":
             time.sleep(0.2)
         port = self.connection.getsockname()[1]
@@ -33,11 +33,11 @@ class Handler(BaseHTTPRequestHandler):
         self.wfile.write(body)
 
     def log_message(self, *_: object) -> None:
-        """Say nothing."""
+        """Suppress request logging."""
 
 
 def ask(port: int, path: str = "/", host: str = "127.0.0.1") -> str:
-    """What is answered there. Raises AssertionError for an error."""
+    """Return the response to a request. Raises AssertionError for an error."""
     connection = http.client.HTTPConnection(host, port, timeout=20)
     try:
         connection.request("GET", path)

@@ -1,4 +1,4 @@
-"""Containers as processes: each has the machine's own files, but what it writes is gone with it."""
+"""Containers as processes: each sees the machine's files, but its writes are discarded with it."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ exec chroot "$new" setpriv --pdeathsig KILL --reuid "$user" --regid "$user" --cl
 """
 """Makes a file system for a container and becomes its process. It runs in a mount namespace of its own."""
 DYING = ("setpriv", "--pdeathsig", "KILL")
-"""Before a command: it ends when whoever started it does, even if a test run is killed."""
+"""A command prefix: the command dies with its parent, even if a test run is killed."""
 
 
 class Container:
@@ -58,7 +58,7 @@ class Container:
         self._process: asyncio.subprocess.Process | None = None
         self._environment: dict[str, str] = {}
         self._made = log.with_suffix(".root.made")
-        """Is there once the container has its file system."""
+        """Exists once the container has its file system."""
 
     async def start(
         self, environment: dict[str, str], mounts: Sequence[tuple[Path, str]], user: str, rights: str
@@ -90,12 +90,12 @@ class Container:
 
     @property
     def running(self) -> bool:
-        """Whether the process is there."""
+        """Whether the process is running."""
         return self._process is not None and self._process.returncode is None
 
     @property
     def code(self) -> int:
-        """With what the process ended."""
+        """The process's exit code."""
         assert self._process is not None and self._process.returncode is not None
         return self._process.returncode
 
@@ -105,7 +105,7 @@ class Container:
         return await self._process.wait()
 
     def said(self) -> bytes:
-        """What the container has said so far."""
+        """The container's output so far."""
         return self._log.read_bytes() if self._log.exists() else b""
 
     async def execute(self, words: Sequence[str]) -> int:
@@ -114,9 +114,9 @@ class Container:
             return await (await self.begin(words, None, output)).wait()
 
     async def begin(self, words: Sequence[str], source: int | None, output: IO[bytes] | int) -> Process:
-        """Begin to run a command in the container. One that this machine does not have is what the image stands for."""
+        """Start a command in the container; if it is not installed, the image's program runs in its place."""
         assert self._process is not None
-        while self.running and not self._made.exists():  # Else the command would be on the machine itself.
+        while self.running and not self._made.exists():  # Otherwise it would run on the machine itself.
             await asyncio.sleep(0.01)
         place = f"--root=/proc/{self._process.pid}/root"
         network = ["ip", "netns", "exec", self._namespace]
@@ -131,7 +131,7 @@ class Container:
         )
 
     async def stop(self, seconds: float) -> None:
-        """Ask it to end, and make it after a while."""
+        """Ask the container to stop, and kill it after `seconds`."""
         if self._process is None or not self.running:
             return
         self._process.send_signal(signal.SIGTERM)
@@ -142,7 +142,7 @@ class Container:
             await self._process.wait()
 
     def kill(self) -> None:
-        """End it at once."""
+        """Kill the container immediately."""
         if self._process is not None and self.running:
             self._process.kill()
 

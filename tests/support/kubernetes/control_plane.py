@@ -30,7 +30,7 @@ BRIDGE = "pods"
 START_SECONDS = 600.0
 _OWN_MOUNTS = 'mount --make-private "$(findmnt --noheadings --output TARGET --target "$1")"; shift; exec "$@"'
 MOUNTING = ("unshare", "--mount", "--propagation=unchanged", "sh", "-c", _OWN_MOUNTS, "sh")
-"""Before a folder and a command: what this one mounts in the folder ends with it."""
+"""A prefix for a folder and a command: the command's mounts in that folder end with it."""
 
 
 def pod_namespace(run: int, uid: str) -> str:
@@ -57,9 +57,10 @@ class ControlPlane:
     """etcd, API server, controller manager and a kubelet; a context manager."""
 
     def __init__(self, folder: Path, images: Mapping[str, Sequence[str]] | None, outside: str = "") -> None:
-        """`images`: by the beginning of an image's name, the command that it stands for; None: nobody runs Pods.
+        """`images` maps prefixes of image names to the commands that they stand for; with None, no Pods run.
 
-        `outside` begins the addresses of load balancers, such as `10.200.1`; without it they are those of Services.
+        `outside` is the prefix of load balancer addresses, such as `10.200.1`; without it they are those of the
+        Services.
         """
         self.outside = outside
         self.program = need_kubernetes()
@@ -101,7 +102,7 @@ class ControlPlane:
     def _stop(self) -> None:
         if "kubelet" in self._processes:
             self.stop("kubelet")  # It removes its Pods.
-        for name in list(self._processes):  # Asked kindly, an API server waits for its clients, a minute at most.
+        for name in list(self._processes):  # On SIGTERM, an API server waits up to a minute for its clients.
             self.stop(name, signal.SIGKILL)
 
     def stop(self, name: str, number: int = signal.SIGTERM) -> None:
@@ -166,13 +167,13 @@ class ControlPlane:
             "--use-service-account-credentials=false",
             f"--service-account-private-key-file={folder}/sa.key",
             f"--root-ca-file={folder}/ca.crt",
-            # Everything may happen at once: tests do not wait for others' sake.
+            # No throttling or batching, so that tests do not wait for each other.
             "--concurrent-deployment-syncs=5",
             "--concurrent-service-endpoint-syncs=16",
             "--kube-api-qps=1000",
             "--kube-api-burst=1000",
             "--endpointslice-updates-batch-period=0s",
-            # Nobody reports on the nodes.
+            # Nothing reports the nodes' status.
             "--controllers=*,-node-lifecycle-controller,-taint-eviction-controller",
         )
 
@@ -212,7 +213,7 @@ class ControlPlane:
         images = self.folder / "images.json"
         images.write_text(json.dumps({name: list(command) for name, command in (self._images or {}).items()}))
         name = pod_namespace(os.getpid(), "first")
-        with self.island.inside():  # Both sides see the networks that the other makes, once there has been one.
+        with self.island.inside():  # After the first namespace, each side sees those that the other creates.
             subprocess.run(["ip", "netns", "add", name], check=True)
             subprocess.run(["ip", "netns", "delete", name], check=True)
         words = (sys.executable, "-m", "tests.support.kubernetes.kubelet", self.kubeconfig, images, self.folder / "run")
@@ -262,19 +263,19 @@ class ControlPlane:
         raise AssertionError(f"waited too long until {what}; last: {problem!r}\n{self.logs('kubelet')}")
 
     def logs(self, *names: str) -> str:
-        """The end of what processes and containers have said."""
+        """The end of the logs of processes and containers."""
         files = [self.folder / f"{name}.log" for name in names]
         files += sorted((self.folder / "run").glob("*/*.log"))
         return "\n".join(f"--- {file}\n{file.read_text(errors='replace')[-3000:]}" for file in files if file.exists())
 
     def pod_log(self, name: str, container: str) -> str:
-        """What a Pod's container has said; `name` is the beginning of the Pod's."""
+        """The log of a Pod's container; `name` is a prefix of the Pod's name."""
         files = sorted((self.folder / "run").glob(f"{name}*/{container}.log"))
         return "".join(file.read_text(errors="replace") for file in files)
 
     @contextlib.contextmanager
     def host(self, name: str, address: str) -> Iterator[str]:
-        """A host that is none of Kubernetes' nodes, from where Pods are in reach; gives its network namespace."""
+        """A host that is not a Kubernetes node but can reach Pods; provides its network namespace."""
         namespace = f"{PREFIX}-{os.getpid()}-{name}"
         with self.island.inside():
             subprocess.run(["ip", "netns", "add", namespace], check=True)
@@ -294,7 +295,7 @@ class ControlPlane:
 
     @contextlib.contextmanager
     def inside(self, pod: str = "", namespace: str = "default") -> Iterator[None]:
-        """Let the calling thread be in a Pod's network, or in that of the nodes."""
+        """Move the calling thread into a Pod's network, or into that of the nodes."""
         if not pod:
             with self.island.inside():
                 yield

@@ -1,7 +1,7 @@
-"""A kubelet in small, for two nodes on one machine: `python -m … KUBECONFIG IMAGES FOLDER`.
+"""A miniature kubelet for two nodes on one machine: `python -m … KUBECONFIG IMAGES FOLDER`.
 
-It knows what our Pods use: init containers and sidecars, volumes, probes, hooks, an orderly end. An image's name stands
-for a command; one that nobody has named sleeps. It also binds Pods to nodes, one after the other.
+It supports what our Pods use: init containers and sidecars, volumes, probes, hooks, graceful termination. An image's
+name stands for a command; an unknown image sleeps. It also binds Pods to the nodes in turn.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ from tests.support.netns import FILES
 PROJECT = Path(__file__).parents[3]
 NODES = ("n1", "n2")
 USABLE = "10."
-"""Begins the addresses that the load balancer may give to a Service."""
+"""The prefix of the addresses that the load balancer may give to a Service."""
 OUTSIDE = os.environ.get("OUTSIDE", "")
 """The first three numbers of the addresses of load balancers, where other clusters reach this one."""
 NETWORKS = "/var/run/netns"
@@ -46,7 +46,7 @@ NETWORKS = "/var/run/netns"
 ASKED = 10250
 """The port at which the API server asks for logs, and to run commands."""
 FAILURES = 3
-"""Probes that must fail one after the other before a container is not ready any more."""
+"""Consecutive probe failures after which a container is no longer ready."""
 _numbers = itertools.count(10)
 
 
@@ -55,7 +55,7 @@ def _now() -> str:
 
 
 async def insist(work: Callable[[], Awaitable[Any]]) -> Any:
-    """Ask the API server, again and again while it is away; None if it refuses: then it is not wanted any more."""
+    """Call the API server, retrying while it is unavailable; None if it refuses, as the call is then obsolete."""
     while True:
         try:
             return await work()
@@ -91,7 +91,7 @@ def _state(one: Container, now: str) -> dict[str, Any]:
 
 
 class PodRun:
-    """One Pod on its way from the beginning to the end."""
+    """The lifecycle of one Pod."""
 
     def __init__(self, kubelet: Kubelet, pod: dict[str, Any]) -> None:
         self.kubelet = kubelet
@@ -197,7 +197,7 @@ class PodRun:
         return {}
 
     async def _data(self, path: str, items: list[dict[str, str]] | None) -> dict[str, bytes]:
-        """The contents of a Secret or ConfigMap, once all that is wanted is there."""
+        """The contents of a Secret or ConfigMap, once all requested items exist."""
         while True:
             with contextlib.suppress(KubernetesError):
                 found = (await self.kubelet.api.get(path)).get("data") or {}
@@ -248,7 +248,7 @@ class PodRun:
             source = one.get("valueFrom")
             environment[one["name"]] = self._field(source["fieldRef"]["fieldPath"]) if source else one.get("value", "")
         mounts = [(self._mounts[one["name"]], one["mountPath"]) for one in spec.get("volumeMounts", ())]
-        if any(PROJECT.is_relative_to(where) for _, where in mounts):  # A volume at /tmp hides what lies there.
+        if any(PROJECT.is_relative_to(where) for _, where in mounts):  # A volume at /tmp would hide the project.
             mounts.append((PROJECT, str(PROJECT)))
         context = {**self.spec.get("securityContext", {}), **spec.get("securityContext", {})}
         listed = context.get("capabilities", {})
@@ -260,7 +260,7 @@ class PodRun:
         self._probes.append(asyncio.create_task(self._restart(container)))
 
     async def _restart(self, container: Container) -> None:
-        """Start a container again that has ended, unless the Pod is done with it."""
+        """Restart a container that has exited, unless the Pod is done with it."""
         while True:
             code = await container.wait()
             sidecar = container.spec.get("restartPolicy") == "Always"
@@ -300,7 +300,7 @@ class PodRun:
             await asyncio.sleep(1 if ready else 0.25)
 
     async def tell(self) -> None:
-        """Tell the API server how the Pod is."""
+        """Report the Pod's status to the API server."""
         sidecars = [one for one in self.spec.get("initContainers", ()) if one.get("restartPolicy") == "Always"]
         own = [self.containers.get(one["name"]) for one in (*sidecars, *self.spec["containers"])]
         up = self.phase == "Running" and all(one is not None and one.ready and one.running for one in own)
@@ -325,7 +325,7 @@ class PodRun:
             await insist(lambda: self.kubelet.api.merge(f"{self.path}/status", {"status": status}))
 
     async def end(self, seconds: float) -> None:
-        """End the Pod as its containers want it: hooks, then signals, the sidecars last."""
+        """Terminate the Pod gracefully: hooks, then signals, the sidecars last."""
         tasks = [self._starting, *self._probes]
         for task in tasks:
             task.cancel()
@@ -383,7 +383,7 @@ class Kubelet:
         return self.folder / "nodes" / node / path.strip("/")
 
     async def answers(self, url: str) -> bool:
-        """Whether a probe is content."""
+        """Whether a probe succeeds."""
         try:
             async with self._session.get(url, allow_redirects=False) as response:
                 return 200 <= response.status < 400
@@ -509,7 +509,7 @@ async def main(access: Access, images: dict[str, list[str]]) -> None:
         await task
     except asyncio.CancelledError:
         kubelet.stop()
-        os._exit(0)  # Whatever still runs here was about Pods that are gone now.
+        os._exit(0)  # Any remaining work concerns Pods that are gone.
 
 
 if __name__ == "__main__":

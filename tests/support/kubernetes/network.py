@@ -14,7 +14,7 @@ from tests.support.netns import FILES
 
 
 def rules(services: Iterable[Service], slices: Iterable[EndpointSlice]) -> str:
-    """What leads connections for a Service's address to one of its Pods that are ready."""
+    """Return the rules that route connections for a Service's address to one of its ready Pods."""
     targets: dict[tuple[str, str], list[tuple[str, dict[str, int]]]] = {}
     for part in slices:
         ports = {port.name or "": port.port or 0 for port in part.ports or ()}
@@ -71,12 +71,12 @@ def hosts(services: Iterable[Service], slices: Iterable[EndpointSlice]) -> str:
 
 
 def tell(namespace: str, text: str) -> None:
-    """Let a Pod know other names."""
+    """Replace a Pod's hosts file."""
     file = FILES / namespace / "hosts"
     if file.exists():
-        file.write_text(text)  # In place: the Pod's processes have the file itself.
+        file.write_text(text)  # In place, because the Pod's processes hold this very file.
 
 
 def apply(text: str) -> None:
-    """Put rules in force where this process is."""
+    """Apply rules in this process's network namespace."""
     subprocess.run(["nft", "-f", "-"], input=text, text=True, check=True)

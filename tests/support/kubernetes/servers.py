@@ -1,4 +1,4 @@
-"""What the API server asks a kubelet for: what containers say (`kubectl logs`), and to run commands (`exec`)."""
+"""The kubelet endpoints that the API server calls: container logs (`kubectl logs`) and commands (`exec`)."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.support.kubernetes.containers import Container
 from tests.support.kubernetes.spdy import Connection, Data, Opened
 
 PROTOCOL = "v4.channel.k8s.io"
-"""How streams are named, and how the end of a command is told."""
+"""The protocol that names the streams and reports a command's exit status."""
 
 Find = Callable[[str, str, str], Container | None]
 """The container of a namespace, a Pod and a name."""
@@ -100,7 +100,7 @@ def _feed(process: Process, event: Data) -> None:
 async def _tell(
     process: Process, connection: Connection, streams: dict[str, int], writer: asyncio.StreamWriter
 ) -> None:
-    """Send what a command says, and in the end how it went."""
+    """Send a command's output, and finally its exit status."""
 
     async def copy(source: asyncio.StreamReader | None, stream: int | None) -> None:
         while source is not None and (data := await source.read(65536)):

@@ -1,4 +1,4 @@
-"""SPDY/3, in which the API server hands commands for containers on to kubelets, as far as they need it. Sans-IO.
+"""Sans-IO SPDY/3, as far as the API server needs it to pass container commands to kubelets.
 
 The format is that of draft-mbelshe-httpbis-spdy-00.
 """
@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
 VERSION = 0x8003
-"""Begins control frames."""
+"""The first field of a control frame."""
 SYN_STREAM, SYN_REPLY, PING, GOAWAY = 1, 2, 6, 7
 FIN = 1
 _WORDS = (
@@ -33,7 +33,7 @@ _TEXT = (
 DICTIONARY = (
     b"".join(len(word).to_bytes(4, "big") + word.replace("_", " ").encode() for word in _WORDS.split()) + _TEXT.encode()
 )
-"""What both ends know of headers before they compress them."""
+"""The preset dictionary for header compression."""
 
 
 class Opened(NamedTuple):
@@ -60,7 +60,7 @@ class Connection:
         self._deflate = zlib.compressobj(zdict=DICTIONARY)
 
     def receive(self, data: bytes) -> Iterator[Opened | Data | bytes]:
-        """What has come; bytes are to be sent back at once."""
+        """Return the events in the received data; items that are bytes must be sent back at once."""
         self._waiting += data
         while len(self._waiting) >= 8:
             length = int.from_bytes(self._waiting[5:8], "big")

@@ -1,4 +1,4 @@
-"""Object stores on 127.0.0.1, in memory, which check credentials: what all share, Azure's and Google's."""
+"""In-memory object stores on 127.0.0.1 that check credentials: a common base, Azure and Google."""
 
 import base64
 import hmac
@@ -165,7 +165,7 @@ class GoogleStore(Store):
     """Google Cloud Storage, and the service that gives tokens to service accounts."""
 
     def environment(self, directory: Path) -> dict[str, str]:
-        """Return the variables that lead to this store, with a service account."""
+        """Return the variables that point to this store, with a service account."""
         key = rsa_key().private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode()
         account = {"type": "service_account", "client_email": "a@b", "private_key": key}
         file = directory / "google.json"

@@ -20,7 +20,7 @@ ROOT_TOKEN = "the-operators-token"
 
 
 class Vault:
-    """A Vault that forgets everything when it ends."""
+    """A Vault that keeps its data only in memory."""
 
     def __init__(self, folder: Path) -> None:
         self._program = need_program("vault")
@@ -56,7 +56,7 @@ class Vault:
             self._process = None
 
     def ask(self, method: str, path: str, body: Any = None, token: str = ROOT_TOKEN) -> dict[str, Any]:
-        """Ask the API, with the operator's token; returns the answer. Raises AssertionError for a refusal."""
+        """Call the API, with the operator's token; returns the answer. Raises AssertionError for a refusal."""
         data = None if body is None else json.dumps(body).encode()
         request = urllib.request.Request(f"{self.address}/v1/{path}", data, {"X-Vault-Token": token}, method=method)
         try:
@@ -69,7 +69,7 @@ class Vault:
         return found
 
     def token(self, rules: str, **options: Any) -> str:
-        """A new token that may do what some rules (HCL) say."""
+        """A new token with the permissions of some rules (HCL)."""
         name = f"policy-{abs(hash(rules))}"
         self.ask("PUT", f"sys/policies/acl/{name}", {"policy": rules})
         made = self.ask("POST", "auth/token/create", {"policies": [name], "no_default_policy": True, **options})

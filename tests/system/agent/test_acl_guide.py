@@ -18,12 +18,12 @@ def blocks(language: str) -> list[str]:
 
 
 @pytest.mark.timeout(600)
-def test_the_guide(tmp_path: Path) -> None:
+def test_the_guides_commands_work(tmp_path: Path) -> None:
     (tmp_path / "acl.hcl").write_text("\n".join(blocks("hcl")))
     data = tmp_path / "data"
     settings = {"server": True, "bootstrap": True, "data_dir": str(data)}
     agent = Agent(tmp_path / "agent", [f"-config-file={tmp_path / 'acl.hcl'}"], settings)
-    # `env` knows no functions of the shell.
+    # `env` cannot run shell functions.
     (tmp_path / "bin").mkdir()
     (tmp_path / "bin" / "lictor").write_text(f'#!/bin/sh\nexec "{sys.executable}" -m agent.cli.main "$@"\n')
     (tmp_path / "bin" / "lictor").chmod(0o755)
@@ -46,7 +46,7 @@ def test_the_guide(tmp_path: Path) -> None:
         assert done.returncode == 0, (done.stdout[-3000:], done.stderr[-3000:])
         shown = blocks("console")
         assert "billing" in done.stdout and "node1" in done.stdout and shown
-        # What the guide says is refused, is.
+        # Requests that the guide says are denied must be denied.
         secret = re.search(r"^SecretID: *(\S+)", (work / "billing2.txt").read_text(), re.MULTILINE)
         assert secret is not None
         for block in shown:
@@ -57,7 +57,7 @@ def test_the_guide(tmp_path: Path) -> None:
             )  # fmt: skip
             assert told.returncode == 1
             assert re.fullmatch(re.escape(answer).replace("…", "[0-9a-f-]{36}"), told.stderr.strip()), told.stderr
-        # The token of before is gone, the new one holds.
+        # The old token is gone, and the new one works.
         old = re.search(r"^SecretID: *(\S+)", (work / "bootstrap.txt").read_text(), re.MULTILINE)
         assert old is not None
         for secret_file, code in ((work / "management.token", 0), (work / "old.token", 1)):

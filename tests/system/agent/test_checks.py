@@ -1,4 +1,4 @@
-"""Checks of a real agent: kinds that need a counterpart, aliases of other nodes, what a kill and a restart leave."""
+"""Checks on a real agent: kinds that need a target, aliases of other nodes, and state after a kill and restart."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def shown(agent: Agent, check_id: str) -> tuple[str, str, str]:
     return row["Type"], row["Status"], row["Output"]
 
 
-def test_grpc_and_h2ping(agent: Agent, grpc_address: str) -> None:
+def test_grpc_and_h2ping_checks_pass_on_a_real_agent(agent: Agent, grpc_address: str) -> None:
     for check_id, fields in (
         ("well", {"GRPC": grpc_address}),
         ("ill", {"GRPC": f"{grpc_address}/db"}),
@@ -68,7 +68,7 @@ def test_grpc_and_h2ping(agent: Agent, grpc_address: str) -> None:
     assert rows == [] or rows[0]["Output"].endswith("success")
 
 
-def test_docker_and_os_services_run_where_there_is_neither(agent: Agent) -> None:
+def test_docker_and_os_service_checks_run_on_a_host_with_neither(agent: Agent) -> None:
     docker = {"ID": "d", "Name": "d", **SOON, "DockerContainerID": "c", "Args": ["true"], "Status": "passing"}
     agent.json("PUT", "/v1/agent/check/register", docker)
     agent.json("PUT", "/v1/agent/check/register", {"ID": "o", "Name": "o", **SOON, "OSService": "no-such-unit"})
@@ -77,7 +77,7 @@ def test_docker_and_os_services_run_where_there_is_neither(agent: Agent) -> None
     assert shown(agent, "o")[0] == "os_service"
 
 
-def test_an_alias_of_a_service_on_another_node(agent: Agent) -> None:
+def test_an_alias_follows_a_service_on_another_node(agent: Agent) -> None:
     def catalog(status: str) -> None:
         check = {"CheckID": "disk", "Name": "disk", "ServiceID": "db", "Status": status, "Output": status}
         body = {"Node": "far", "Address": "10.0.0.9", "Service": {"Service": "db"}, "Check": check}
@@ -95,7 +95,7 @@ def test_an_alias_of_a_service_on_another_node(agent: Agent) -> None:
     agent.until(lambda: shown(agent, "al")[2] == "Node far could not be found")
 
 
-def test_a_kill_leaves_what_was_registered_and_said(tmp_path: Path) -> None:
+def test_registrations_and_ttl_statuses_survive_a_kill(tmp_path: Path) -> None:
     settings: dict[str, Any] = {
         "server": True,
         "bootstrap": True,
@@ -120,10 +120,10 @@ def test_a_kill_leaves_what_was_registered_and_said(tmp_path: Path) -> None:
         agent.ready()
         assert agent.json("GET", "/v1/agent/services") == before
         assert shown(agent, "told") == ("ttl", "passing", "all is well")
-        assert shown(agent, "untold")[:2] == ("ttl", "critical")  # Nobody said how it is.
+        assert shown(agent, "untold")[:2] == ("ttl", "critical")  # Its status was never set.
         assert shown(agent, "node-check") == ("ttl", "warning", "hm")
         assert agent.request("GET", "/v1/agent/health/service/id/in-file?format=text") == (503, b"maintenance")
         agent.json("PUT", "/v1/agent/service/deregister/w1")
-        assert set(agent.json("GET", "/v1/agent/services")) == {"in-file"}  # The sidecar went along.
+        assert set(agent.json("GET", "/v1/agent/services")) == {"in-file"}  # The sidecar was removed too.
     finally:
         agent.stop()

@@ -1,4 +1,4 @@
-"""What the agent does because its configuration says so, asked of real processes."""
+"""The effects of configuration settings, tested on real processes."""
 
 import http.client
 import http.server
@@ -32,7 +32,7 @@ class _Backend(http.server.BaseHTTPRequestHandler):
     do_GET = do_POST = do_PUT = _answer
 
     def log_message(self, *words: Any) -> None:
-        """Say nothing."""
+        """Suppress logging."""
 
 
 @contextmanager
@@ -61,7 +61,7 @@ def running(folder: Path, settings: dict[str, Any], *words: str) -> Iterator[Age
         agent.stop()
 
 
-def test_watches_of_files_tell_scripts_and_addresses_and_are_reloaded(tmp_path: Path) -> None:
+def test_configured_watches_call_scripts_and_urls_and_are_reloaded(tmp_path: Path) -> None:
     out = tmp_path / "out"
     with backend() as (url, seen):
         watches = [
@@ -109,7 +109,7 @@ def test_files_are_read_again_when_they_change(tmp_path: Path) -> None:
         assert "web" in agent.json("GET", "/v1/agent/services")
 
 
-def test_pid_log_and_addresses(tmp_path: Path) -> None:
+def test_pid_file_log_file_and_address_settings_take_effect(tmp_path: Path) -> None:
     settings = {
         "pid_file": f"{tmp_path}/run/agent.pid",
         "log_file": f"{tmp_path}/logs/",
@@ -129,7 +129,7 @@ def test_pid_log_and_addresses(tmp_path: Path) -> None:
         assert not (tmp_path / "run" / "agent.pid").exists()
 
 
-def test_the_metrics_proxy_passes_on_what_it_may(tmp_path: Path) -> None:
+def test_the_metrics_proxy_forwards_only_allowed_requests(tmp_path: Path) -> None:
     with backend() as (url, seen):
         proxy = {
             "base_url": f"{url}/prom",
@@ -150,7 +150,7 @@ def test_the_metrics_proxy_passes_on_what_it_may(tmp_path: Path) -> None:
             assert "secret" not in agent.request("GET", "/v1/agent/self")[1].decode()
 
 
-def test_another_ui_is_served_from_its_folder(tmp_path: Path) -> None:
+def test_a_custom_ui_is_served_from_its_directory(tmp_path: Path) -> None:
     folder = tmp_path / "ui"
     folder.mkdir()
     (folder / "index.html").write_text("<h1>mine {{base}}</h1>")
@@ -161,7 +161,7 @@ def test_another_ui_is_served_from_its_folder(tmp_path: Path) -> None:
         assert agent.request("GET", "/ui/")[0] == 404
 
 
-def test_a_server_that_was_away_for_too_long_stays_away(tmp_path: Path) -> None:
+def test_a_server_that_was_down_too_long_refuses_to_rejoin(tmp_path: Path) -> None:
     data = tmp_path / "data"
     data.mkdir()
     (data / "server_metadata.json").write_text(json.dumps({"last_seen_unix": int(time.time()) - 8 * 24 * 3600}))
@@ -194,7 +194,7 @@ def _headers(agent: Agent, path: str) -> dict[str, str]:
     return {name.lower(): value for name, value in response.getheaders()}
 
 
-def test_headers_tell_how_answers_were_made(tmp_path: Path) -> None:
+def test_headers_report_the_consistency_mode_and_query_backend(tmp_path: Path) -> None:
     settings = {"discovery_max_stale": "10s", "use_streaming_backend": False, "translate_wan_addrs": True}
     with running(tmp_path, settings) as agent:
         assert _headers(agent, "/v1/catalog/nodes")["x-consul-effective-consistency"] == "stale"
@@ -210,7 +210,7 @@ def test_headers_tell_how_answers_were_made(tmp_path: Path) -> None:
         assert found["x-consul-query-backend"] == "streaming" and "x-consul-translate-addresses" not in found
 
 
-def test_a_client_makes_no_more_calls_than_it_may(tmp_path: Path) -> None:
+def test_a_clients_rpc_calls_are_rate_limited(tmp_path: Path) -> None:
     server = Agent(tmp_path / "s", ["-server", "-bootstrap-expect=1", f"-data-dir={tmp_path}/s"], {"node_name": "s"})
     limits = {"rpc_rate": 0.01, "rpc_max_burst": 60}
     client = Agent(
@@ -220,7 +220,7 @@ def test_a_client_makes_no_more_calls_than_it_may(tmp_path: Path) -> None:
     )
     server.start()
     try:
-        # Every question is a call, also the ones of a test that waits: it waits for what the agents know themselves.
+        # Every query is an RPC, including this test's polling, so poll only the agents' local state.
         server.ready()
         client.start()
         client.until(lambda: len(client.json("GET", "/v1/agent/members")) == 2)

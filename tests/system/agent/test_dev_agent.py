@@ -1,4 +1,4 @@
-"""A real dev agent: unmodified clients, bad input on every door, restarts, refusals to start."""
+"""A real dev agent: unmodified clients, bad input on every port, restarts, refusals to start."""
 
 import json
 import signal
@@ -76,7 +76,7 @@ def test_an_http_check_follows_its_service(agent: Agent) -> None:
             self.end_headers()
 
         def log_message(self, *arguments: object) -> None:
-            """Quiet."""
+            """Suppress logging."""
 
     server = HTTPServer(("127.0.0.1", 0), Handler)
     threading.Thread(target=server.serve_forever, daemon=True).start()
@@ -96,7 +96,7 @@ def test_an_http_check_follows_its_service(agent: Agent) -> None:
     agent.json("PUT", "/v1/agent/service/deregister/checked")
 
 
-def test_dns_over_both_transports_and_bad_packets(agent: Agent) -> None:
+def test_dns_works_over_udp_and_tcp_and_survives_bad_packets(agent: Agent) -> None:
     assert str(ask(agent, "node1.node.dc1.consul").rr[0].rdata) == "127.0.0.1"
     assert str(ask(agent, "node1.node.consul", tcp=True).rr[0].rdata) == "127.0.0.1"
     missing = ask(agent, "nothing.service.consul")
@@ -123,13 +123,13 @@ def test_dns_over_both_transports_and_bad_packets(agent: Agent) -> None:
         ("PUT", "/v1/config", b'{"Kind": "nonsense", "Name": "x"}', 400, "invalid config entry kind"),
     ],
 )
-def test_bad_requests_are_named(agent: Agent, method: str, path: str, body: bytes, status: int, text: str) -> None:
+def test_bad_requests_get_a_reason(agent: Agent, method: str, path: str, body: bytes, status: int, text: str) -> None:
     got, answer = agent.request(method, path, body)
     assert got == status and text in answer.decode(), answer
     assert agent.request("GET", "/v1/status/leader")[0] == 200
 
 
-def test_a_client_that_says_nothing_harms_nobody(agent: Agent) -> None:
+def test_an_idle_client_does_not_affect_others(agent: Agent) -> None:
     idle = [socket.create_connection(("127.0.0.1", agent.ports["http"])) for _ in range(20)]
     for one in idle:
         one.sendall(b"PUT /v1/kv/slow HTTP/1.1\r\nHost: x\r\nContent-Length: 10\r\n\r\nab")
@@ -138,7 +138,7 @@ def test_a_client_that_says_nothing_harms_nobody(agent: Agent) -> None:
         one.close()
 
 
-def test_the_command_line(agent: Agent) -> None:
+def test_basic_commands_work(agent: Agent) -> None:
     assert agent.cli("kv", "put", "cli/a", "hello").stdout == "Success! Data written to: cli/a\n"
     assert agent.cli("kv", "get", "cli/a").stdout == "hello\n"
     assert agent.cli("kv", "get", "cli/none").returncode == 1
@@ -186,7 +186,7 @@ def refused(agent: Agent) -> str:
     return agent.log.read_text()
 
 
-def test_refusals_to_start_are_one_readable_line(tmp_path: Path, agent: Agent) -> None:
+def test_startup_errors_are_one_readable_line(tmp_path: Path, agent: Agent) -> None:
     taken = Agent(tmp_path / "port", ["-dev"], {"ports": {"http": agent.ports["http"]}})
     assert "address already in use" in refused(taken)
 
@@ -211,7 +211,7 @@ def test_refusals_to_start_are_one_readable_line(tmp_path: Path, agent: Agent) -
     assert wal.name in text and "damaged at offset" in text
 
 
-def test_validate_and_bad_files(tmp_path: Path) -> None:
+def test_validate_accepts_good_files_and_explains_bad_ones(tmp_path: Path) -> None:
     import os
     import sys
 

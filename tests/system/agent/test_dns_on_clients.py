@@ -39,7 +39,7 @@ def test_a_hot_name_is_never_out_of_date_for_long(tmp_path: Path) -> None:
             register(client, "passing")
             for _ in range(50):
                 assert addresses(client) == ["10.0.0.1"]
-            for _ in range(5):  # Who writes through an agent finds that in its next answer.
+            for _ in range(5):  # A write through an agent is visible in that agent's next answer.
                 register(client, "critical")
                 assert addresses(client) == []
                 register(client, "passing")

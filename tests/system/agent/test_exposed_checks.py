@@ -35,7 +35,7 @@ def register(agent: Agent, name: str, **definition: Any) -> None:
     agent.json("PUT", "/v1/agent/check/register", row)
 
 
-def test_http_checks_ask_the_proxy(agent: Agent, mesh: Mesh) -> None:
+def test_http_checks_go_through_the_proxy(agent: Agent, mesh: Mesh) -> None:
     web = mesh.service("web", proxy={"Expose": {"Checks": True}})
     register(agent, "alive", ServiceID="web", HTTP=f"http://127.0.0.1:{web.server_port}/alive?full")
     port = check(agent, "alive")["ExposedPort"]
@@ -54,7 +54,7 @@ def test_http_checks_ask_the_proxy(agent: Agent, mesh: Mesh) -> None:
     assert check(agent, "tcp")["ExposedPort"] == 0
 
 
-def test_grpc_checks_ask_the_proxy(agent: Agent, mesh: Mesh) -> None:
+def test_grpc_checks_go_through_the_proxy(agent: Agent, mesh: Mesh) -> None:
     server = grpc.server(ThreadPoolExecutor(2))
     servicer = health.HealthServicer()
     servicer.set("cart", health_pb2.HealthCheckResponse.SERVING)
@@ -73,7 +73,7 @@ def test_grpc_checks_ask_the_proxy(agent: Agent, mesh: Mesh) -> None:
         server.stop(None)
 
 
-def test_central_defaults_decide_where_the_proxy_says_nothing(agent: Agent, mesh: Mesh) -> None:
+def test_central_defaults_apply_where_the_proxy_sets_nothing(agent: Agent, mesh: Mesh) -> None:
     shop = mesh.service("shop")
     register(agent, "shop-alive", ServiceID="shop", HTTP=f"http://127.0.0.1:{shop.server_port}/alive")
     until(lambda: check(agent, "shop-alive")["Status"] == "passing")

@@ -1,4 +1,4 @@
-"""What a new user sees whose first cluster is not complete: in the log, and below the error of a command."""
+"""What a new user with an incomplete cluster sees, in the log and below a command's error."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def started(folder: Path, **settings: Any) -> Iterator[Agent]:
         agent.stop(signal.SIGKILL)
 
 
-def test_the_first_server_says_for_whom_it_waits(tmp_path: Path) -> None:
+def test_the_first_server_reports_what_it_is_waiting_for(tmp_path: Path) -> None:
     with started(tmp_path, server=True, bootstrap_expect=3, node_name="s1") as agent:
         sentence = (
             "waiting for 2 more servers: 1 of 3 is here (s1). Start the others with "
@@ -48,14 +48,14 @@ def test_a_client_that_cannot_join_says_why(tmp_path: Path) -> None:
         assert failed.stderr.endswith(f"(No known Consul servers)\nthis agent cannot join the cluster: {reason}\n")
 
 
-def test_two_agents_with_one_name_are_told(tmp_path: Path) -> None:
+def test_a_duplicate_node_name_is_logged(tmp_path: Path) -> None:
     with started(tmp_path / "1", server=True, bootstrap_expect=2, node_name="vm") as first:
         place = f"127.0.0.1:{first.ports['serf_lan']}"
         with started(tmp_path / "2", server=True, bootstrap_expect=2, node_name="vm", retry_join=[place]) as second:
             second.until(lambda: f"another agent has this one's name ({place})" in second.log.read_text())
 
 
-def test_the_way_to_the_web_ui_is_shown(tmp_path: Path) -> None:
+def test_the_web_ui_address_is_shown(tmp_path: Path) -> None:
     with dev_agent(tmp_path / "with", "-ui") as agent:
         assert f"Web UI: http://127.0.0.1:{agent.ports['http']}/ui/\n" in agent.log.read_text()
     with dev_agent(tmp_path / "without", ui_config={"enabled": False}) as agent:

@@ -1,4 +1,4 @@
-"""What the mesh tells of itself: metrics for the dashboard, traces and access logs, of real Envoys."""
+"""Mesh telemetry from real Envoys: metrics for the dashboard, traces and access logs."""
 
 import json
 import subprocess
@@ -26,7 +26,7 @@ TRACING = (
 
 
 class Collector(ThreadingHTTPServer):
-    """Takes spans of OpenTelemetry and Zipkin."""
+    """Receives OpenTelemetry and Zipkin spans."""
 
     daemon_threads = True
 
@@ -69,11 +69,11 @@ class _Spans(BaseHTTPRequestHandler):
         self.end_headers()
 
     def log_message(self, *_: object) -> None:
-        """Nobody reads it."""
+        """Suppress logging."""
 
 
 def _fields(message: bytes) -> Iterator[tuple[int, bytes]]:
-    """The fields of a protobuf message that have a length."""
+    """The length-delimited fields of a protobuf message."""
     at = 0
 
     def number() -> int:
@@ -200,7 +200,7 @@ def _numbers(port: int, query: str) -> list[str]:
     try:
         with urlopen(f"http://127.0.0.1:{port}/api/v1/query?query={quote(text)}", timeout=30) as answer:
             found: dict[str, Any] = json.load(answer)
-    except HTTPError:  # It is no query.
+    except HTTPError:  # Not a valid query.
         raise
     except OSError:  # Prometheus is not up yet.
         return []
@@ -212,8 +212,8 @@ def test_one_request_is_one_trace(world: World) -> None:
     until(lambda: {"shop", "web"} in world.collector.traces().values())
 
 
-def test_tracing_by_envoys_own_settings(world: World) -> None:
-    """As Consul's users have it: JSON for the bootstrap and for listeners."""
+def test_tracing_works_with_raw_envoy_settings(world: World) -> None:
+    """The way Consul users configure it: JSON for the bootstrap and for listeners."""
     (port,) = free_ports(1)
     address = {"socket_address": {"address": "127.0.0.1", "port_value": world.collector.server_port}}
     endpoints = {"cluster_name": "zipkin", "endpoints": [{"lb_endpoints": [{"endpoint": {"address": address}}]}]}

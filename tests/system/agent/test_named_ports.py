@@ -59,7 +59,7 @@ def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
             app.stop()
 
 
-def test_who_knows_one_port_finds_the_default_one(served: Served) -> None:
+def test_clients_unaware_of_named_ports_get_the_default_port(served: Served) -> None:
     http, db = (app.port for app in served.apps[:2])
     ports = [{"Name": "http", "Port": http, "Default": True}, {"Name": "db", "Port": db, "Default": False}]
     (row,) = served.agent.json("GET", "/v1/catalog/service/web")
@@ -73,7 +73,7 @@ def test_who_knows_one_port_finds_the_default_one(served: Served) -> None:
 
 
 @pytest.mark.parametrize("name", ["db.port.web.service.consul", "_db._tcp.web.service.consul", "web.service.consul"])
-def test_dns_knows_ports_by_name(served: Served, name: str) -> None:
+def test_dns_resolves_ports_by_name(served: Served, name: str) -> None:
     answer = DNSRecord.parse(DNSRecord.question(name, "SRV").send("127.0.0.1", served.agent.ports["dns"], timeout=60))
     assert [record.rdata.port for record in answer.rr] == [served.apps["db" in name].port]
     none = DNSRecord.question("none.port.web.service.consul").send("127.0.0.1", served.agent.ports["dns"], timeout=60)
@@ -109,5 +109,5 @@ def test_proxies_of_both_kinds_carry_calls_to_both_ports(served: Served, tmp_pat
 
 
 def _answered(place: int, name: str) -> bool:
-    """Whether the port of a service that has that name answers at the upstream."""
+    """Whether the service's port `name` responds through the upstream."""
     return greet(place) == f"{name} echo" if name.endswith("-db") else ask(place).sender == name

@@ -1,4 +1,4 @@
-"""What holds from the moment on at which an agent's node is in the catalog."""
+"""Guarantees that hold as soon as an agent's node is in the catalog."""
 
 import contextlib
 import signal
@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.usefixtures("imports_at_start")]
 
 
 @pytest.mark.parametrize("number", range(3))
-def test_a_node_comes_with_its_health_and_services_with_their_addresses(tmp_path: Path, number: int) -> None:
+def test_a_node_appears_with_its_health_and_services_with_their_addresses(tmp_path: Path, number: int) -> None:
     agent = Agent(tmp_path, ["-dev"], {})
     agent.start()
     try:
@@ -31,7 +31,7 @@ def test_a_node_comes_with_its_health_and_services_with_their_addresses(tmp_path
         agent.stop()
 
 
-def test_whoever_is_answered_can_end_the_agent(tmp_path: Path) -> None:
+def test_sigterm_exits_cleanly_as_soon_as_the_agent_responds(tmp_path: Path) -> None:
     agent = Agent(tmp_path, [], {"server": True, "bootstrap": True, "data_dir": str(tmp_path / "data")})
     for _ in range(3):
         agent.start()
@@ -39,7 +39,7 @@ def test_whoever_is_answered_can_end_the_agent(tmp_path: Path) -> None:
         assert agent.stop(signal.SIGTERM) == 0, agent.log.read_text()[-2000:]
 
 
-def test_whoever_connects_early_is_answered_later(tmp_path: Path) -> None:
+def test_an_early_connection_is_answered_once_the_agent_is_up(tmp_path: Path) -> None:
     agent = Agent(tmp_path, [], {"server": True, "bootstrap": True, "data_dir": str(tmp_path / "data")})
     agent.start()
     try:
@@ -67,7 +67,7 @@ def test_ports_that_cannot_be_opened_early_are_left_for_later() -> None:
 
 
 @pytest.mark.parametrize("number", range(3))
-def test_where_there_is_a_leader_there_is_its_node(tmp_path: Path, number: int) -> None:
+def test_the_leaders_node_is_registered_as_soon_as_it_leads(tmp_path: Path, number: int) -> None:
     agent = Agent(tmp_path, [], {"server": True, "bootstrap": True, "data_dir": str(tmp_path / "data")})
     agent.start()
     try:
@@ -77,7 +77,7 @@ def test_where_there_is_a_leader_there_is_its_node(tmp_path: Path, number: int) 
         agent.stop()
 
 
-def test_the_catalog_knows_at_once_what_the_agent_was_told(tmp_path: Path) -> None:
+def test_registrations_appear_in_the_catalog_immediately(tmp_path: Path) -> None:
     with dev_agent(tmp_path) as agent:
         for number in range(5):
             name = f"web{number}"
@@ -97,7 +97,7 @@ def test_the_catalog_knows_at_once_what_the_agent_was_told(tmp_path: Path) -> No
             assert agent.json("GET", health) == []
 
 
-def test_an_agent_without_servers_takes_registrations(tmp_path: Path) -> None:
+def test_an_agent_without_servers_accepts_registrations(tmp_path: Path) -> None:
     agent = Agent(tmp_path, [], {"data_dir": str(tmp_path / "data")})
     agent.start()
     try:
@@ -108,9 +108,9 @@ def test_an_agent_without_servers_takes_registrations(tmp_path: Path) -> None:
         agent.stop()
 
 
-def test_what_was_registered_is_there_when_the_first_door_opens(tmp_path: Path) -> None:
-    """Found on a busy machine: a service that was registered in between was taken for a leftover, or put back."""
-    others = " ".join(f"unix://{tmp_path}/{number}.sock" for number in range(20))  # To open all doors takes a moment.
+def test_registrations_are_restored_before_the_first_listener_opens(tmp_path: Path) -> None:
+    """Otherwise a service registered in between could be mistaken for a leftover, or reverted."""
+    others = " ".join(f"unix://{tmp_path}/{number}.sock" for number in range(20))  # Opening them all takes a moment.
     settings = {
         "server": True,
         "bootstrap": True,

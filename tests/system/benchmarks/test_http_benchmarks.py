@@ -1,4 +1,4 @@
-"""The benchmarks of HTTP run, small, and say of every row what it was measured beside. No figure is judged."""
+"""The HTTP benchmarks run at small scale and name each row's counterpart. The figures are not checked."""
 
 import re
 
@@ -12,7 +12,7 @@ from benchmarks.support.workload import Workload
 from tests.support.tools import need_program
 
 
-def test_a_workload_makes_each_request_another() -> None:
+def test_a_workload_varies_its_requests() -> None:
     work = Workload("PUT", "/v1/kv/a%d", '{"x": %n}', modulus=10)
     assert work.request(13) == b'PUT /v1/kv/a3 HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: 9\r\n\r\n{"x": 13}'
     assert work.request(4) != work.request(5)

@@ -1,4 +1,4 @@
-"""The benchmarks of the mesh run, small, and have a figure in each row. None is judged."""
+"""The mesh benchmarks run at small scale and fill every row. The figures are not checked."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""The comparison with the last release names what has lost, and writes reach etcd by both of its ways."""
+"""The comparison with the last release reports regressions, and writes reach etcd through both of its APIs."""
 
 import itertools
 import json
@@ -30,12 +30,12 @@ def measure_of(costs: Iterable[float]) -> quick.Measure:
     [([109] * 20, ""), ([112] * 20, LOST), ([150] * 4 + [100] * 16, ""), ([100, 900, 100, 100], "")],
     ids=["within the limit", "lost", "disturbed at first", "one slow turn"],
 )
-async def test_a_row_is_lost_only_if_more_turns_say_so_too(ours: list[float], goal: str) -> None:
+async def test_a_regression_counts_only_if_further_runs_confirm_it(ours: list[float], goal: str) -> None:
     figure = await quick.compare("a row", (measure_of(ours), measure_of(itertools.repeat(100))), 3, "0.1.0")
     assert (figure.goal, figure.other, figure.counterpart) == (goal, 100, "0.1.0")
 
 
-def test_a_lost_row_ends_the_run_with_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_regression_fails_the_run(monkeypatch: pytest.MonkeyPatch) -> None:
     async def run(full: bool) -> list[Figure]:
         return [quick.judge("kept", 105, 100, "us", "0.1.0"), quick.judge("writes", 120, 100, "us", "0.1.0")]
 

@@ -1,4 +1,4 @@
-"""The benchmarks of growth and load run, small, and have a figure in each row. None is judged."""
+"""The growth and load benchmarks run at small scale and fill every row. The figures are not checked."""
 
 import asyncio
 from xml.etree import ElementTree

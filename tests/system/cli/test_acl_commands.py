@@ -1,4 +1,4 @@
-"""`acl …` and every other command against a real agent that denies what nobody allowed, with and without tokens."""
+"""`acl …` and every other command against a real default-deny agent, with and without tokens."""
 
 import json
 import os
@@ -65,7 +65,7 @@ def lictor(
 
 
 def root(agent: Agent, line: str, stdin: str = "") -> str:
-    """What a command says that must succeed with the management token; it has to import what it needs."""
+    """Run a command with the management token and return its output; it must succeed and import what it needs."""
     done = lictor(agent, *line.split(), stdin=stdin, preloaded=False, CONSUL_HTTP_TOKEN=ROOT)
     assert done.returncode == 0 and not done.stderr, (line, done.stdout, done.stderr)
     return done.stdout
@@ -76,7 +76,7 @@ def refused(agent: Agent, line: str, reason: str, stdin: str = "") -> None:
     assert done.returncode == 1 and not done.stdout and reason in done.stderr, (line, done.stdout, done.stderr)
 
 
-# What each command says without a token: exit code, and a part of the error ("" for lists, which show nothing).
+# Each command's result without a token: exit code, and a part of the error ("" for lists, which show nothing).
 DENIED: list[tuple[str, int, str]] = [
     ("members", 2, ""),
     ("kv put a b", 1, "key:write"),
@@ -136,7 +136,7 @@ def test_without_a_token_nothing_is_allowed(agent: Agent) -> None:
 
 
 @pytest.mark.timeout(600)
-def test_a_token_that_nobody_knows_is_refused_everywhere(agent: Agent) -> None:
+def test_an_unknown_token_is_rejected_everywhere(agent: Agent) -> None:
     for line, _, _ in DENIED:
         done = lictor(agent, *line.split(), CONSUL_HTTP_TOKEN=UNKNOWN)
         told = line, done.returncode, done.stdout, done.stderr
@@ -182,7 +182,7 @@ def test_the_management_token_allows_everything(agent: Agent) -> None:
         assert re.fullmatch(pattern, root(agent, line)), line
 
 
-# The rights that docs/acl.md names for a command are enough for it.
+# The permissions that docs/acl.md lists for a command are sufficient.
 ENOUGH: list[tuple[str, str]] = [
     ('key "r" { policy = "write" }', "kv put r b"),
     ('key "r" { policy = "read" }', "kv get r"),
@@ -214,7 +214,7 @@ ENOUGH: list[tuple[str, str]] = [
 
 
 @pytest.mark.timeout(600)
-def test_the_rights_of_the_guide_are_enough(agent: Agent) -> None:
+def test_the_documented_permissions_are_sufficient(agent: Agent) -> None:
     for number, (rules, line) in enumerate(ENOUGH):
         policy = {"Name": f"enough-{number}", "Rules": rules}
         agent.json("PUT", f"/v1/acl/policy?token={ROOT}", policy)
@@ -227,7 +227,7 @@ def test_the_rights_of_the_guide_are_enough(agent: Agent) -> None:
         agent.json("DELETE", f"/v1/acl/policy/{found['ID']}?token={ROOT}")
 
 
-def test_the_four_ways_to_give_a_token_and_which_of_them_wins(agent: Agent) -> None:
+def test_the_four_token_sources_have_the_right_precedence(agent: Agent) -> None:
     file, unknown = str(agent.folder / "root"), str(agent.folder / "unknown")
     Path(unknown).write_text(f"{UNKNOWN}\n")
     for words, env in (
@@ -235,7 +235,7 @@ def test_the_four_ways_to_give_a_token_and_which_of_them_wins(agent: Agent) -> N
         ([f"-token-file={file}"], {}),
         ([], {"CONSUL_HTTP_TOKEN": ROOT}),
         ([], {"CONSUL_HTTP_TOKEN_FILE": file}),
-        # Flags win over the environment, files over texts.
+        # Flags override the environment, and files override literal values.
         ([f"-token={ROOT}"], {"CONSUL_HTTP_TOKEN": UNKNOWN, "CONSUL_HTTP_TOKEN_FILE": unknown}),
         ([f"-token-file={file}"], {"CONSUL_HTTP_TOKEN": UNKNOWN}),
         ([f"-token-file={file}", f"-token={UNKNOWN}"], {}),
@@ -247,7 +247,7 @@ def test_the_four_ways_to_give_a_token_and_which_of_them_wins(agent: Agent) -> N
     assert missing.returncode == 1 and "missing: no such file" in missing.stderr
 
 
-def test_policies(agent: Agent) -> None:
+def test_policies_can_be_created_updated_and_listed(agent: Agent) -> None:
     made = lictor(
         agent, "acl", "policy", "create", "-name=p1", "-description=first", '-rules=key_prefix "" { policy = "read" }',
         "-valid-datacenter=dc1", CONSUL_HTTP_TOKEN=ROOT,
@@ -261,14 +261,14 @@ def test_policies(agent: Agent) -> None:
     assert root(agent, "acl policy read -name=p1") == root(agent, f"acl policy read -id={found[1][:13]}") == made
     meta = root(agent, "acl policy read -name=p1 -meta")
     assert re.search(r"Hash:         [0-9a-f]{64}\nCreate Index: \d+\nModify Index: \d+\nRules:", meta)
-    # From a file and from standard input; an empty description empties.
+    # From a file and from standard input; an empty description clears it.
     assert "x/" in root(agent, "acl policy update -name=p1 -rules=@rules.hcl")
     changed = json.loads(
         root(agent, "acl policy update -name=p1 -rules=- -description= -format=json", 'key "a" { policy = "deny" }')
     )
     assert changed["Rules"] == 'key "a" { policy = "deny" }' and changed["Datacenters"] == ["dc1"]
     assert changed["Description"] == "" and changed["ID"] == found[1]
-    # Renamed by its ID; then all of it replaced.
+    # Rename it by ID, then replace it entirely.
     assert "Name:         p2\n" in root(agent, f"acl policy update -id={found[1]} -name=p2")
     assert root(agent, f"acl policy update -id={found[1]} -name=p3 -no-merge") == (
         f"ID:           {found[1]}\nName:         p3\nDescription:  \nDatacenters:  \nRules:\n\n"
@@ -298,7 +298,7 @@ def test_policies(agent: Agent) -> None:
     assert root(agent, "acl policy delete -name=p3") == f'Policy "{found[1]}" deleted successfully\n'
 
 
-def test_roles_and_tokens(agent: Agent) -> None:
+def test_roles_and_tokens_can_be_managed(agent: Agent) -> None:
     policy = json.loads(root(agent, "acl policy create -format=json -name=keys -rules=@rules.hcl"))
     root(agent, "acl policy create -name=other")
     role = root(agent, f"acl role create -name=r1 -policy-id={policy['ID'][:18]} -service-identity=web:dc1,dc2")
@@ -342,7 +342,7 @@ def test_roles_and_tokens(agent: Agent) -> None:
     raw = json.loads(root(agent, f"acl token read -accessor-id={accessor} -expanded -format=json"))
     assert raw["AgentACLDefaultPolicy"] == "deny" and raw["ExpandedRoles"][0]["Name"] == "r2"
 
-    # What is not named stays; what is given takes the place of what was there, what is appended does not.
+    # Omitted fields are kept; given values replace the old ones unless they are appended.
     root(agent, "acl policy create -name=p9")
     update = f"acl token update -format=json -accessor-id={accessor}"
     kept = json.loads(root(agent, f"{update} -policy-name=keys"))
@@ -388,12 +388,12 @@ def test_roles_and_tokens(agent: Agent) -> None:
         ("acl token delete -accessor-id=anonymous", "Error deleting token"),
     ):
         refused(agent, line, reason)
-    assert len(json.loads(root(agent, "acl token list -format=json"))) == len(listed)  # -format=xml made none.
+    assert len(json.loads(root(agent, "acl token list -format=json"))) == len(listed)  # -format=xml created none.
     assert root(agent, f"acl token delete -accessor-id={accessor}") == f'Token "{accessor}" deleted successfully\n'
     assert root(agent, "acl role delete -name=r2") == f'Role "{found[1]}" deleted successfully\n'
 
 
-def test_a_beginning_that_several_ids_have_names_none_of_them(agent: Agent) -> None:
+def test_an_ambiguous_id_prefix_is_rejected(agent: Agent) -> None:
     for last in "12":
         accessor = f"abababab-0000-4000-8000-00000000000{last}"
         root(agent, f"acl token create -accessor={accessor} -service-identity=web")
@@ -401,7 +401,7 @@ def test_a_beginning_that_several_ids_have_names_none_of_them(agent: Agent) -> N
     assert "abababab" in root(agent, "acl token list")
 
 
-def test_auth_methods_and_binding_rules(agent: Agent) -> None:
+def test_auth_methods_and_binding_rules_can_be_managed(agent: Agent) -> None:
     key = agent.folder / "key.pem"
     config = {"BoundIssuer": "corp", "JWTValidationPubKeys": [_public_key()], "ClaimMappings": {"name": "name"}}
     key.write_text(json.dumps(config))
@@ -410,7 +410,7 @@ def test_auth_methods_and_binding_rules(agent: Agent) -> None:
         "Name:          m\nType:          jwt\nDescription:   d\nMaxTokenTTL:   1m30s\nConfig:\n{\n  "
     )
     assert root(agent, "acl auth-method read -name=m") == made
-    # A change leaves what it does not name.
+    # An update keeps omitted fields.
     changed = json.loads(
         root(agent, "acl auth-method update -format=json -name=m -display-name=My -token-locality=global")
     )
@@ -467,7 +467,7 @@ def _public_key() -> str:
     return pem(rsa_key())
 
 
-def test_completion_knows_the_names(agent: Agent) -> None:
+def test_completion_offers_the_names_of_acl_objects(agent: Agent) -> None:
     root(agent, "acl policy create -name=completed-policy")
     for line, offered in (
         ("lictor acl token create -policy-name=comp", "-policy-name=completed-policy\n"),
@@ -475,9 +475,9 @@ def test_completion_knows_the_names(agent: Agent) -> None:
         ("lictor acl auth-method create -type=k", "-type=kubernetes\n"),
         ("lictor acl token update -accessor-id=00000000-", "-accessor-id=00000000-0000-0000-0000-000000000002\n"),
     ):
-        # The agent has little time to answer; on a busy machine it may need more than one chance.
+        # Completion has a short timeout; on a busy machine it may need several attempts.
         agent.until(lambda line=line, offered=offered: _completed(agent, line) == offered)
-    # Without a token there is nothing to offer, and no complaint.
+    # Without a token there are no completions, and no error.
     assert lictor(agent, COMP_LINE="lictor acl policy read -name=comp").stdout == ""
 
 
@@ -486,7 +486,7 @@ def _completed(agent: Agent, line: str) -> str:
 
 
 @pytest.mark.timeout(300)
-def test_the_first_token(tmp_path: Path) -> None:
+def test_bootstrap_succeeds_only_once(tmp_path: Path) -> None:
     with denying(tmp_path / "agent", {}) as running:
         running.until(lambda: running.request("GET", f"/v1/acl/token/self?token={UNKNOWN}")[0] == 403)
         secret = "55555555-0000-4000-8000-000000000001"
@@ -512,7 +512,7 @@ def test_the_first_token(tmp_path: Path) -> None:
         assert lictor(running, "acl", "token", "read", "-self", f"-token={secret}").stdout == made
 
 
-def test_templated_policies(agent: Agent) -> None:
+def test_templated_policies_can_be_listed_previewed_and_attached(agent: Agent) -> None:
     listed = root(agent, "acl templated-policy list").split()
     assert {"builtin/dns", "builtin/node", "builtin/nomad-server", "builtin/service"} <= set(listed)
     assert json.loads(root(agent, "acl templated-policy list -format=json"))["builtin/dns"]["Schema"] == ""
@@ -554,7 +554,7 @@ def test_templated_policies(agent: Agent) -> None:
         refused(agent, line, reason)
 
 
-def test_binding_rules_of_templated_policies(agent: Agent) -> None:
+def test_binding_rules_keep_their_template_variables(agent: Agent) -> None:
     config = json.dumps({"JWTValidationPubKeys": [pem(rsa_key())]})
     root(agent, "acl auth-method create -type=jwt -name=templated -config=-", config)
     line = "acl binding-rule create -method=templated -bind-type=templated-policy -bind-name=builtin/node"

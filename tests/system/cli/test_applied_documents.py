@@ -1,4 +1,4 @@
-"""Documents of other meshes, given to a real agent, do what they say in real Envoys."""
+"""Documents of other meshes, applied to a real agent, take effect in real Envoys."""
 
 import json
 import time
@@ -92,7 +92,7 @@ def write(agent: Agent, folder: Path, text: str) -> None:
     assert (done.returncode, done.stderr) == (0, "")
 
 
-def test_a_virtual_service_divides_requests(agent: Agent, upstream: int, tmp_path: Path) -> None:
+def test_a_virtual_service_splits_traffic(agent: Agent, upstream: int, tmp_path: Path) -> None:
     write(agent, tmp_path, CANARY)
     until(lambda: set(answers(upstream, 60)) == {"web-v1", "web-v2"})
     found = answers(upstream, 1000)
@@ -100,7 +100,7 @@ def test_a_virtual_service_divides_requests(agent: Agent, upstream: int, tmp_pat
     assert 50 < found["web-v2"] < 160  # Five standard deviations around 100.
 
 
-def test_routes_and_faults(agent: Agent, upstream: int, tmp_path: Path) -> None:
+def test_routes_and_fault_injection_take_effect(agent: Agent, upstream: int, tmp_path: Path) -> None:
     write(agent, tmp_path, FAULTS)
     until(lambda: ask(upstream, x_fault="yes")[0] == 418)
     until(lambda: answers(upstream, 20, "/new?beta=1") == {"web-v2": 20})

@@ -1,4 +1,4 @@
-"""`lictor check` against real agents, in namespaces of their own: it asks this host's resolver."""
+"""`lictor check` against real agents, in namespaces of their own: it queries this host's resolver."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def lines_of(text: str) -> dict[str, str]:
     return found
 
 
-def test_one_agent(tmp_path: Path) -> None:
+def test_a_single_agent_is_healthy_until_a_proxy_is_missing(tmp_path: Path) -> None:
     with dev_agent(tmp_path) as agent:
         well = agent.cli("check")
         lines = lines_of(well.stdout)
@@ -53,7 +53,7 @@ def test_one_agent(tmp_path: Path) -> None:
         assert occupied.returncode == 1 and "Unknown format" in occupied.stderr
 
 
-def test_without_an_agent(tmp_path: Path) -> None:
+def test_an_unreachable_agent_is_reported_with_advice(tmp_path: Path) -> None:
     with dev_agent(tmp_path) as agent:
         nobody = agent.cli("check", "-http-addr=127.0.0.1:1")
         assert nobody.returncode == 1
@@ -61,14 +61,14 @@ def test_without_an_agent(tmp_path: Path) -> None:
         assert "lictor agent -dev" in nobody.stdout
 
 
-def test_who_may_not_read_the_agent_learns_nothing(tmp_path: Path) -> None:
+def test_nothing_is_revealed_without_agent_read(tmp_path: Path) -> None:
     with denying(tmp_path, {"tokens": {"initial_management": "root"}}) as agent:
         denied = agent.cli("check")
         assert denied.returncode == 1 and "403" in denied.stderr and denied.stdout == ""
         agent.until(lambda: agent.cli("check", "-token=root").returncode == 0)
 
 
-def test_before_an_installation(tmp_path: Path) -> None:
+def test_the_preinstall_check_reports_ports_in_use(tmp_path: Path) -> None:
     with dev_agent(tmp_path, ports={"http": 8500}) as agent:
         report = agent.cli("check", "-pre", "127.0.0.1")
         assert report.returncode == 1
@@ -79,7 +79,7 @@ def test_before_an_installation(tmp_path: Path) -> None:
 
 
 class ApiServer(BaseHTTPRequestHandler):
-    """As much of Kubernetes as is asked; its user may create all but ClusterRoles."""
+    """A minimal Kubernetes API; its user may create everything but ClusterRoles."""
 
     protocol_version = "HTTP/1.1"
 
@@ -124,7 +124,7 @@ def kubernetes(folder: Path) -> Iterator[Path]:
         server.server_close()
 
 
-def test_kubernetes_before_an_installation(tmp_path: Path) -> None:
+def test_the_kubernetes_preinstall_check_reports_missing_permissions(tmp_path: Path) -> None:
     with dev_agent(tmp_path) as agent, kubernetes(tmp_path) as file:
         report = agent.cli("check", "-pre", "-kubernetes", f"-kubeconfig={file}")
         lines = lines_of(report.stdout)

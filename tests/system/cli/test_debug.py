@@ -1,4 +1,4 @@
-"""`debug`: what is in the bundle, ends early with all it has, refuses before it begins."""
+"""`debug`: the bundle's contents, stopping early without losing data, and checking arguments up front."""
 
 import json
 import signal
@@ -25,7 +25,7 @@ def contents(archive: Path) -> dict[str, bytes]:
         return {Path(member.name).name: file.extractfile(member).read() for member in members}  # type: ignore[union-attr]
 
 
-def test_a_bundle_holds_everything_and_can_be_made_again(
+def test_a_bundle_is_complete_and_can_be_created_again(
     agent: Agent, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(debug, "MIN_DURATION", 0)
@@ -48,7 +48,7 @@ def test_a_bundle_holds_everything_and_can_be_made_again(
     assert run([*one, f"-output={tmp_path}/no/such/folder"]) == 1
 
 
-def test_told_to_stop_it_saves_what_it_has(agent: Agent, tmp_path: Path) -> None:
+def test_a_stopped_capture_saves_what_it_has(agent: Agent, tmp_path: Path) -> None:
     with agent.running("debug", "-duration=10m", f"-output={tmp_path}/early") as one:
         agent.until(lambda: list(tmp_path.glob(".early-*/early/metrics.json")))
         one.send_signal(signal.SIGINT)
@@ -67,6 +67,8 @@ def test_told_to_stop_it_saves_what_it_has(agent: Agent, tmp_path: Path) -> None
         (("-http-addr=127.0.0.1:1",), "connection refused"),
     ],
 )
-def test_refusals(agent: Agent, tmp_path: Path, words: tuple[str, ...], reason: str) -> None:
+def test_invalid_arguments_fail_and_write_nothing(
+    agent: Agent, tmp_path: Path, words: tuple[str, ...], reason: str
+) -> None:
     refused = agent.cli("debug", f"-output={tmp_path}/none", *words)
     assert refused.returncode == 1 and reason in refused.stderr and not list(tmp_path.iterdir())

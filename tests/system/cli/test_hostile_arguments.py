@@ -1,4 +1,4 @@
-"""Whatever the words are, a command ends with an exit code and a text, never with a traceback."""
+"""With any arguments, a command ends with an exit code and a message, never with a traceback."""
 
 import io
 import os
@@ -24,7 +24,7 @@ OUTSIDE = (
     *("kubernetes controller", "kubernetes join-node", "kubernetes node-proxy", "kubernetes proxy"),
     *("kubernetes server", "lock", "monitor", "snapshot agent", "watch"),
 )
-"""Commands that go on, or run what the words name: tried in processes of their own."""
+"""Commands that keep running or execute their arguments; these run in separate processes."""
 # fmt: off
 WORDS = (
     "", "-", "--", "---", "-=", "=", "a", "a/b", "/a", "é", "\udcff\udc80", "*", "../..", "%00", "%zz", "a b", "a\nb",
@@ -58,7 +58,7 @@ def place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def words_for(name: str, random_: random.Random) -> list[str]:
-    """A command, some of its flags with values that mostly do not fit, and arguments."""
+    """A command, some of its flags with mostly invalid values, and arguments."""
     command = COMMANDS.get(name)
     words = name.split()
     flags = [flag for flag in command.flags + command.shared if flag.name != "http-addr"] if command else []
@@ -69,7 +69,7 @@ def words_for(name: str, random_: random.Random) -> list[str]:
 
 
 @pytest.mark.parametrize("reachable", [True, False])
-def test_no_words_break_a_command(agent: Agent, reachable: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_random_arguments_never_crash_a_command(agent: Agent, reachable: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     port = agent.ports["http"] if reachable else free_ports(1)[0]
     monkeypatch.setenv("CONSUL_HTTP_ADDR", f"127.0.0.1:{port}")
     names = [
@@ -84,7 +84,7 @@ def test_no_words_break_a_command(agent: Agent, reachable: bool, monkeypatch: py
         assert code in (0, 1, 2, 127), words
 
 
-def test_no_line_breaks_completion(agent: Agent, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_random_lines_never_crash_completion(agent: Agent, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("CONSUL_HTTP_ADDR", f"127.0.0.1:{agent.ports['http']}")
     names = [*COMMANDS, *GROUPS, "nosuch"]
     for case in range(CASES // 2):
@@ -101,7 +101,7 @@ def test_no_line_breaks_completion(agent: Agent, monkeypatch: pytest.MonkeyPatch
 
 
 @pytest.mark.parametrize("name", OUTSIDE)
-def test_no_words_break_a_command_that_goes_on(agent: Agent, name: str, tmp_path: Path) -> None:
+def test_random_arguments_never_crash_a_long_running_command(agent: Agent, name: str, tmp_path: Path) -> None:
     env = {
         **os.environ,
         "CONSUL_HTTP_ADDR": f"127.0.0.1:{agent.ports['http']}",
@@ -112,7 +112,7 @@ def test_no_words_break_a_command_that_goes_on(agent: Agent, name: str, tmp_path
     for case in range(4):
         words = words_for(name, random.Random(case))
         if name in ("agent", "demo"):
-            words.append(WORDS[case])  # Neither takes arguments: it must not begin to run.
+            words.append(WORDS[case])  # Neither takes arguments, so this keeps it from starting.
         with open(os.devnull, "r+b") as nothing, (tmp_path / "errors").open("w+b") as errors:
             streams = [nothing.fileno(), nothing.fileno(), errors.fileno()]
             process = fork_client.start(words, streams, env, tmp_path)

@@ -18,7 +18,7 @@ def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:
 
 
 def most_at_once(log: Path) -> int:
-    """How many were inside at the same time, by the order of `in` and `out` lines."""
+    """The most holders at any one time, from the order of `in` and `out` lines."""
     inside = most = 0
     for line in log.read_text().split():
         inside += 1 if line == "in" else -1
@@ -27,7 +27,7 @@ def most_at_once(log: Path) -> int:
 
 
 @pytest.mark.parametrize(("slots", "number"), [(1, 3), (2, 4)])
-def test_no_more_than_allowed_are_inside(agent: Agent, tmp_path: Path, slots: int, number: int) -> None:
+def test_concurrent_holders_never_exceed_the_limit(agent: Agent, tmp_path: Path, slots: int, number: int) -> None:
     log = tmp_path / "log"
     work = f"echo in >> {log}; test $CONSUL_LOCK_HELD = true && sleep 0.3; echo out >> {log}"
     with contextlib.ExitStack() as stack:
@@ -46,7 +46,7 @@ def held(agent: Agent, key: str) -> str:
     return str(agent.json("GET", f"/v1/kv/{key}/.lock")[0]["Session"])
 
 
-def test_who_waits_too_long_gives_up(agent: Agent) -> None:
+def test_waiting_for_a_lock_times_out(agent: Agent) -> None:
     with agent.running("lock", "busy", "sleep 60") as holder:
         agent.until(lambda: held(agent, "busy"))
         refused = agent.cli("lock", "-try=300ms", "busy", "echo never")
@@ -68,7 +68,7 @@ def test_a_lost_lock_ends_the_command(agent: Agent, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("words", "seen"), [(("-pass-stdin",), b"hello"), ((), b"")])
-def test_the_command_gets_our_input_only_when_asked(agent: Agent, words: tuple[str, ...], seen: bytes) -> None:
+def test_stdin_is_passed_to_the_command_only_on_request(agent: Agent, words: tuple[str, ...], seen: bytes) -> None:
     command, env = agent.command("lock", *words, "input", "cat")
     done = subprocess.run(command, env=env, input=b"hello", capture_output=True, timeout=60, check=False)
     assert (done.returncode, done.stdout) == (0, seen)
@@ -88,19 +88,19 @@ def test_the_command_gets_our_input_only_when_asked(agent: Agent, words: tuple[s
         (("-child-exit-code", "-shell=false", "a", "/nowhere/command"), 2, "no such file"),
     ],
 )
-def test_exit_codes(agent: Agent, words: tuple[str, ...], code: int, reason: str) -> None:
+def test_lock_has_the_expected_exit_codes(agent: Agent, words: tuple[str, ...], code: int, reason: str) -> None:
     done = agent.cli("lock", *words)
     assert done.returncode == code and reason in done.stderr
 
 
-def test_a_lock_is_not_taken_from_something_else(agent: Agent) -> None:
+def test_a_key_that_is_not_a_lock_is_not_overwritten(agent: Agent) -> None:
     agent.json("PUT", "/v1/kv/data/.lock", b"mine")
     refused = agent.cli("lock", "data", "true")
     assert refused.returncode == 1 and "does not match lock use" in refused.stderr
     assert agent.request("GET", "/v1/kv/data/.lock?raw") == (200, b"mine")
 
 
-def test_a_lock_that_is_killed_ends_its_command(agent: Agent, tmp_path: Path) -> None:
+def test_killing_lock_ends_its_command(agent: Agent, tmp_path: Path) -> None:
     process_id = tmp_path / "id"
     with agent.running("lock", "killed", f"echo $$ > {process_id}; sleep 600 & wait") as one:
         agent.until(lambda: process_id.exists() and process_id.read_text())
@@ -109,7 +109,7 @@ def test_a_lock_that_is_killed_ends_its_command(agent: Agent, tmp_path: Path) ->
     agent.until(lambda: not Path("/proc", process_id.read_text().strip()).exists())
 
 
-def test_a_watch_that_is_stopped_ends_what_its_handler_started(agent: Agent, tmp_path: Path) -> None:
+def test_stopping_a_watch_ends_its_handlers_children(agent: Agent, tmp_path: Path) -> None:
     process_id = tmp_path / "id"
     handler = f"sleep 600 & echo $! > {process_id}; wait"
     with agent.running("watch", "-type=services", handler) as one:

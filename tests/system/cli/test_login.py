@@ -67,11 +67,11 @@ def services_of(token: dict[str, Any]) -> list[str]:
 
 
 async def aside(function: Callable[..., Any], *args: Any, **more: Any) -> Any:
-    """Ask the agent in a thread, so that the servers that it asks in turn can answer here."""
+    """Call the agent from a thread, so that this loop can serve the agent's own requests."""
     return await asyncio.to_thread(function, *args, **more)
 
 
-def test_a_jwt_buys_a_token_that_a_logout_ends(agent: Agent) -> None:
+def test_a_jwt_login_issues_a_token_and_logout_revokes_it(agent: Agent) -> None:
     config = {
         "BoundAudiences": ["consul"],
         "BoundIssuer": "corp",
@@ -101,7 +101,7 @@ def test_a_jwt_buys_a_token_that_a_logout_ends(agent: Agent) -> None:
     assert bearer not in agent.log.read_text()
 
 
-def test_deleting_a_method_ends_its_tokens(agent: Agent) -> None:
+def test_deleting_a_method_revokes_its_tokens(agent: Agent) -> None:
     set_up(agent, "brief", "jwt", {"BoundAudiences": ["consul"], "JWTValidationPubKeys": pem(rsa_key())}, "web")
     status, token = login(agent, "brief", sign(usual()))
     assert status == 200
@@ -131,7 +131,7 @@ async def test_keys_come_from_a_url(agent: Agent, here: Counterpart) -> None:
     assert status == 200
     status, text = await aside(login, agent, "jwks", good)
     assert (status, text) == (500, "error verifying token: failed to verify id token signature")
-    # A certificate of somebody else: the method is not even written.
+    # With an unrelated certificate, the method is not even stored.
     bad = {"Name": "jwks2", "Type": "jwt", "Config": {"JWKSURL": f"{here.url}/keys"}}
     status, text = await aside(call, agent, "PUT", "/v1/acl/auth-method", bad)
     assert status == 500 and "error checking JWKSURL" in text and "unknown authority" in text
@@ -149,7 +149,7 @@ async def test_an_issuer_is_found_by_discovery(agent: Agent, here: Counterpart) 
     assert status == 500 and "issued by a different provider" in text
 
 
-async def test_kubernetes_vouches_for_pods(agent: Agent, here: Counterpart) -> None:
+async def test_pods_log_in_through_kubernetes(agent: Agent, here: Counterpart) -> None:
     reviewer, pod = sign(usual(sub="reviewer")), sign(usual(sub="pod"))
     api = KubernetesApi(here, reviewer)
     api.has("default", "web", pod, **{"consul.hashicorp.com/service-name": "Shop"})
@@ -265,7 +265,7 @@ BODIES: list[tuple[str, str, dict[str, Any]]] = [
 ]
 
 
-def test_hostile_bodies_are_refused_in_words(agent: Agent) -> None:
+def test_hostile_bodies_are_rejected_with_a_message(agent: Agent) -> None:
     chance = random.Random(SEED)
     for _ in range(REQUESTS):
         method, path, body = chance.choice(BODIES)

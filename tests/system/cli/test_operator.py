@@ -24,7 +24,7 @@ def test_settings_come_from_the_file_and_change_one_by_one(agent: Agent) -> None
     assert {"MaxTrailingLogs = 9", "ServerStabilizationTime = 1m0s", "MinQuorum = 2"} <= set(shown)
 
 
-def test_the_state_as_text_and_as_json(agent: Agent) -> None:
+def test_the_state_is_printed_as_text_and_as_json(agent: Agent) -> None:
     agent.until(lambda: agent.json("GET", "/v1/operator/autopilot/health"))
     state = json.loads(agent.cli("operator", "autopilot", "state", "-format=json").stdout)
     text = agent.cli("operator", "autopilot", "state").stdout
@@ -33,7 +33,7 @@ def test_the_state_as_text_and_as_json(agent: Agent) -> None:
     assert wrong.returncode == 1 and "must be pretty or json" in wrong.stderr
 
 
-def test_raft_commands(agent: Agent) -> None:
+def test_raft_commands_list_peers_and_explain_errors(agent: Agent) -> None:
     peers = agent.cli("operator", "raft", "list-peers").stdout
     assert "leader" in peers and peers.startswith("Node")
     for words, reason in (
@@ -48,7 +48,7 @@ def test_raft_commands(agent: Agent) -> None:
         assert refused.returncode == 1 and reason in refused.stderr, words
 
 
-def test_help_of_a_group_within_a_group(agent: Agent) -> None:
+def test_a_nested_group_has_its_own_help(agent: Agent) -> None:
     help_text = agent.cli("operator", "autopilot", "-h")
     assert help_text.returncode == 0
     assert "set-config" in help_text.stdout and "raft" not in help_text.stdout

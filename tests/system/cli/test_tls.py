@@ -34,7 +34,7 @@ def names(path: Path) -> tuple[list[str], list[str]]:
     return found.get_values_for_type(x509.DNSName), addresses
 
 
-def test_authority_and_certificates_have_the_names_of_consuls(tmp_path: Path) -> None:
+def test_ca_and_certificate_names_match_consuls(tmp_path: Path) -> None:
     made = lictor(tmp_path, "tls", "ca", "create")
     assert (made.returncode, made.stdout) == (
         0,
@@ -99,7 +99,7 @@ def test_a_constrained_authority_signs_only_for_its_domains(tmp_path: Path) -> N
         (("ca", "create", "-additional-name-constraint=a"), "-additional-name-constraint has no effect without"),
     ],
 )
-def test_wrong_usage_is_told_and_nothing_is_written(tmp_path: Path, words: tuple[str, ...], problem: str) -> None:
+def test_a_usage_error_is_reported_and_nothing_is_written(tmp_path: Path, words: tuple[str, ...], problem: str) -> None:
     if words[0] == "cert":
         assert lictor(tmp_path, "tls", "ca", "create").returncode == 0
     before = sorted(path.name for path in tmp_path.iterdir())
@@ -109,7 +109,7 @@ def test_wrong_usage_is_told_and_nothing_is_written(tmp_path: Path, words: tuple
 
 
 class Secured:
-    """A dev agent that takes HTTPS only from clients with certificates; all were made by `lictor tls`."""
+    """A dev agent that requires client certificates for HTTPS; all certificates come from `lictor tls`."""
 
     def __init__(self, folder: Path, agent: Agent) -> None:
         self.folder = folder
@@ -168,7 +168,7 @@ def test_commands_take_tls_from_the_environment_and_from_flags(secured: Secured)
     assert secured.run("kv", "get", f"-ca-path={trusted}", "a", CONSUL_CACERT="").stdout == "1\n"
 
 
-def test_the_agents_name_is_verified_and_may_be_said(secured: Secured) -> None:
+def test_the_agents_name_is_verified_and_can_be_overridden(secured: Secured) -> None:
     assert secured.run("catalog", "nodes", "-tls-server-name=server.dc1.consul").returncode == 0
     assert secured.run("members", CONSUL_TLS_SERVER_NAME="server.dc1.consul").returncode == 0
     wrong = secured.run("members", CONSUL_TLS_SERVER_NAME="server.dc2.consul")
@@ -176,7 +176,7 @@ def test_the_agents_name_is_verified_and_may_be_said(secured: Secured) -> None:
     assert secured.run("members", "-tls-server-name=server.dc2.consul", CONSUL_HTTP_SSL_VERIFY="false").returncode == 0
 
 
-def test_what_cannot_work_says_why(secured: Secured) -> None:
+def test_unusable_tls_settings_report_the_reason(secured: Secured) -> None:
     untrusted = secured.run("members", CONSUL_CACERT="")
     assert untrusted.returncode == 1 and "tls: failed to verify certificate: " in untrusted.stderr
     assert secured.run("members", CONSUL_CACERT="", CONSUL_HTTP_SSL_VERIFY="0").returncode == 0

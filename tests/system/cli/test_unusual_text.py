@@ -1,4 +1,4 @@
-"""Commands against an agent whose state has control characters, keys that no path names, and limits."""
+"""Commands against an agent whose state has control characters, keys that no URL path can address, and limits."""
 
 import base64
 import json
@@ -65,7 +65,7 @@ def test_commands_show_control_characters_as_text(agent: Agent) -> None:
     assert agent.cli("kv", "get", "raw").stdout == f"{TEXT}\n"
 
 
-def test_rollback_and_import_write_keys_that_no_path_names(agent: Agent) -> None:
+def test_rollback_and_import_write_keys_that_no_url_path_can_address(agent: Agent) -> None:
     keys = {key: key for key in ("app//a", "app/./b", "app/../c", "app/d\n", "app/e?f#%", "app/g/", "app/z")}
     transact(agent, "set", keys)
     index = agent.json("GET", "/v1/kv/app/z")[0]["ModifyIndex"]
@@ -90,7 +90,7 @@ def test_export_and_import_keep_the_time_to_live(agent: Agent) -> None:
     assert copy["Key"] == "copy/ttl/brief" and "ExpirationTime" in copy
 
 
-def test_a_limit_does_not_apply_to_what_proxies_ask(agent: Agent) -> None:
+def test_a_limit_does_not_apply_to_proxy_requests(agent: Agent) -> None:
     for method in ("Intention", "ConfigEntry"):
         limit = {"Kind": "rate-limit", "Name": method, "config": {"ReadRate": 0}, "Match": {"Method": method}}
         agent.json("PUT", "/v1/config", limit)

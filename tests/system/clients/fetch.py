@@ -17,7 +17,7 @@ from tests.support.tools import lacking, only_in_system_tests, required
 
 FETCH_SECONDS = 240.0
 ATTEMPTS = 4
-"""How often a registry is asked where it must be in reach: a connection may break, or a proxy be busy."""
+"""Attempts where the registry is required: a connection may break, or a proxy may be busy."""
 _REFUSED = re.compile(r"(\S+@\S+): reading \S+: (403 Forbidden|410 Gone)")
 
 

@@ -8,7 +8,7 @@ from tests.support.tools import need_program
 from tests.system.clients.fetch import fetch, run
 
 ENVIRONMENT = {"GOTOOLCHAIN": "local", "GOFLAGS": "-mod=readonly -buildvcs=false", "CGO_ENABLED": "0"}
-"""The toolchain that is there, and exactly the modules that go.sum names."""
+"""Use the installed toolchain, and exactly the modules in go.sum."""
 
 
 def build(folder: Path, package: str, binary: Path, *, tests: bool = False, may_be_refused: bool = False) -> Path:

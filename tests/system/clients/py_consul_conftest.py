@@ -13,18 +13,18 @@ from typing import Any, NamedTuple
 import pytest
 from lictor_process import Agent, dev_agent
 
-Agent.preloaded = False  # What that needs lies in `tests`, as the suite calls its own package.
+Agent.preloaded = False  # Preloading needs our `tests` package, which the suite's own shadows.
 PORT = 8500
 
 NOT_YET = {
     "test_agent_token_set": "lictor has no ACLs yet",
     "test_snapshot_requires_management_token": "lictor has no ACLs yet",
 }
-"""The tests that fail, each with its reason. One that begins to pass is a failure, so that it leaves this list."""
+"""Known failures, each with its reason. One that starts to pass fails the run, so that it gets removed."""
 
 
 class Instance(NamedTuple):
-    """What the suite wants to know of the agent that it talks to."""
+    """The agent details that the suite needs."""
 
     container: object
     port: int
@@ -32,7 +32,7 @@ class Instance(NamedTuple):
 
 
 def names(agent: Agent, path: str) -> list[str]:
-    """The keys of a JSON object that the agent answers."""
+    """The keys of a JSON object returned by the agent."""
     return list(agent.json("GET", path))
 
 
@@ -60,7 +60,7 @@ def wipe(agent: Agent) -> None:
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Expect the failures that are known."""
+    """Mark known failures as expected."""
     for item in items:
         if reason := NOT_YET.get(item.name):
             item.add_marker(pytest.mark.xfail(reason=reason, strict=True))
@@ -76,7 +76,7 @@ def shared_agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:
 
 @pytest.fixture
 def consul_instance(shared_agent: Agent) -> Iterator[Instance]:
-    """An agent without anything in it."""
+    """An empty agent."""
     version = shared_agent.json("GET", "/v1/agent/self")["Config"]["Version"]
     yield Instance(None, PORT, version)
     try:

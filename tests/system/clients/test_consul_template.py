@@ -1,4 +1,4 @@
-"""consul-template writes files from what lictor knows, and writes them anew when that changes."""
+"""consul-template renders files from lictor's data, and renders them again when it changes."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def program(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def stop(process: subprocess.Popen[bytes]) -> None:
-    """End consul-template by the signal that it ends by."""
+    """Stop consul-template with its shutdown signal."""
     process.send_signal(signal.SIGINT)
     try:
         process.wait(60)
@@ -48,14 +48,14 @@ def stop(process: subprocess.Popen[bytes]) -> None:
 
 
 def register(agent: Agent, identity: str, port: int, tags: list[str]) -> None:
-    """Register an instance of `web` that is well."""
+    """Register a healthy instance of `web`."""
     check = {"CheckID": identity, "TTL": "1h", "Status": "passing"}
     body = {"ID": identity, "Name": "web", "Port": port, "Address": "127.0.0.1", "Tags": tags, "Check": check}
     agent.json("PUT", "/v1/agent/service/register", {**body, "Meta": {"team": "green"}})
 
 
 @pytest.mark.timeout(1000)
-def test_files_follow_what_changes(tmp_path: Path, program: Path) -> None:
+def test_rendered_files_track_changes(tmp_path: Path, program: Path) -> None:
     with dev_agent(tmp_path / "agent") as agent:
         for key, value in (("limit", b"10"), ("flags/a", b"on"), ("flags/b", b"off"), ("deep/er/c", b"")):
             agent.json("PUT", f"/v1/kv/app/{key}", value)
@@ -103,7 +103,7 @@ def test_files_follow_what_changes(tmp_path: Path, program: Path) -> None:
 
 
 @pytest.mark.timeout(1000)
-def test_many_of_them_share_one_reader(tmp_path: Path, program: Path) -> None:
+def test_deduplicated_instances_share_one_reader(tmp_path: Path, program: Path) -> None:
     """With `deduplicate` the one that holds a lock in the key-value store reads, and the others take its results."""
     with dev_agent(tmp_path / "agent") as agent:
         register(agent, "web-1", 81, [])
@@ -118,7 +118,7 @@ def test_many_of_them_share_one_reader(tmp_path: Path, program: Path) -> None:
                 config = {
                     "consul": {"address": f"127.0.0.1:{agent.ports['http']}"},
                     "deduplicate": {"enabled": True},
-                    # They share what has the same source and the same destination.
+                    # They share templates with the same source and destination.
                     "template": [{"source": str(source), "destination": "out.txt"}],
                 }
                 file = host / "config.json"

@@ -13,7 +13,7 @@ from tests.system.clients.fetch import run
 SCRIPT = 'env | sort > "$TARGET.new"; mv "$TARGET.new" "$TARGET"; exec sleep 300'
 
 
-def test_variables_follow_what_changes(tmp_path: Path) -> None:
+def test_environment_variables_track_changes(tmp_path: Path) -> None:
     program = need_installed("envconsul")
     with dev_agent(tmp_path / "agent") as agent:
         for key, value in (("app/limit", b"10"), ("app/db/host", b"a"), ("common/limit", b"5")):

@@ -1,4 +1,4 @@
-"""Consul's own Go client, `github.com/hashicorp/consul/api`, against a lictor agent: what `go/*_test.go` says."""
+"""Consul's own Go client, `github.com/hashicorp/consul/api`, against a lictor agent: runs `go/*_test.go`."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ MANAGEMENT = "10000000-0000-4000-8000-000000000001"
 
 
 @pytest.mark.timeout(1000)
-def test_the_go_client(tmp_path: Path) -> None:
+def test_the_go_client_tests_pass(tmp_path: Path) -> None:
     binary = build(PROGRAM, ".", tmp_path / "client.test", tests=True)
-    # Without a pool of servers nothing is known of where datacenters are.
+    # Without a WAN pool, datacenters have no coordinates.
     (wan,) = free_ports(1)
     with dev_agent(tmp_path / "agent", ports={"serf_wan": wan}) as agent:
         address = {"CONSUL_HTTP_ADDR": f"127.0.0.1:{agent.ports['http']}"}

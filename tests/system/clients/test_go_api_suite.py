@@ -20,7 +20,7 @@ from tests.system.clients.go_build import build
 PROGRAM = Path(__file__).with_name("go_api_suite")
 MODULE = "github.com/hashicorp/consul/api"
 PACKAGES = {MODULE: 228, f"{MODULE}/watch": 22, f"{MODULE}/v2": 227, f"{MODULE}/v2/watch": 22}
-"""The packages with tests, and how many tests ran at least, so that none goes missing unnoticed."""
+"""The packages with tests, and the minimum number of tests, so that none goes missing unnoticed."""
 
 NOT_YET = {
     **dict.fromkeys(
@@ -36,7 +36,7 @@ _OUTCOME = re.compile(r"^--- (PASS|FAIL|SKIP): (\w+) ", re.MULTILINE)
 
 
 def make_files(folder: Path, command: Path) -> Path:
-    """Return the folder for the tests to run in. Beside it lie the certificates that they need, which no module has."""
+    """Return the tests' working folder. The certificates they need, which no module ships, are created next to it."""
     here, made = folder / "api", folder / "made"
     certificates, hosts, path = (folder / "test" / name for name in ("client_certs", "hostname", "ca_path"))
     for one in (here, made, certificates, hosts, path):
@@ -54,7 +54,7 @@ def make_files(folder: Path, command: Path) -> Path:
 
 
 def outcomes(binary: Path, here: Path, *options: str) -> tuple[dict[str, str], str]:
-    """Run tests; returns what became of each, and what they said."""
+    """Run tests; return each one's outcome, and the output."""
     found = {"PATH": f"{here.parent / 'bin'}:{Path('/usr/bin')}:{Path('/bin')}", "TEST_LOGGING_ONLY_FAILED": "1"}
     done = run([binary, "-test.v", *options], here, found, 600)
     return {name: outcome for outcome, name in _OUTCOME.findall(done.stdout)}, done.stdout
@@ -63,13 +63,13 @@ def outcomes(binary: Path, here: Path, *options: str) -> tuple[dict[str, str], s
 def run_all(binary: Path, here: Path) -> tuple[dict[str, str], set[str], str]:
     """Run a suite, and again what failed without being in `NOT_YET`; returns all outcomes, what failed each time, and
     the last output."""
-    for at_once in (16, 2):  # A test that looks too early for something on a busy machine may end them all.
+    for at_once in (16, 2):  # On a busy machine, one test that checks too early may abort them all.
         ended, said = outcomes(binary, here, f"-test.parallel={at_once}", "-test.timeout=590s")
         if "panic: " not in said:
             break
     assert "panic: " not in said, said[said.index("panic: ") :][:3000]
     again = {name for name, outcome in ended.items() if outcome == "FAIL"} - NOT_YET.keys()
-    for _ in range(3):  # An agent has two seconds to answer, which a busy machine may not give it at once.
+    for _ in range(3):  # An agent has two seconds to respond, which a busy machine may miss.
         if again:
             words = (f"-test.run=^({'|'.join(sorted(again))})$", "-test.parallel=1", "-test.timeout=590s")
             ended_again, said = outcomes(binary, here, *words)
@@ -78,13 +78,13 @@ def run_all(binary: Path, here: Path) -> tuple[dict[str, str], set[str], str]:
 
 
 @pytest.mark.timeout(1500)
-@pytest.mark.xdist_group("kubernetes")  # Both take much of the machine, so never at the same time.
+@pytest.mark.xdist_group("kubernetes")  # Both are heavy, so never run them together.
 @pytest.mark.parametrize("package", PACKAGES)
-def test_its_own_suite_passes(tmp_path: Path, package: str) -> None:
+def test_the_go_clients_own_suite_passes(tmp_path: Path, package: str) -> None:
     binary = build(PROGRAM, package, tmp_path / "suite.test", tests=True, may_be_refused="/v2" in package)
     command = tmp_path / "bin" / "consul"
     command.parent.mkdir()
-    # The tests take hundreds of ports in turn: no agent of another test may miss one of them when it restarts.
+    # The tests cycle through hundreds of ports, and must not take one from another test's restarting agent.
     with ports_of_its_own(), preloaded_command(command):
         ended, failed, said = run_all(binary, make_files(tmp_path, command))
     assert len(ended) >= PACKAGES[package], sorted(ended)

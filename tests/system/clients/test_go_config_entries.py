@@ -38,12 +38,12 @@ UNSUPPORTED_FIELDS = {
         for name in ("ExtProc", "ExtAuthz")
     },
 }
-"""What is refused by name when it has a value."""
+"""Fields that are rejected by name when set."""
 _KEY = re.compile(r'invalid config key "([^"]+)"')
 
 
 def unknown_fields(entry: dict[str, object]) -> set[str]:
-    """Return the fields that are refused, but for those of namespaces and partitions."""
+    """Return the rejected fields, except those for namespaces and partitions."""
     try:
         parse_entry(entry)
     except WeakError as error:

@@ -122,7 +122,7 @@ def test_servers_follow_the_srv_records(tmp_path: Path) -> None:
             raise AssertionError(f"{backend}: {found}, not {wanted}\n{log.read_text()}")
 
         def answer(*names: str) -> bool:
-            """Whether requests are soon answered by these and no others; HAProxy takes up what it knows in its time."""
+            """Whether exactly these instances soon serve the requests; HAProxy applies changes with a delay."""
             found = set()
             for _ in range(8):
                 with urllib.request.urlopen(f"http://127.0.0.1:{entry}/", timeout=60) as response:

@@ -15,7 +15,7 @@ PROGRAM = Path(__file__).with_name("java")
 
 
 @pytest.mark.timeout(1000)
-def test_the_java_clients(tmp_path: Path) -> None:
+def test_the_java_clients_work(tmp_path: Path) -> None:
     maven, java = need_program("mvn"), need_program("java")
     need_program("javac")
     folder = tmp_path / "program"
@@ -23,8 +23,8 @@ def test_the_java_clients(tmp_path: Path) -> None:
     classpath = folder / "classpath.txt"
     command = (maven, "-q", "-B", "--strict-checksums", "dependency:build-classpath")
     fetch((*command, f"-Dmdep.outputFile={classpath}"), folder)
-    # The second waits ten seconds after each answer that does not say a leader is known, which the streaming
-    # backend never says (hashicorp/consul#9776): its users turn that off.
+    # The second client waits ten seconds after each response that reports no known leader, and the streaming backend
+    # never reports one (hashicorp/consul#9776), so its users disable that backend.
     with dev_agent(tmp_path / "agent", use_streaming_backend=False) as agent:
         address = {"CONSUL_HTTP_ADDR": f"127.0.0.1:{agent.ports['http']}"}
         # The program is small enough to be compiled whenever it starts.

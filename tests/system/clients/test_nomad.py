@@ -1,7 +1,8 @@
-"""What Nomad asks of the Consul agent beside it, as its documentation says: no Nomad is needed.
+"""The requests that Nomad makes to its local Consul agent, according to its documentation; no Nomad is needed.
 
-Its client looks at the agent every 15 seconds. A workload logs in with a token that Nomad signed, is registered with
-its checks and sidecar, gets Envoy's configuration from `consul connect envoy -bootstrap`, and is taken out at its end.
+Its client polls the agent every 15 seconds. A workload logs in with a token that Nomad signed, is registered with
+its checks and sidecar, gets Envoy's configuration from `consul connect envoy -bootstrap`, and is deregistered at its
+end.
 """
 
 import json
@@ -68,7 +69,7 @@ def test_the_agent_is_recognised(agent: Agent) -> None:
     assert found["Member"]["Tags"].get("segment", "") == ""
 
 
-def test_a_workload_gets_an_identity_by_what_its_token_has(agent: Agent) -> None:
+def test_a_workload_gets_an_identity_from_its_token_claims(agent: Agent) -> None:
     service = log_in(agent, nomad_service="web")
     assert (service["ServiceIdentities"], service.get("Roles")) == ([{"ServiceName": "web"}], None)
     task = log_in(agent, nomad_task="server")
@@ -76,7 +77,7 @@ def test_a_workload_gets_an_identity_by_what_its_token_has(agent: Agent) -> None
     assert not task.get("ServiceIdentities")
 
 
-def test_a_service_lives_with_its_allocation(agent: Agent) -> None:
+def test_a_service_lives_as_long_as_its_allocation(agent: Agent) -> None:
     token = log_in(agent, nomad_service="web")["SecretID"]
     sidecar = {
         "Port": 20001,

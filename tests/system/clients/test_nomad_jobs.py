@@ -1,7 +1,7 @@
 """A real Nomad beside an agent: `nomad setup consul`, then a job with two groups that call each other through sidecars.
 
 Nomad logs in for each service and task with tokens that it signs, keeps templates fresh from keys, registers services
-and checks, has `consul connect envoy` write what its Envoys start with, and takes everything out again.
+and checks, has `consul connect envoy` write its Envoys' bootstrap files, and deregisters everything again.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ HOST = "10.9.0.1"
 PLUGINS = ("/usr/lib/cni", "/opt/cni/bin")
 PATIENCE = 120
 CLOUDS = "env_aws,env_azure,env_digitalocean,env_gce"
-"""What would ask for a cloud's metadata."""
+"""The fingerprinters that would query a cloud's metadata service."""
 
 JOB = """
 job "shop" {
@@ -84,7 +84,7 @@ job "shop" {
   }
 }
 """
-# Envoys run in containers, usually, where the folder of the allocation lies below the one they start in.
+# Envoys usually run in containers, where the allocation directory is under the working directory.
 ENVOY = """
         sidecar_task {
           driver = "raw_exec"
@@ -157,7 +157,7 @@ class Host:
         raise AssertionError(f"not within {PATIENCE} s: {what}; {self.run('job', 'status', 'shop', check=False)}")
 
     def said(self) -> str:
-        """What the caller's last calls got."""
+        """The responses to the caller's latest calls."""
         allocations = json.loads(self.run("job", "allocs", "-json", "shop"))
         front = next((one["ID"] for one in allocations if one["TaskGroup"] == "front"), "")
         return self.run("alloc", "logs", "-tail", "-n", "4", front, "caller", check=False)

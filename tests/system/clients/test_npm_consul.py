@@ -1,4 +1,4 @@
-"""The npm package `consul` against a lictor agent: what `npm/client.test.mjs` says."""
+"""The npm package `consul` against a lictor agent: runs `npm/client.test.mjs`."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ PROGRAM = Path(__file__).with_name("npm")
 
 
 @pytest.mark.timeout(1000)
-def test_the_npm_client(tmp_path: Path) -> None:
+def test_the_npm_client_tests_pass(tmp_path: Path) -> None:
     npm = need_program("npm")
     node = need_program("node", "nodejs")
     folder = tmp_path / "program"

@@ -1,4 +1,4 @@
-"""Patroni keeps PostgreSQL by lictor: bootstrap, a replica, all of lictor restarted, a switchover, a fail-over."""
+"""Patroni runs PostgreSQL on lictor: bootstrap, a replica, a restart of all of lictor, switchover and failover."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def _postgres_binaries() -> Path:
 
 
 def _account() -> str | None:
-    """Whom PostgreSQL runs as: it refuses root."""
+    """The account that PostgreSQL runs as; it refuses to run as root."""
     if os.geteuid() != 0:
         return None
     need_root()
@@ -148,7 +148,7 @@ class Member:
             connection.close()
 
     def sql(self, statement: str) -> str:
-        """What a statement answers. Raises OSError."""
+        """Return a statement's result. Raises OSError."""
         done = subprocess.run(
             [
                 *(str(_postgres_binaries() / "psql"), "-XAtq", "-h", "127.0.0.1", "-p", str(self.port)),
@@ -167,7 +167,7 @@ class Member:
 
 @contextmanager
 def members(servers: list[Agent], count: int) -> Iterator[list[Member]]:
-    """Members whose processes end with the block. Their folder is none of pytest's, which only root may enter."""
+    """Members whose processes end with the block. Their folder is outside pytest's, which only root may enter."""
     account = _account()
     folder = Path(tempfile.mkdtemp(prefix="lictor-patroni-"))
     folder.chmod(0o755)
@@ -205,7 +205,7 @@ def primary_by_dns(agent: Agent) -> set[int]:
 
 
 @pytest.mark.timeout(1000)
-def test_a_postgresql_cluster_lives_by_it(tmp_path: Path) -> None:
+def test_a_postgresql_cluster_survives_restart_switchover_and_failover(tmp_path: Path) -> None:
     need_program("patroni")
     _postgres_binaries()
     with three_servers(tmp_path, 41, session_ttl_min="1s") as servers, members(servers, 2) as made:
@@ -229,7 +229,7 @@ def test_a_postgresql_cluster_lives_by_it(tmp_path: Path) -> None:
         kept = lambda: expected <= set(servers[2].json("GET", f"/v1/kv/service/{SCOPE}/?keys"))  # noqa: E731
         until("its keys are there", kept, made)
 
-        # The whole of lictor goes and comes back: the cluster goes on with the data that it had.
+        # All of lictor restarts; the cluster continues with its data.
         for server in servers:
             server.stop(signal.SIGKILL)
         start_all(servers)

@@ -54,7 +54,7 @@ def process(log: Path, *command: str | Path) -> Iterator[None]:
 
 
 class Discovery:
-    """Prometheus' discovery, under way; see `prometheus/main.go`."""
+    """A running Prometheus discovery; see `prometheus/main.go`."""
 
     def __init__(self, folder: Path) -> None:
         self.log = folder / "discovery.log"
@@ -95,7 +95,7 @@ def register(agent: Agent, identity: str, name: str, port: int, tags: list[str],
 
 
 @pytest.mark.timeout(1000)
-def test_it_discovers(tmp_path: Path) -> None:
+def test_prometheus_discovers_services(tmp_path: Path) -> None:
     need_program("go")
     settings: dict[str, Any] = {
         "server": True,
@@ -158,7 +158,7 @@ def test_it_discovers(tmp_path: Path) -> None:
                 "__meta_consul_tags": ",v1,http,",
             }
 
-            # What changes is seen.
+            # Changes are picked up.
             agent.json("PUT", "/v1/agent/check/fail/web-1")
             found.until("named", lambda targets: targets[first]["__meta_consul_health"] == "critical")
             agent.json("PUT", "/v1/agent/service/deregister/web-2")
@@ -178,7 +178,7 @@ def test_it_discovers(tmp_path: Path) -> None:
 
 
 @pytest.mark.timeout(1000)
-def test_without_a_datacenter_it_asks_the_agent_for_its_own(tmp_path: Path) -> None:
+def test_the_datacenter_defaults_to_the_agents_own(tmp_path: Path) -> None:
     need_program("go")
     with dev_agent(tmp_path / "agent", datacenter="east") as agent:
         register(agent, "web-1", "web", 1001, [])
@@ -186,7 +186,7 @@ def test_without_a_datacenter_it_asks_the_agent_for_its_own(tmp_path: Path) -> N
             found.until("all", lambda targets: targets["127.0.0.1:1001"]["__meta_consul_dc"] == "east")
 
 
-def test_it_scrapes_the_agent(tmp_path: Path) -> None:
+def test_prometheus_scrapes_the_agent(tmp_path: Path) -> None:
     program = need_program("prometheus")
     telemetry = {"prometheus_retention_time": "1h", "disable_hostname": True}
     with dev_agent(tmp_path / "agent", telemetry=telemetry) as agent:

@@ -42,7 +42,7 @@ def unpack_suite(folder: Path) -> Path:
 
 
 @pytest.mark.timeout(1000)
-def test_its_own_suite_passes(tmp_path: Path) -> None:
+def test_py_consuls_own_suite_passes(tmp_path: Path) -> None:
     need_namespaces()
     unshare = need_program("unshare")
     root = unpack_suite(tmp_path)

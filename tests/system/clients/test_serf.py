@@ -15,7 +15,7 @@ KEY = "pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s="
 
 
 @pytest.mark.timeout(1000)
-def test_a_real_serf_in_our_pool(tmp_path: Path) -> None:
+def test_a_real_serf_interoperates_with_our_pool(tmp_path: Path) -> None:
     binary = build(PROGRAM, ".", tmp_path / "serf.test", tests=True)
     with dev_agent(tmp_path / "agent", encrypt=KEY) as agent:
         where = {

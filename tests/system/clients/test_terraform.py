@@ -19,7 +19,7 @@ MANAGEMENT = "10000000-0000-4000-8000-000000000001"
 
 
 @pytest.mark.timeout(900)
-def test_what_is_described_is_built_once(tmp_path: Path) -> None:
+def test_terraform_applies_once_and_then_finds_no_changes(tmp_path: Path) -> None:
     provider = need_installed("terraform-provider-consul")
     program = shutil.which("tofu") or need_installed("terraform")
     shutil.copy(PROGRAM / "main.tf", tmp_path)
@@ -28,7 +28,7 @@ def test_what_is_described_is_built_once(tmp_path: Path) -> None:
     folder = json.dumps(str(Path(provider).parent))
     settings.write_text(f'provider_installation {{\n  dev_overrides {{ "hashicorp/consul" = {folder} }}\n}}\n')
     with (
-        ports_of_its_own(),  # Without the internet, neither program can ask for anything else.
+        ports_of_its_own(),  # No internet, so neither program can fetch anything else.
         denying(tmp_path / "agent", {"tokens": {"initial_management": MANAGEMENT, "agent": MANAGEMENT}}) as agent,
     ):
         agent.until(lambda: agent.request("GET", f"/v1/acl/token/self?token={MANAGEMENT}")[0] == 200)

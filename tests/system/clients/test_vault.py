@@ -1,4 +1,4 @@
-"""Vault keeps its data in lictor's keys, leads by a lock there, and registers itself as a service."""
+"""Vault keeps its data in lictor's keys, elects its leader with a lock there, and registers itself as a service."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def call(port: int, method: str, path: str, body: Any = None, token: str = "") -
         return json.loads(response.read() or b"null")
 
 
-def test_secrets_outlive_a_vault(tmp_path: Path) -> None:
+def test_secrets_survive_a_vault_restart(tmp_path: Path) -> None:
     program = need_program("vault")
     port, cluster = free_ports(2)
     config, log = tmp_path / "vault.json", tmp_path / "vault.log"
@@ -55,7 +55,7 @@ def test_secrets_outlive_a_vault(tmp_path: Path) -> None:
             assert lock["Session"] in {session["ID"] for session in agent.json("GET", "/v1/session/list")}
             vault.kill()
             vault.wait()
-            agent.json("PUT", f"/v1/session/destroy/{lock['Session']}")  # Spares the test its time to live.
+            agent.json("PUT", f"/v1/session/destroy/{lock['Session']}")  # Avoids waiting for the TTL.
 
             vault = start()
             agent.until(lambda: call(port, "GET", "sys/seal-status")["sealed"])

@@ -1,4 +1,4 @@
-"""What `witnesses` saw, and the checks of it, which need no log: all is about one version number that only rises."""
+"""What `witnesses` saw, and checks on it. They need no log, since they track one increasing version number."""
 
 import bisect
 import itertools
@@ -9,9 +9,9 @@ from typing import NamedTuple
 
 
 class Sighting(NamedTuple):
-    """A response with a version; None where a part of it is missing, or is of another version than the rest.
+    """A response and its version, which is None if a part is missing or has a different version from the rest.
 
-    `max_age` is by how many seconds it may be out of date; `index` is 0 unless one can wait from it.
+    `max_age` is the allowed staleness in seconds; `index` is 0 unless a blocking query can use it.
     """
 
     subject: str
@@ -36,13 +36,13 @@ class Evidence:
     """Times are of the monotonic clock."""
 
     requested: dict[int, float] = field(default_factory=dict)
-    """When a version was first asked to be written."""
+    """When the write of each version was first requested."""
     acknowledged: list[tuple[float, int]] = field(default_factory=list)
     wins: list[tuple[str, int]] = field(default_factory=list)
     """What was written by check-and-set, and the index that was given."""
     sightings: list[Sighting] = field(default_factory=list)
     tenures: list[tuple[float, float]] = field(default_factory=list)
-    """From when and until when a client could rely on holding the lock."""
+    """The intervals in which a client could rely on holding the lock."""
     expiries: list[Expiry] = field(default_factory=list)
 
     def check(self) -> dict[str, int]:

@@ -1,4 +1,4 @@
-"""The faults that `test_faults.py` makes in a cluster of real processes."""
+"""The faults that `test_faults.py` injects into a cluster of real processes."""
 
 import os
 import random
@@ -14,13 +14,13 @@ from tests.support.process import Agent
 from tests.support.servers import Cluster, ServerInNamespace
 
 RECOVERY = 120.0
-"""Seconds within which a healed cluster must be whole again."""
+"""Seconds within which a healed cluster must have fully recovered."""
 FULL = "writes are paused until there is space again"
 SPACE = "has space again"
 
 
 class Faults:
-    """Makes one fault at a time and heals it. Each method is one kind: it makes the fault, waits, and heals."""
+    """Injects one fault at a time. Each method injects one kind of fault, waits, and heals it."""
 
     def __init__(self, cluster: Cluster, agent: ServerInNamespace, disk: SmallDisk, chance: random.Random) -> None:
         self.cluster = cluster
@@ -75,7 +75,7 @@ class Faults:
         return names(alone)
 
     def moving_partition(self) -> str:
-        """One minority after the other is cut off, without peace between: a majority needs who was away just before."""
+        """Cut off one minority after another with no pause, so that each majority needs a server that just returned."""
         trail = []
         for _ in range(3):
             away = self.minority()
@@ -89,7 +89,7 @@ class Faults:
         return ", then ".join(trail)
 
     def one_way(self) -> str:
-        """One server is heard but hears nobody, or the other way round."""
+        """One server can send but not receive, or the other way round."""
         server = self.victim()
         deaf = self.chance.random() < 0.5
         server.on.cut(self.cluster.others(server), incoming=deaf, outgoing=not deaf)
@@ -106,7 +106,7 @@ class Faults:
         return "all"
 
     def delay(self) -> str:
-        """What one server sends takes 200 ms."""
+        """One server's outgoing packets are delayed by 200 ms."""
         server = self.victim()
         means = server.on.delay(0.2)
         self.wait()
@@ -114,7 +114,7 @@ class Faults:
         return f"{server.on.name} by {means}"
 
     def pause(self) -> str:
-        """One server's agent stands still for a while, but not its Raft engine; then it goes on."""
+        """Pause one server's agent, but not its Raft engine, for a while."""
         server = self.victim()
         server.signal(signal.SIGSTOP)
         try:
@@ -124,7 +124,7 @@ class Faults:
         return server.on.name
 
     def lonely_pause(self) -> str:
-        """The leader is cut off and paused, and goes on before it can hear that there is another: may it answer?"""
+        """Cut off and pause the leader, then resume it before it can learn of its successor, to see if it answers."""
         server = self.cluster.leader() or self.victim()
         others = self.cluster.others(server)
         with frozen(server):
@@ -188,7 +188,7 @@ class Faults:
         """A server comes back with nothing, and autopilot gives it a vote once it has caught up."""
         server = self.chance.choice(self.cluster.servers[1:])
         usage = shutil.disk_usage(self.disk.folder)
-        if usage.used > usage.free:  # It is smaller than a segment of the log, and would be full for good.
+        if usage.used > usage.free:  # It is smaller than a log segment, and would stay full.
             server = self.cluster.servers[0]
         with frozen(server):
             server.stop(signal.SIGKILL)
@@ -245,7 +245,7 @@ def names(servers: list[ServerInNamespace]) -> str:
 
 @contextmanager
 def frozen(server: ServerInNamespace) -> Iterator[None]:
-    """Stop an agent together with its Raft engine, as when their machine stands still."""
+    """Stop an agent together with its Raft engine, as if their machine had frozen."""
     assert server.process is not None
     server.signal(signal.SIGSTOP)
     lists = Path(f"/proc/{server.process.pid}/task").glob("*/children")

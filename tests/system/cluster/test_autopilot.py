@@ -1,4 +1,4 @@
-"""Real servers: a newcomer listens before it votes, one that is killed is taken out, leadership is handed over."""
+"""Real servers: a new one starts as a non-voter, a killed one is removed, and leadership is transferred."""
 
 import signal
 from pathlib import Path
@@ -7,7 +7,7 @@ from typing import Any
 from tests.support.process import Agent, free_ports
 
 
-def test_newcomers_wait_dead_servers_go_and_leadership_moves(tmp_path: Path) -> None:
+def test_new_servers_wait_dead_ones_are_removed_and_leadership_moves(tmp_path: Path) -> None:
     hosts = [f"127.0.41.{number}" for number in (1, 2, 3, 4)]
     lan, server_port = free_ports(2)
     agents = [

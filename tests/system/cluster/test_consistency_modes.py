@@ -1,4 +1,4 @@
-"""What servers that do not lead, and client agents, say of their answers."""
+"""The consistency metadata in responses from followers and client agents."""
 
 import http.client
 import json
@@ -73,7 +73,7 @@ def test_the_leader_answers_unless_a_stale_answer_will_do(cluster: Three, path: 
             assert headers.get("x-consul-effective-consistency", mode) == mode
 
 
-def test_an_answer_that_is_too_old_is_asked_of_the_leader(cluster: Three) -> None:
+def test_a_read_that_would_be_too_stale_goes_to_the_leader(cluster: Three) -> None:
     _, headers, _ = _head(cluster.follower, "/v1/catalog/nodes?max_stale=0s")
     assert (headers["x-consul-effective-consistency"], headers["x-consul-lastcontact"]) == ("leader", "0")
     _, headers, _ = _head(cluster.follower, "/v1/catalog/nodes?max_stale=10m")
@@ -94,7 +94,7 @@ def test_a_follower_blocks_for_a_stale_read(cluster: Three) -> None:
     assert json.loads(body)[0]["Value"] == "eQ=="
 
 
-def test_operators_see_the_same_from_everywhere(cluster: Three) -> None:
+def test_operator_endpoints_agree_on_every_agent(cluster: Three) -> None:
     seen = [agent.json("GET", "/v1/operator/raft/configuration")["Servers"] for agent in (*cluster, cluster.client)]
     assert len(seen[0]) == 3
     assert sum(server["Leader"] for server in seen[0]) == 1

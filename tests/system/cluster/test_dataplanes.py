@@ -1,4 +1,4 @@
-"""What a dataplane hears from a follower, while other servers come and go, and when nobody leads any longer."""
+"""What a follower serves to a dataplane while other servers come and go, and when there is no leader."""
 
 from __future__ import annotations
 
@@ -51,13 +51,13 @@ def servers(tmp_path: Path) -> Iterator[list[Agent]]:
 
 
 def ask(channel: grpc.Channel, method: str, data: dict[str, Any], token: str = "") -> dict[str, Any]:
-    """A call with one answer."""
+    """Make a unary call."""
     asked, answered = METHODS[method]
     answer = channel.unary_unary(f"/{method}")(encode(asked, data), metadata=[("x-consul-token", token)], timeout=60)
     return decode(answered, answer)
 
 
-def test_a_follower_serves_dataplanes_whatever_becomes_of_the_others(servers: list[Agent]) -> None:
+def test_a_follower_serves_dataplanes_whatever_happens_to_other_servers(servers: list[Agent]) -> None:
     for name in ("catalog", "acls"):
         for method, path, body in load(f"fixtures/{name}.json"):
             servers[0].until(lambda m=method, p=path, b=body: servers[0].request(m, f"{p}?token={ROOT}", b)[0] == 200)

@@ -1,4 +1,4 @@
-"""Real agents: dead nodes and services leave after the operator's time, and nothing else does."""
+"""Real agents: dead nodes and services are removed after the configured time, and nothing else is."""
 
 import signal
 from pathlib import Path
@@ -6,7 +6,7 @@ from pathlib import Path
 from tests.system.cluster.test_zones_and_upgrades import Fleet
 
 
-def test_the_dead_leave_by_themselves(tmp_path: Path) -> None:
+def test_dead_nodes_and_services_are_removed_automatically(tmp_path: Path) -> None:
     fleet = Fleet(tmp_path, 143)
     try:
         server = fleet.start("server", bootstrap_expect=1)

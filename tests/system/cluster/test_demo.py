@@ -10,7 +10,7 @@ from tests.support.process import free_ports
 
 @pytest.mark.timeout(300)
 @pytest.mark.xdist_group("demo")
-def test_the_tour_ends_well() -> None:
+def test_the_tour_succeeds() -> None:
     command = [sys.executable, "-m", "agent.cli.main", "demo", "-once", f"-http-port={free_ports(1)[0]}"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=280, check=False)
     assert done.returncode == 0, done.stdout + done.stderr

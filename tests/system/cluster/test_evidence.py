@@ -1,4 +1,4 @@
-"""Each check of what the witnesses of real processes saw notices its kind of wrong answer."""
+"""Each check of the witnesses' evidence detects its kind of wrong answer."""
 
 import dataclasses
 from typing import Any

@@ -1,8 +1,8 @@
 """Real processes under faults keep the guarantees of `docs/consistency.md`.
 
-Servers and a client agent run in network namespaces. In a round, one fault after the other is made and healed, while
-some clients use a handful of keys, whose history must be linearizable, and `witnesses` check all else. A round ends
-with a restore. The order of faults, their victims and their times come from a seed.
+Servers and a client agent run in network namespaces. In a round, one fault after the other is injected and healed,
+while some clients use a handful of keys, whose history must be linearizable, and `witnesses` check all else. A round
+ends with a restore. The order of faults, their victims and their times come from a seed.
 
     LICTOR_FAULT_MINUTES=60 .venv/bin/python -m pytest -s tests/system/cluster/test_faults.py
 
@@ -36,11 +36,11 @@ from tests.system.upgrade.releases import RELEASES, checkout, program
 MINUTES = float(os.environ.get("LICTOR_FAULT_MINUTES", "0"))
 CLUSTERS = math.ceil(MINUTES / 15) or 1
 SEED = int(os.environ.get("LICTOR_FAULT_SEED", "1"))
-"""Where it is decided that a change lands, the faults are the same as for the change before."""
+"""Fixed by default, so that every change is tested against the same faults."""
 DISK_BYTES = 12 << 20
 """Less than the log reserves ahead, so that a full disk shows at the next write."""
 MAJORITY_GOES_ON = ("partition", "moving", "one-way", "delay", "pause", "lonely-pause", "disk-full")
-"""Faults during which most servers reach each other, so that writes go on."""
+"""Faults during which most servers reach each other, so that writes continue."""
 SETTINGS = {
     "addresses": {"http": "0.0.0.0", "dns": "0.0.0.0"},
     "ports": {**PORTS, "dns": DNS_PORT},
@@ -74,7 +74,7 @@ def running_cluster(folder: Path, servers: int, chance: random.Random) -> Iterat
 
 
 def agreed(cluster: Cluster, record: Record) -> None:
-    """Every server comes to hold every acknowledged write of `once/`."""
+    """Check that every server eventually has every acknowledged write under `once/`."""
     for server in cluster.servers:
         deadline = time.monotonic() + RECOVERY
         while (lost := missing(record.acknowledged, server.once_keys())) and time.monotonic() < deadline:
@@ -84,7 +84,7 @@ def agreed(cluster: Cluster, record: Record) -> None:
 
 
 def complaints(server: ServerInNamespace) -> list[str]:
-    """What a server's log has of errors that nobody foresaw, with a few lines around."""
+    """The unexpected errors in a server's log, with a few lines of context."""
     lines = server.log.read_text().splitlines()
     found: list[str] = []
     for number, line in enumerate(lines):
@@ -115,7 +115,7 @@ class Run:
         self.longest_recovery = 0.0
 
     def play_round(self, steps: list[Step], is_upgraded: bool = True) -> None:
-        """Make these faults while clients are at work, and judge what they saw."""
+        """Inject these faults while clients are running, and check what they saw."""
         cluster, seed = self._faults.cluster, self._faults.chance.getrandbits(32)
         agents, servers = [*cluster.servers, self._faults.agent], [server.host for server in cluster.servers]
         keys = [f"reg/{seed}/{number}" for number in range(4)]

@@ -1,4 +1,4 @@
-"""Real servers with access control: keys expire, and their history tells who changed them, also after a lost leader."""
+"""Real servers with ACLs: keys expire, and their history records who changed them, even after a leader is lost."""
 
 import json
 import re
@@ -18,7 +18,7 @@ def run(agent: Agent, command: str, code: int = 0) -> str:
     return done.stderr if code else done.stdout
 
 
-def test_history_and_times_to_live_outlast_a_leader(tmp_path: Path) -> None:
+def test_history_and_ttls_survive_the_loss_of_a_leader(tmp_path: Path) -> None:
     with three_servers(tmp_path, 142, acl=ACL) as servers:
         leader = next(server for server in servers if server.host in server.json("GET", "/v1/status/leader"))
         agent = next(server for server in servers if server is not leader)

@@ -66,7 +66,7 @@ def test_kill_9_of_each_server_in_turn_loses_no_acknowledged_write(tmp_path: Pat
                 assert done == 20, survivors[0].log.read_text()[-3000:]
             victim.start()
             victim.ready()
-            victim.until(partial(votes, victim))  # Autopilot may have taken it out in the meantime.
+            victim.until(partial(votes, victim))  # Autopilot may have removed it in the meantime.
         for agent in agents:
 
             def caught_up(agent: Agent = agent) -> bool:

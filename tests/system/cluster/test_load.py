@@ -26,7 +26,7 @@ def send(agent: Agent, method: str, path: str, token: str, body: str = "") -> tu
 
 
 def refused(agent: Agent, path: str, token: str, method: str = "GET") -> bool:
-    """Whether one of some requests is refused with 429."""
+    """Whether any of several requests gets a 429."""
     answers = [send(agent, method, path, token) for _ in range(5)]
     assert all(int(wait) > 0 for status, wait in answers if status == 429)
     return any(status == 429 for status, _ in answers)
@@ -39,7 +39,7 @@ def load(agent: Agent, *words: str, token: str = ROOT) -> dict[str, Any]:
     return found
 
 
-def test_who_causes_the_load_is_seen_and_slowed_down(tmp_path: Path) -> None:
+def test_a_heavy_client_is_identified_and_rate_limited(tmp_path: Path) -> None:
     with three_servers(tmp_path, 93, acl=ACL, performance={"raft_multiplier": 1}) as servers:
         first, second, third = servers
         first.until(lambda: good(first, "PUT", "/v1/acl/policy", {"Name": "crawler", "Rules": RULES}))

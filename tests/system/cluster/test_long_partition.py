@@ -1,7 +1,7 @@
-"""A server that was cut off is back soon after, however long it was away.
+"""A server that was cut off rejoins quickly, however long the partition lasted.
 
-The kernel doubles its pause after each lost packet. So a connection that outlives a partition stays silent for about as
-long again, and the leader has to replace both its connections and its attempts to connect.
+The kernel doubles its retransmission timeout after each lost packet. So a connection that outlives a partition stays
+silent for about as long again, and the leader has to replace both its connections and its attempts to connect.
 """
 
 import subprocess
@@ -25,13 +25,13 @@ def find_stuck_sockets(server: ServerInNamespace, other: ServerInNamespace, stat
 @pytest.mark.timeout(400)
 def test_a_server_is_back_soon_after_a_long_partition(tmp_path: Path) -> None:
     with Network() as network:
-        # Autopilot would take the server out, and only gossip's next attempt to reconnect would bring it in again.
+        # Autopilot would remove the server, and only gossip's next reconnect attempt would add it again.
         cluster = Cluster(network, tmp_path, 3, autopilot={"cleanup_dead_servers": False})
         try:
             cluster.start()
             leader = cluster.known_leader()
             away = next(server for server in cluster.servers if server is not leader)
-            cluster.until_writable(60)  # Every connection is there.
+            cluster.until_writable(60)  # All connections are established.
             away.on.cut(cluster.others(away))
             # By itself the kernel gives up after 15 and 2 minutes, which is beyond the deadline.
             for state in ("established", "syn-sent"):

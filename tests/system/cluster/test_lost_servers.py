@@ -1,4 +1,4 @@
-"""Servers die, are cut off, or come back without their disks: what goes on, and how all is whole again.
+"""Servers die, are cut off, or come back without their disks: what keeps working, and how all recovers.
 
 Every agent is a process on a host with an address of its own.
 """
@@ -20,7 +20,7 @@ from tests.support.servers import PORTS, Cluster, ServerInNamespace
 pytestmark = pytest.mark.timeout(600)
 WITH_DNS = {**PORTS, "dns": 8600}
 HOLD, SOON = "64s", 45.0
-"""How long servers hold a read until there is a leader, and the seconds that the test waits: a held read fails it."""
+"""How long servers hold a read for a leader, and the test's shorter timeout in seconds: a held read fails it."""
 
 
 @contextmanager
@@ -46,7 +46,7 @@ def answers(agent: ServerInNamespace, name: str = "web.service.consul") -> int:
 
 
 def headers(agent: ServerInNamespace, path: str) -> dict[str, str]:
-    """What a read that must succeed says about its answer."""
+    """The response headers of a read that must succeed."""
     with agent.on.inside():
         connection = http.client.HTTPConnection("127.0.0.1", 8500, timeout=SOON)
         connection.request("GET", path)
@@ -102,7 +102,7 @@ def test_discovery_outlives_the_quorum_and_then_the_last_server(tmp_path: Path) 
             leader = cluster.known_leader()
             left, cut = (server for server in cluster.servers if server is not leader)
             leader.signal(signal.SIGKILL)
-            cut.on.cut([left.on, host])  # Nobody tells the others: packets just vanish.
+            cut.on.cut([left.on, host])  # No notice: packets just vanish.
             for agent in (left, client):
                 expect_stale_answers(agent)
             assert client.json("GET", "/v1/agent/services")
@@ -120,7 +120,7 @@ def test_discovery_outlives_the_quorum_and_then_the_last_server(tmp_path: Path) 
 
 
 @pytest.mark.parametrize("keeps_its_id", [True, False])
-def test_a_server_that_comes_back_without_its_disk_is_whole_by_itself(tmp_path: Path, keeps_its_id: bool) -> None:
+def test_a_server_that_returns_without_its_disk_recovers_by_itself(tmp_path: Path, keeps_its_id: bool) -> None:
     with cluster_of_three(tmp_path) as cluster:
         for number in range(50):
             cluster.servers[0].json("PUT", f"/v1/kv/k{number}", b"1")
@@ -144,7 +144,7 @@ def test_a_server_that_comes_back_without_its_disk_is_whole_by_itself(tmp_path: 
         assert len(lost.json("GET", "/v1/kv/k?keys")) == 50
 
 
-def test_a_lost_quorum_of_disks_is_made_whole_by_one_command(tmp_path: Path) -> None:
+def test_one_command_recovers_from_losing_a_quorum_of_disks(tmp_path: Path) -> None:
     with cluster_of_three(tmp_path) as cluster:
         survivor, *lost = cluster.servers
         for number in range(50):
@@ -155,7 +155,7 @@ def test_a_lost_quorum_of_disks_is_made_whole_by_one_command(tmp_path: Path) -> 
         for server in lost:
             server.stop(signal.SIGKILL)
             shutil.rmtree(server.folder / "data")
-        lost[0].start()  # Too few are there to begin a cluster, but it finds the old one all the same.
+        lost[0].start()  # Too few servers to bootstrap, but it still finds the old cluster.
         lost[0].until(lambda: len(lost[0].json("GET", "/v1/kv/k?keys&stale")) == 50)
         lost[1].start()
         for server in lost:

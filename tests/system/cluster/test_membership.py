@@ -45,7 +45,7 @@ class Group:
         return {row["Name"]: row["Status"] for row in self.server.json("GET", "/v1/agent/members")}
 
     def wait_for(self, name: str, status: int | None) -> None:
-        """Wait until the server sees a member so; None: not at all."""
+        """Wait until the server sees a member with this status; None means not at all."""
         self.server.until(lambda: self.statuses().get(name) == status, 60)
 
 
@@ -57,7 +57,7 @@ def group(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Group]:
         agent.stop(9)
 
 
-def test_who_left_stays_away_unless_it_is_to_rejoin(group: Group) -> None:
+def test_a_member_that_left_rejoins_only_with_rejoin_after_leave(group: Group) -> None:
     client = group.start("leaver", 2)
     group.wait_for("leaver", ALIVE)
     assert client.cli("leave").stdout == "Graceful leave complete\n"
@@ -68,14 +68,14 @@ def test_who_left_stays_away_unless_it_is_to_rejoin(group: Group) -> None:
     alone.until(lambda: alone.json("GET", "/v1/agent/self"))
     assert [row["Name"] for row in alone.json("GET", "/v1/agent/members")] == ["leaver"]
     alone.stop(9)
-    # It was alone in between: what it remembered of the pool is still there, and so is that it left.
+    # Running alone in between erased neither its saved members nor the fact that it left.
     back = group.start("leaver", 2, retry_join=[], rejoin_after_leave=True)
     group.wait_for("leaver", ALIVE)
     back.until(lambda: len(back.json("GET", "/v1/agent/members")) >= 2)
     back.stop(9)
 
 
-def test_who_failed_comes_back_by_itself(group: Group) -> None:
+def test_a_failed_member_rejoins_by_itself(group: Group) -> None:
     client = group.start("sturdy", 3)
     group.wait_for("sturdy", ALIVE)
     client.until(lambda: len(client.json("GET", "/v1/agent/members")) >= 2)
@@ -87,7 +87,7 @@ def test_who_failed_comes_back_by_itself(group: Group) -> None:
     again.stop(9)
 
 
-def test_who_failed_is_declared_gone_or_forgotten(group: Group) -> None:
+def test_force_leave_marks_a_failed_member_as_left_or_prunes_it(group: Group) -> None:
     for number, name in ((4, "dead"), (5, "pruned")):
         client = group.start(name, number)
         group.wait_for(name, ALIVE)
@@ -108,7 +108,7 @@ def test_who_failed_is_declared_gone_or_forgotten(group: Group) -> None:
     assert refused.returncode == 1 and "No node found with name 'nobody'" in refused.stderr
 
 
-def test_a_client_says_when_it_is_to_be_forgotten_and_where_it_listens(group: Group) -> None:
+def test_a_client_advertises_its_reconnect_timeout_and_address(group: Group) -> None:
     group.start("fleeting", 6, advertise_reconnect_timeout="15m", serf_lan="127.0.62.66", advertise_addr="127.0.62.66")
     group.wait_for("fleeting", ALIVE)
     row = next(row for row in group.server.json("GET", "/v1/agent/members") if row["Name"] == "fleeting")
@@ -116,7 +116,7 @@ def test_a_client_says_when_it_is_to_be_forgotten_and_where_it_listens(group: Gr
     assert "rc_tm=15m" in group.server.cli("members", "-detailed").stdout
 
 
-def test_who_is_not_in_the_allowed_networks_stays_out(group: Group) -> None:
+def test_members_outside_the_allowed_networks_cannot_join(group: Group) -> None:
     picky = group.start("picky", 7, retry_join=[], serf_lan_allowed_cidrs=["127.0.62.7/32", "127.0.62.8/32"])
     picky.until(lambda: picky.json("GET", "/v1/agent/self"))
     stranger = group.start("stranger", 9, retry_join=[])

@@ -1,4 +1,4 @@
-"""A quorum is lost for good: one command prepares a survivor, which goes on alone; the others join it empty."""
+"""A quorum is lost for good: one command prepares a survivor to continue alone; the others join it with no data."""
 
 import base64
 import json
@@ -10,7 +10,7 @@ from tests.support.cluster import three_servers
 from tests.support.process import Agent
 
 
-def test_a_survivor_goes_on_alone_and_others_join_it(tmp_path: Path) -> None:
+def test_a_survivor_continues_alone_and_others_join_it(tmp_path: Path) -> None:
     with three_servers(tmp_path, 45, autopilot={"server_stabilization_time": "1s"}) as (survivor, lost, other):
         data = survivor.folder / "data"
         recover = ("operator", "raft", "recover", f"-data-dir={data}")

@@ -36,7 +36,7 @@ def test_a_rolling_restart_costs_a_pause_at_most(tmp_path: Path, capsys: pytest.
             server.ready()
             applied = int(cluster_index(cluster))
             server.until(lambda server=server, applied=applied: own_index(server) >= applied)
-            # Where that took long, it was given up as dead and has no vote yet: the next one would be missed.
+            # If that took long, it was removed as dead and is not a voter yet; stopping the next one would lose quorum.
             server.until(lambda server=server: server.voters("?stale") == {"s0", "s1", "s2"})
             clients.wait_for_rounds()
         clients.stop()
@@ -75,7 +75,7 @@ def test_a_rolling_replacement_costs_a_pause_at_most(tmp_path: Path, capsys: pyt
             clients.wait_for_rounds()
         clients.stop()
         clients.check()
-        # The new ones are a cluster without the old ones, also after all were gone at once.
+        # The new servers form a cluster without the old ones, even after all were stopped at once.
         held = [cluster.servers[0].request("GET", f"/v1/kv/client/{number}?raw") for number in range(CLIENTS)]
         assert all(status == 200 for status, _ in held)
         for server in cluster.servers:
@@ -84,7 +84,7 @@ def test_a_rolling_replacement_costs_a_pause_at_most(tmp_path: Path, capsys: pyt
             server.start()
         cluster.until_writable(60)
         for server in cluster.servers:
-            # By name they are known once gossip has met them again.
+            # Their names are known only once gossip has found them again.
             server.until(lambda server=server: server.voters("?stale") == {"n0", "n1", "n2"}, 60)
             again = [server.request("GET", f"/v1/kv/client/{number}?raw&consistent") for number in range(CLIENTS)]
             assert again == held

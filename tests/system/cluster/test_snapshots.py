@@ -1,4 +1,4 @@
-"""Archives of a whole cluster: saved from one server, restored through another, the same on all, also after kill -9."""
+"""Archives of a whole cluster: saved from one server, restored through another, the same on all, even after kill -9."""
 
 import json
 import signal
@@ -39,7 +39,7 @@ def followers_first(agents: list[Agent]) -> list[Agent]:
     return sorted(agents, key=lambda agent: agent.host == leader)
 
 
-def test_a_cluster_goes_back_to_an_archive_on_all_servers(tmp_path: Path) -> None:
+def test_a_restore_reaches_all_servers(tmp_path: Path) -> None:
     agents = start_servers(tmp_path, [f"127.0.41.{number}" for number in (1, 2, 3)])
     try:
         one, two, _leader = followers_first(agents)
@@ -104,12 +104,12 @@ def test_a_cluster_goes_back_to_an_archive_on_all_servers(tmp_path: Path) -> Non
             agent.stop(signal.SIGKILL)
 
 
-def test_a_server_that_was_away_gets_the_restored_state(tmp_path: Path) -> None:
+def test_a_server_that_was_down_gets_the_restored_state(tmp_path: Path) -> None:
     agents = start_servers(tmp_path, [f"127.0.42.{number}" for number in (1, 2, 3)])
     try:
         away, other, _ = followers_first(agents)
         assert other.request("PUT", "/v1/kv/a", b"1") == (200, b"true")
-        other.until(lambda: other.request("GET", "/v1/kv/a?stale")[0] == 200)  # A follower hears of it a little later.
+        other.until(lambda: other.request("GET", "/v1/kv/a?stale")[0] == 200)  # A follower applies it a little later.
         status, archive = other.request("GET", "/v1/snapshot?stale")
         assert status == 200
         assert other.request("PUT", "/v1/kv/b", b"2") == (200, b"true")
@@ -117,7 +117,7 @@ def test_a_server_that_was_away_gets_the_restored_state(tmp_path: Path) -> None:
         assert other.request("PUT", "/v1/snapshot", archive, seconds=60) == (200, b"")
         away.start()
         away.ready()
-        # It answers stale reads at once, at first from what it had.
+        # It serves stale reads at once, initially from its old state.
         away.until(lambda: away.request("GET", "/v1/kv/a?raw&stale") == (200, b"1"))
         away.until(lambda: away.request("GET", "/v1/kv/b?stale")[0] == 404)
         assert away.request("GET", "/v1/kv/a?raw&stale") == (200, b"1")

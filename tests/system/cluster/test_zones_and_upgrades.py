@@ -103,7 +103,7 @@ def test_a_zone_is_lost_and_returns(fleet: Fleet, capsys: pytest.CaptureFixture[
         load.go_on()
     with capsys.disabled():
         print(f"\nzone lost: {load}")
-    # Nobody can know the outcome of a write that a killed server had received.
+    # The outcome of a write that a killed server had received is unknown.
     assert len(load.failed) == failed <= 3, load.failed
     assert_written(client, load)
     key = max(load.written)

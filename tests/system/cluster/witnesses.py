@@ -1,7 +1,8 @@
-"""Clients of real agents that collect `evidence` about all but single keys, each in a thread.
+"""Clients of real agents that collect `evidence` about everything except single keys, each in a thread.
 
 Writers raise a version number with a transaction that puts it into two keys and into the address of an instance of
-`web`. So every read of the keys, of health, of a prepared query or of DNS tells how old it is, and whether it is whole.
+`web`. So every read of the keys, of health, of a prepared query or of DNS reveals how old it is, and whether it is
+atomic.
 """
 
 from __future__ import annotations
@@ -31,14 +32,14 @@ TAKEOVER = 3.0
 TTL = 2.0
 TIMEOUT = 2.0
 LONG_WAIT = 300
-"""Seconds for which a client waits that must be woken."""
+"""The wait time, in seconds, of a blocking query that must be woken."""
 FIRST_ADDRESS = ipaddress.ip_address("10.200.0.0")
-"""That of the instance which is always there; the other one has its version more."""
+"""The permanent instance's address; the other instance's is this plus the version."""
 WATCHES = (("keys", ""), ("keys", "consistent"), ("keys", "stale"), ("health", "stale"), ("health", "cached"))
 
 
 class Witnesses:
-    """A context manager that runs the clients on a host. `is_upgraded`: all agents know keys with a TTL."""
+    """A context manager that runs the clients on a host. `is_upgraded`: all agents support keys with a TTL."""
 
     def __init__(self, host: Host, servers: Sequence[str], client_agent: str, seed: int, is_upgraded: bool) -> None:
         self.evidence = Evidence()
@@ -79,7 +80,7 @@ class Witnesses:
         self._is_closed.set()
 
     def finish(self) -> None:
-        """Stop writing; every agent and every client that waits must come to know the last version."""
+        """Stop writing; every agent and every waiting client must eventually see the last version."""
         self._is_finished.set()
         for thread in self._workers:
             thread.join(RECOVERY)
@@ -89,7 +90,7 @@ class Witnesses:
         self._until(lambda: self._call("GET", f"/v1/kv/{self._name}-ttl/?keys&consistent") is None)
 
     def check_restore(self) -> None:
-        """Go back to an earlier version by a snapshot: all must come to know that, and the version after it."""
+        """Restore an earlier version from a snapshot; all must eventually see it, and the version after it."""
         evidence, self.evidence = self.evidence, Evidence()  # Versions fall now.
         version = self._until(self._advance)
         archive = self._until(lambda: self._call("GET", "/v1/snapshot", seconds=RECOVERY))
@@ -195,7 +196,7 @@ class Witnesses:
             instances = rows["Nodes"] if subject == "query" and rows else rows
             version = _version_of([row["Service"]["Address"] for row in instances])
         max_age = {"consistent": 0.0, "": TAKEOVER}.get(mode, math.inf)
-        if "stale" in mode and agent != self._client_agent:  # That one's last reply may have been long under way.
+        if "stale" in mode and agent != self._client_agent:  # Its last reply may have been in flight for long.
             age = int(headers["X-Consul-LastContact"]) / 1000
             max_age = TAKEOVER + (age if mode == "stale" else min(age, 1.0))
         reached = 0 if subject == "query" else int(headers["X-Consul-Index"])

@@ -1,4 +1,4 @@
-"""The agent that a recorded conversation is held with: a process with ports and a folder of its own."""
+"""The agent that a recorded conversation is replayed against: a process with its own ports and folder."""
 
 from __future__ import annotations
 
@@ -21,7 +21,8 @@ PORTS = ("http", "https", "dns", "grpc", "grpc_tls", "serf_lan", "serf_wan", "se
 class Agent:
     """A throw-away agent, started with the configuration and the files of a scenario.
 
-    `variables` are what `${NAME}` stands for in steps and files: the ports, the folder, and what answers had in them.
+    `variables` are what `${NAME}` stands for in steps and files: the ports, the folder, and values saved from
+    responses.
     """
 
     def __init__(self, command: list[str], scenario: dict[str, Any]) -> None:
@@ -63,7 +64,7 @@ class Agent:
         (self.root / "agent.json").write_text(json.dumps(usual | json.loads(self.fill(json.dumps(config)))))
 
     def fill(self, text: str) -> str:
-        """Put the variables into a text; names that nobody knows stay."""
+        """Substitute the variables into a text; unknown names are left as they are."""
         return re.sub(r"\$\{(\w+)\}", lambda match: str(self.variables.get(match[1], match[0])), text)
 
     def wait_until_ready(self, limit: float = 40) -> None:

@@ -1,4 +1,4 @@
-"""Compares answers with recorded ones: what changes from run to run is compared by its kind."""
+"""Compares responses with recorded ones; values that change between runs are compared only by kind."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ class Comparer:
         self._recorded_uuids: dict[str, str] = {}
 
     def compare(self, step: Step, want: Answer, got: Answer) -> Differences:
-        """Tell how the answer to a step differs from the recorded one."""
+        """Return how a step's response differs from the recorded one."""
         rules = _Rules(tuple(step.get("ignore", ())), step.get("unordered", False))
         if "status" in want:
             return self._http(rules, want, got)
@@ -213,7 +213,7 @@ class Comparer:
 
 
 def _kinds(text: str, ports: dict[str, int]) -> str:
-    """Put kinds in the places of a text that change from run to run."""
+    """Replace the parts of a text that change between runs with placeholders for their kind."""
     if "-----BEGIN" in text:
         return _PEM.sub(r"<pem \1>", text)
     for name, port in ports.items():

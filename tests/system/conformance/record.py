@@ -1,4 +1,4 @@
-"""Record one more conversation, or an old one anew, from any Consul binary.
+"""Record a new conversation, or re-record an old one, from any Consul binary.
 
     python -m tests.system.conformance.record --bin consul draft.yaml kv/new-name
 
@@ -23,7 +23,7 @@ _METHODS = ("get", "put", "post", "delete", "options", "head", "patch")
 
 
 def recorded(draft: dict[str, Any], command: list[str]) -> dict[str, Any]:
-    """Hold a drafted conversation; returns the scenario with what was answered.
+    """Run a drafted conversation; return the scenario with the responses.
 
     Raises ValueError where a step could not be taken, and RuntimeError where the agent does not start.
     """

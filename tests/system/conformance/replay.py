@@ -44,7 +44,7 @@ def play(
         for step in scenario["steps"]:
             try:
                 answers.append(conversation.take(step))
-            except Exception as error:  # A step that could not be taken is its own answer.
+            except Exception as error:  # The error becomes the step's result.
                 answers.append({"error": f"{type(error).__name__}: {error}"})
         return json.loads(json.dumps(answers).replace(str(agent.root), "<dir>")), agent.ports
     except RuntimeError as error:

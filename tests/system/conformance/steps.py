@@ -1,4 +1,4 @@
-"""The steps of a recorded conversation: HTTP requests, command lines, DNS questions, and what lies between them."""
+"""The steps of a recorded conversation: HTTP requests, command lines, DNS queries, and what lies between them."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def title(step: Step) -> str:
 
 
 class Conversation:
-    """Takes steps with one agent. What was begun in the background is joined by its name."""
+    """Runs steps against one agent. Background steps are joined by name."""
 
     def __init__(self, agent: Agent) -> None:
         self._agent = agent
@@ -56,7 +56,7 @@ class Conversation:
         self._headers: dict[str, str] = {}
 
     def take(self, step: Step) -> Answer | None:
-        """Take one step; returns what was seen, or None for a step that has no answer."""
+        """Run one step; return its result, or None for a step that has none."""
         agent = self._agent
         if "sleep" in step:
             time.sleep(step["sleep"])

@@ -33,10 +33,10 @@ def test_family_is_no_worse_than_its_baseline(family: str, tmp_path: Path) -> No
     names = [name for name in SCENARIOS if name.startswith(f"{family}/")]
 
     def play(part: list[str], again: bool = True) -> str:
-        """Play some conversations, one after the other; returns what was said where something got worse.
+        """Play some conversations in sequence; return the output of those that got worse.
 
-        Those are played once more: an agent's ports are random, and one that the recording has for something else, such
-        as 21000, cannot be told from it.
+        Those are replayed once: an agent's ports are random, and one that the recording uses for something else, such
+        as 21000, cannot be told apart from it.
         """
         folder = Path(tempfile.mkdtemp(dir=tmp_path))
         command = [sys.executable, "-m", "tests.system.conformance.replay", "--bin", str(folder / "lictor")]

@@ -22,13 +22,13 @@ steps:
 
 
 def run(module: str, *arguments: str) -> subprocess.CompletedProcess[str]:
-    """Run one of the programs with lictor, which a relative path names."""
+    """Run one of the programs against lictor, given by a relative path."""
     lictor = os.path.relpath(Path(sys.executable).with_name("lictor"), ROOT)
     command = [sys.executable, "-m", f"tests.system.conformance.{module}", "--bin", lictor, *arguments]
     return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=200, check=False)
 
 
-def test_what_was_recorded_is_replayed_until_it_differs(tmp_path: Path) -> None:
+def test_a_recording_replays_cleanly_and_a_change_is_detected(tmp_path: Path) -> None:
     draft, scenarios, baseline = tmp_path / "draft.yaml", tmp_path / "scenarios", tmp_path / "baseline.json"
     draft.write_text(DRAFT)
     recorded = run("record", "--scenarios", str(scenarios), str(draft), "kv/new")
@@ -53,7 +53,7 @@ def test_what_was_recorded_is_replayed_until_it_differs(tmp_path: Path) -> None:
     assert "2 same     1 wording     1 differ" in worse.stdout
 
 
-def test_a_program_that_is_not_there_is_named() -> None:
+def test_a_missing_program_is_named_in_the_error() -> None:
     command = [sys.executable, "-m", "tests.system.conformance.replay", "--bin", "./no-such-program"]
     refused = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=100, check=False)
     assert refused.returncode == 2

@@ -1,4 +1,4 @@
-"""Sidecars of a real agent that denies by default: who may call whom, and who may be a proxy at all."""
+"""Sidecars of a real default-deny agent: which services may call which, and which tokens may run a proxy."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ WEB = "40000000-0000-4000-8000-000000000004"
 
 @contextmanager
 def echoing(port: int) -> Iterator[None]:
-    """Something behind the sidecar that answers with what it gets."""
+    """An echo server behind the sidecar."""
     listener = socket.create_server(("127.0.0.1", port))
 
     def serve() -> None:
@@ -57,7 +57,7 @@ def _until(condition: Callable[[], bool], seconds: float = 60) -> None:
         time.sleep(0.05)
 
 
-def test_no_intention_no_connection_and_no_token_no_proxy(tmp_path: Path) -> None:
+def test_connections_need_an_intention_and_proxies_need_a_token(tmp_path: Path) -> None:
     behind, upstream, first, second = free_ports(4)
     acl = {"enabled": True, "default_policy": "deny", "tokens": {"initial_management": ROOT, "agent": ROOT}}
     agent = Agent(tmp_path, ["-dev"], {"acl": acl})

@@ -36,7 +36,7 @@ def hosts(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[ServerInNa
 
 @contextlib.contextmanager
 def running(agent: ServerInNamespace, *words: str) -> Iterator[None]:
-    """A command on the agent's host that asks it at the host's own address, as containers and other users do."""
+    """Run a command on the agent's host that uses the host's own address, as containers and other users do."""
     command, env = agent.command(*words, CONSUL_HTTP_ADDR=f"{agent.host}:8500")
     with agent.on.inside():
         process = subprocess.Popen(command, env=env, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
@@ -103,7 +103,7 @@ def test_a_proxy_is_described_by_its_flags_and_registers_itself(
         (("-sidecar-for=nobody",), "No sidecar proxy registered for nobody"),
     ],
 )
-def test_flags_that_describe_no_proxy(
+def test_invalid_proxy_flags_are_rejected(
     hosts: tuple[ServerInNamespace, ServerInNamespace], words: tuple[str, ...], reason: str
 ) -> None:
     refused = hosts[1].cli_there("connect", "proxy", *words)

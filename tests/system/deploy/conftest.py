@@ -12,7 +12,7 @@ from tests.support.sandbox import run_outside
 from tests.support.tools import ROOT, lacking
 
 RELEASE = Path(os.environ["LICTOR_RELEASE"]) if os.environ.get("LICTOR_RELEASE") else None
-"""What `./dev release` has made; without it, the tests build what they need, without Envoy and for one Python."""
+"""The output of `./dev release`; without it, the tests build what they need, without Envoy and for one Python."""
 
 
 @pytest.fixture(scope="session")
@@ -24,11 +24,11 @@ def built(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Path]:
 
 
 NAMESAKES = ("agent", "model", "server", "ui")
-"""Packages that somebody else has, in the same environment and in the working directory."""
+"""Unrelated packages of the same names, in the same environment and in the working directory."""
 
 
 def add_namesakes(folder: Path) -> None:
-    """Put packages of somebody else into a folder, named as some of lictor's own."""
+    """Put unrelated packages with the same names as some of lictor's into a folder."""
     for name in NAMESAKES:
         (folder / name).mkdir()
         (folder / name / "__init__.py").write_text('OWNER = "somebody else"\n')
@@ -50,7 +50,7 @@ def installed(built: tuple[Path, Path], tmp_path_factory: pytest.TempPathFactory
     done = run_outside([*pip, *locked], capture_output=True, text=True)
     if done.returncode:
         lacking(f"needs a package registry: {done.stderr[-300:]}")
-    # Nothing may be missing from the list of dependencies: pip would fetch it, and the index is switched off.
+    # The dependency list must be complete: pip would fetch anything missing, and the index is disabled.
     subprocess.run(
         [*pip, "--no-compile", "--no-index", str(built[0])], env={**os.environ, "PIP_FIND_LINKS": ""}, check=True
     )

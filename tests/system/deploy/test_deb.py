@@ -1,4 +1,4 @@
-"""The Debian package, installed, used and purged by dpkg on a copy of this machine's files that is thrown away."""
+"""The Debian package, installed, used and purged by dpkg on a throwaway copy of this machine's files."""
 
 import os
 import subprocess
@@ -13,7 +13,7 @@ from tests.system.deploy.conftest import RELEASE
 
 pytestmark = pytest.mark.xdist_group("packages")
 
-# Changes go to memory, and nobody outside is reached: an installation has to do without the network.
+# Changes go to memory and there is no network: installation must work offline.
 ASIDE = """
 set -e
 ip link set lo up
@@ -78,7 +78,7 @@ def packages(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFa
 
 
 @pytest.mark.timeout(900)
-def test_it_installs_runs_and_leaves_nothing(packages: list[Path], tmp_path: Path) -> None:
+def test_the_package_installs_runs_and_purges_cleanly(packages: list[Path], tmp_path: Path) -> None:
     need_root()
     system = subprocess.run(["/usr/bin/python3", "-V"], capture_output=True, text=True, check=False).stdout.split()
     if not system or system[1].split(".")[:2] != [str(part) for part in sys.version_info[:2]]:

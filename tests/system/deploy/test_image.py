@@ -1,4 +1,4 @@
-"""What the image has for HashiCorp's Helm chart: its servers start by the script there, and are ready by its probe."""
+"""The image's support for HashiCorp's Helm chart: servers start with the chart's script and pass its probe."""
 
 import json
 import os

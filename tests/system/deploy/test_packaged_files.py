@@ -1,4 +1,4 @@
-"""The files that the Debian packages bring along, used as they are."""
+"""The files shipped in the Debian packages, used unmodified."""
 
 import re
 import shlex
@@ -23,7 +23,7 @@ def test_one_machine_alone_gets_a_leader_and_the_ui(tmp_path: Path) -> None:
         agent.stop()
 
 
-def test_the_unit_of_sidecars_starts_a_command_that_there_is() -> None:
+def test_the_sidecar_unit_runs_an_existing_command() -> None:
     unit = (ROOT / "deploy" / "lictor-envoy@.service").read_text()
     start = re.search(r"^ExecStart=(.*)$", unit, re.MULTILINE)
     assert start is not None

@@ -56,7 +56,9 @@ def vagrant_arguments() -> list[list[str]]:
         (["--frobnicate"], "unknown option"),
     ],
 )
-def test_bad_arguments_are_named_and_write_nothing(tmp_path: Path, arguments: list[str], complaint: str) -> None:
+def test_bad_arguments_are_reported_and_nothing_is_written(
+    tmp_path: Path, arguments: list[str], complaint: str
+) -> None:
     done = provision(tmp_path, *arguments)
     assert done.returncode == 2
     assert complaint in done.stderr
@@ -86,7 +88,7 @@ def machines(tmp_path: Path) -> Iterator[dict[str, subprocess.Popen[bytes]]]:
         yield started
 
 
-def test_what_it_writes_starts_a_cluster(machines: dict[str, subprocess.Popen[bytes]], tmp_path: Path) -> None:
+def test_the_provisioned_files_start_a_cluster(machines: dict[str, subprocess.Popen[bytes]], tmp_path: Path) -> None:
     deadline = time.monotonic() + 60
     seen = ""
     while time.monotonic() < deadline:

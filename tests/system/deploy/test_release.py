@@ -6,7 +6,7 @@ from pathlib import Path
 from tests.support.tools import ROOT
 
 HEAR = "import signal; signal.signal(signal.SIGINT, signal.default_int_handler)"
-"""What a shell starts in the background ignores interrupts, and so does all that it starts itself."""
+"""A shell's background jobs ignore interrupts, and so do their children."""
 PARENT = f"""
 {HEAR}
 import sys
@@ -25,7 +25,7 @@ finally:
 """
 
 
-def test_an_interrupted_check_can_end_what_it_has_started(tmp_path: Path) -> None:
+def test_an_interrupted_check_can_stop_its_children(tmp_path: Path) -> None:
     environment = {"PYTHONPATH": str(ROOT)}
     command = [sys.executable, "-c", PARENT, CHILD.replace("ended", str(tmp_path / "ended"))]
     with subprocess.Popen(

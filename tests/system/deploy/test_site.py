@@ -10,7 +10,7 @@ from deploy import site
 from tests.support.tools import ROOT
 
 
-def test_it_is_built_without_a_dead_link(tmp_path: Path) -> None:
+def test_the_site_builds_without_dead_links(tmp_path: Path) -> None:
     site.build(tmp_path / "site")
     pages = {path.parent.relative_to(tmp_path / "site").as_posix() for path in tmp_path.rglob("site/**/index.html")}
     assert {".", "tour", "migration", "cli", "configuration", "api", "changelog", "decisions/packaging"} <= pages
@@ -21,7 +21,7 @@ def test_it_is_built_without_a_dead_link(tmp_path: Path) -> None:
     assert all(path in reference for path in described)
 
 
-def test_a_dead_link_ends_the_build(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_dead_link_fails_the_build(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(site, "compose_api_reference", lambda: "# The HTTP API\n\n[gone](nowhere.md)\n")
     with pytest.raises(SystemExit, match=r"(?s)page does not exist.*api.md:3"):
         site.build(tmp_path / "site")

@@ -1,4 +1,4 @@
-"""The wheel and the source distribution: what is in them, and that they work where there is nothing else."""
+"""The wheel and the source distribution: their contents, and that they work in a clean environment."""
 
 import os
 import re
@@ -34,7 +34,7 @@ def test_the_same_tree_gives_the_same_bytes(built: tuple[Path, Path], tmp_path: 
     assert build(tmp_path / "again")[1].read_bytes() == built[1].read_bytes()
 
 
-def test_it_holds_the_program_and_nothing_else(built: tuple[Path, Path]) -> None:
+def test_the_wheel_holds_the_program_and_nothing_else(built: tuple[Path, Path]) -> None:
     with zipfile.ZipFile(built[0]) as wheel:
         names = set(wheel.namelist())
     meta, data = f"lictor-{VERSION}.dist-info", f"lictor-{VERSION}.data"
@@ -45,19 +45,19 @@ def test_it_holds_the_program_and_nothing_else(built: tuple[Path, Path]) -> None
     assert listed.returncode or {f"lictor/{name}" for name in listed.stdout.split()} <= names
 
 
-def test_packages_of_the_same_names_stay_as_they_are(installed: Path, tmp_path: Path) -> None:
+def test_packages_with_the_same_names_are_unaffected(installed: Path, tmp_path: Path) -> None:
     add_namesakes(tmp_path)
     python = installed / "bin/python"
     for command in ([installed / "bin/lictor"], [python, "-m", "lictor"], [python, "-I", "-m", "lictor"]):
         done = subprocess.run([*command, "version"], cwd=tmp_path, env=ELSEWHERE, capture_output=True, check=True)
         assert f"lictor v{VERSION}".encode() in done.stdout
-    for name in NAMESAKES:  # Also for a program that looks into lictor's folder.
+    for name in NAMESAKES:  # Even for a program that searches lictor's folder.
         asked = f"import lictor, {name}; print({name}.OWNER)"
         done = subprocess.run([python, "-P", "-c", asked], env=ELSEWHERE, capture_output=True, check=True)
         assert done.stdout == b"somebody else\n"
 
 
-def test_it_replaces_a_release_that_had_its_packages_elsewhere(built: tuple[Path, Path], tmp_path: Path) -> None:
+def test_the_wheel_upgrades_a_release_with_a_different_layout(built: tuple[Path, Path], tmp_path: Path) -> None:
     older, _ = build(tmp_path / "dist", checkout(list(RELEASES)[-1]))
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", tmp_path / "env"], check=True)
     python = tmp_path / "env/bin/python"
@@ -69,7 +69,7 @@ def test_it_replaces_a_release_that_had_its_packages_elsewhere(built: tuple[Path
     assert {path.name for path in packages.iterdir()} == {"lictor", f"lictor-{VERSION}.dist-info"}
 
 
-def test_it_answers_where_nothing_else_is(installed: Path, tmp_path: Path) -> None:
+def test_the_agent_runs_in_a_clean_environment(installed: Path, tmp_path: Path) -> None:
     add_namesakes(tmp_path)
     agent = Agent(
         tmp_path, ["-server", "-bootstrap", "-ui", f"-data-dir={tmp_path}/data"], {"enable_script_checks": True}
@@ -84,7 +84,7 @@ def test_it_answers_where_nothing_else_is(installed: Path, tmp_path: Path) -> No
         for path in scripts:
             assert agent.request("GET", path if path.startswith("/") else f"/ui/{path}")[0] == 200, path
         agent.until(lambda: agent.json("PUT", "/v1/kv/greeting", b"ave"))
-        # What the agent runs for others finds their packages, not lictor's.
+        # Scripts that the agent runs find their own packages, not lictor's.
         script = [str(installed / "bin/python"), "-P", "-c", "import model; print(model.OWNER)"]
         agent.json("PUT", "/v1/agent/check/register", {"Name": "own", "Args": script, "Interval": "1s"})
         agent.until(lambda: agent.json("GET", "/v1/agent/checks")["own"]["Output"] == "somebody else\n")
@@ -96,7 +96,7 @@ def test_it_answers_where_nothing_else_is(installed: Path, tmp_path: Path) -> No
         assert agent.stop() == 0
 
 
-def test_it_brings_manual_and_completion(installed: Path) -> None:
+def test_the_wheel_includes_manual_pages_and_completion(installed: Path) -> None:
     manual = subprocess.run(
         [need_program("man"), "-M", installed / "share/man", "lictor", "kv"],
         env={**ELSEWHERE, "MANPAGER": "cat", "MANWIDTH": "80"}, capture_output=True, text=True, check=True,

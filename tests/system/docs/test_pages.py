@@ -1,4 +1,4 @@
-"""What the documentation tells readers to type works as it stands: block after block, in one shell.
+"""The commands in the documentation work as written: block after block, in one shell.
 
 `test_acl_guide.py` and `test_migration_guide.py` do the same for pages that need an agent of their own.
 """
@@ -18,7 +18,7 @@ _AGENT = "lictor agent -dev\n"
 
 
 class See(NamedTuple):
-    """Text that the reader sees, at the latest after typing the block's last line some more times."""
+    """Text that must appear in the output, possibly after repeating the block's last line a few times."""
 
     text: str
 
@@ -30,7 +30,7 @@ class Skip(NamedTuple):
 
 
 class Page(NamedTuple):
-    """A page and what is special about its blocks, by their beginnings. All others have to succeed."""
+    """A page and its special blocks, identified by their first characters. All other blocks must succeed."""
 
     name: str
     expectations: Mapping[str, See | Skip] = MappingProxyType({})
@@ -118,7 +118,7 @@ def _start_agent(terminal: Terminal) -> None:
 
 
 @pytest.mark.parametrize("pages", READERS, ids=lambda pages: pages[-1].name)
-def test_pages_can_be_typed(pages: Sequence[Page], tmp_path: Path) -> None:
+def test_the_commands_on_each_page_work(pages: Sequence[Page], tmp_path: Path) -> None:
     need_namespaces()
     for program in ("dig", "curl", "openssl"):
         need_program(program)

@@ -1,4 +1,4 @@
-"""The audit log of a running agent: who has asked for what, with which result, and no secret."""
+"""The audit log of a running agent: it records caller, request and result, and no secrets."""
 
 import json
 import socket
@@ -32,7 +32,7 @@ def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:
 
 
 def _events(agent: Agent, endpoint: str, count: int = 2) -> list[dict[str, Any]]:
-    """The events about an endpoint, once there are so many."""
+    """Wait for `count` events about an endpoint, and return them."""
 
     def read() -> list[dict[str, Any]]:
         lines = [line for file in agent.folder.glob("audit-*.json") for line in file.read_text().splitlines()]
@@ -51,7 +51,7 @@ def _send(agent: Agent, head: str) -> bytes:
         return b"".join(iter(lambda: connection.recv(65536), b""))
 
 
-def test_a_request_is_recorded_before_and_after_it(agent: Agent) -> None:
+def test_a_request_is_recorded_before_and_after_handling(agent: Agent) -> None:
     assert agent.json("PUT", f"/v1/kv/a?token={ROOT}", b"hidden value") is True
     start, complete = _events(agent, "/v1/kv/a")
     for event, stage in ((start, "OperationStart"), (complete, "OperationComplete")):
@@ -93,7 +93,7 @@ def test_callers_are_named_by_accessor_id(
     assert complete["payload"]["response"]["status"] == status
 
 
-def test_what_the_fast_path_would_answer_or_not_parse_is_recorded_too(agent: Agent) -> None:
+def test_cacheable_and_unusual_requests_are_recorded_too(agent: Agent) -> None:
     for _ in range(5):  # From the third on, a cached response could do.
         agent.json("GET", f"/v1/catalog/services?token={ROOT}")
     assert len(_events(agent, "/v1/catalog/services", 10)) == 10
@@ -101,7 +101,7 @@ def test_what_the_fast_path_would_answer_or_not_parse_is_recorded_too(agent: Age
     assert len(_events(agent, "/v1/catalog/nodes")) == 2
 
 
-def test_no_secret_is_in_the_files_which_only_their_owner_reads(agent: Agent) -> None:
+def test_audit_files_hold_no_secrets_and_are_owner_only(agent: Agent) -> None:
     agent.request("GET", f"/v1/acl/token/{ROOT}?token={ROOT}")
     _events(agent, "/v1/acl/token/<hidden>")
     for file in agent.folder.glob("audit-*.json"):
@@ -110,7 +110,7 @@ def test_no_secret_is_in_the_files_which_only_their_owner_reads(agent: Agent) ->
         assert file.stat().st_mode & 0o777 == 0o600
 
 
-def test_no_secret_gets_in_through_a_path(agent: Agent) -> None:
+def test_secrets_in_paths_are_not_recorded(agent: Agent) -> None:
     token = agent.json("PUT", f"/v1/acl/token?token={ROOT}", {})
     secret, accessor = token["SecretID"], token["AccessorID"]
     for path, own, recorded in (

@@ -1,4 +1,4 @@
-"""What is off refuses plainly: ACLs, peering, coordinates when they are disabled."""
+"""Disabled features return a clear error: ACLs, peering and coordinates."""
 
 from collections.abc import Iterator
 
@@ -31,7 +31,9 @@ def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:
         ("GET", "/v1/acl/nothing", 404, b"not a recognized HTTP API endpoint"),
     ],
 )
-def test_routes_of_what_is_off(agent: Agent, method: str, path: str, status: int, text: bytes) -> None:
+def test_routes_of_disabled_features_return_errors(
+    agent: Agent, method: str, path: str, status: int, text: bytes
+) -> None:
     answer = agent.request(method, path, b"{}" if method in ("PUT", "POST") else None)
     assert answer[0] == status and text in answer[1]
 
@@ -57,6 +59,6 @@ def test_routes_of_what_is_off(agent: Agent, method: str, path: str, status: int
         (("peering", "establish", "-name=x", "-peering-token=e30="), "peering must be enabled"),
     ],
 )
-def test_commands_of_what_is_off(agent: Agent, words: tuple[str, ...], reason: str) -> None:
+def test_commands_of_disabled_features_fail(agent: Agent, words: tuple[str, ...], reason: str) -> None:
     refused = agent.cli(*words)
     assert refused.returncode == 1 and reason in refused.stderr and not refused.stdout

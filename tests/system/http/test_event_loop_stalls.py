@@ -41,7 +41,7 @@ _NAMES = {
     "/v1/internal/ui/service-topology/": "web?kind=",
     "/v1/config/": "service-intentions",
 }
-"""What follows a route so that it finds as much as it can; "web" elsewhere."""
+"""The path suffix that makes a route return as much as possible; the default is "web"."""
 FILTER = " or ".join(f'{{}} matches "^x{number}.*(a|b)*$"' for number in range(30))
 _FILTERED = {
     "/v1/catalog/nodes": "Node",

@@ -1,4 +1,4 @@
-"""Snapshots that nobody saved: archives whose sums are right and whose records are wrong, or that are huge inside.
+"""Crafted snapshots: archives with valid checksums and invalid records, or that expand enormously.
 
 LICTOR_FUZZ_REQUESTS=20000 LICTOR_FUZZ_SEED=7 .venv/bin/python -m pytest tests/system/http/test_hostile_archives.py
 """
@@ -80,7 +80,7 @@ def unpacked(archive: bytes) -> tuple[Any, Records]:
 
 
 def packed(header: Any, records: Records) -> bytes:
-    """The state that these make."""
+    """Encode a header and records as a state."""
     options: dict[str, Any] = {"use_bin_type": False, "unicode_errors": "surrogateescape"}
     parts = [msgpack.packb(header, **options)]
     for kind, value in records:
@@ -89,7 +89,7 @@ def packed(header: Any, records: Records) -> bytes:
 
 
 def archive_of(state: bytes, more: list[tarfile.TarInfo] | None = None, **meta: Any) -> bytes:
-    """An archive whose sums are right."""
+    """An archive with valid checksums."""
     described = json.dumps({"Version": 1, "Index": 5, "Term": 2, "Size": len(state), **meta}).encode()
     contents = (("meta.json", described), ("state.bin", state))
     sums = "".join(f"{hashlib.sha256(content).hexdigest()}  {name}\n" for name, content in contents).encode()
@@ -106,7 +106,7 @@ def archive_of(state: bytes, more: list[tarfile.TarInfo] | None = None, **meta: 
 
 
 def wrong(chance: random.Random, header: Any, records: Records) -> bytes:
-    """A state with one thing amiss."""
+    """A state with one defect."""
     if chance.random() < 0.2:
         return wrong_bytes(chance, packed(header, records))
     header, records = copy.deepcopy((header, records))
@@ -159,7 +159,7 @@ def test_wrong_records_are_refused_or_harmless(agent: Agent, saved: bytes) -> No
     assert 0 < taken < TRIES
 
 
-def test_an_agent_outlives_them(agent: Agent, saved: bytes) -> None:
+def test_an_agent_survives_corrupt_archives(agent: Agent, saved: bytes) -> None:
     chance = random.Random(SEED)
     header, records = unpacked(saved)
     early = usage(agent)
@@ -210,7 +210,7 @@ def _member(name: str, kind: bytes = tarfile.REGTYPE, size: int = 0, link: str =
     ],
     ids=range(15),
 )
-def test_archives_that_are_more_than_they_seem(
+def test_deceptive_archives_are_rejected(
     agent: Agent, saved: bytes, more: list[tarfile.TarInfo], meta: dict[str, Any], text: bytes
 ) -> None:
     header, records = unpacked(saved)
@@ -221,7 +221,7 @@ def test_archives_that_are_more_than_they_seem(
     assert "Traceback" not in log, unexpected(log)
 
 
-def test_a_bomb(agent: Agent) -> None:
+def test_a_decompression_bomb_is_rejected_in_bounded_memory(agent: Agent) -> None:
     early = usage(agent)
     zeros = bytes(1 << 20)
     out = io.BytesIO()

@@ -1,4 +1,4 @@
-"""What no schema would send: bodies whose values and bytes are wrong at random, queries out of all bounds.
+"""Requests outside any schema: bodies with randomly corrupted values and bytes, and extreme queries.
 
 LICTOR_FUZZ_REQUESTS=20000 LICTOR_FUZZ_SEED=7 .venv/bin/python -m pytest tests/system/http/test_hostile_bodies.py
 """
@@ -249,7 +249,7 @@ BODIES: list[tuple[str, str, Any]] = [
 
 @pytest.fixture(scope="module")
 def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:
-    # What is registered may name addresses anywhere: nothing gets out of here.
+    # Registrations may contain arbitrary addresses, so no traffic may leave the test.
     with Island() as island, island.inside():
         settings: dict[str, Any] = {"default_query_time": "20ms", "max_query_time": "20ms", "log_level": "WARN"}
         with dev_agent(tmp_path_factory.mktemp("agent"), **settings) as running:
@@ -262,7 +262,7 @@ def ask(agent: Agent, method: str, path: str, body: bytes = b"") -> tuple[int, b
 
 
 def well(agent: Agent) -> None:
-    """The agent still does what it is for, and nothing happened that nobody expected."""
+    """Check that the agent still works and had no unexpected error."""
     agent.json("PUT", "/v1/kv/well", b"1")
     assert agent.request("GET", "/v1/kv/well?raw")[1] == b"1"
     log = agent.log.read_text()
@@ -271,7 +271,7 @@ def well(agent: Agent) -> None:
 
 
 @pytest.mark.timeout(max(300, REQUESTS // 20))
-def test_wrong_bodies(agent: Agent) -> None:
+def test_the_agent_survives_corrupt_bodies(agent: Agent) -> None:
     chance = random.Random(SEED)
     for method, path, body in BODIES:
         status, answer = ask(agent, method, path, json.dumps(body).encode())
@@ -310,7 +310,7 @@ def test_wrong_bodies(agent: Agent) -> None:
     assert usage(agent).resident < early.resident + MAX_GROWTH, (early, usage(agent))
 
 
-def test_wrong_paths_and_queries(agent: Agent) -> None:
+def test_the_agent_survives_invalid_paths_and_queries(agent: Agent) -> None:
     chance = random.Random(SEED)
     values = (
         *(
@@ -356,7 +356,7 @@ def test_wrong_paths_and_queries(agent: Agent) -> None:
     well(agent)
 
 
-def test_an_index_from_the_future_waits_no_longer_than_it_may(agent: Agent) -> None:
+def test_a_future_index_blocks_no_longer_than_the_wait_time(agent: Agent) -> None:
     agent.json("PUT", "/v1/kv/future", b"1")
     status, answer = ask(agent, "GET", f"/v1/kv/future?raw&index={(1 << 64) - 1}&wait=1ms")
     assert (status, answer) == (200, b"1")
@@ -382,14 +382,14 @@ def test_an_index_from_the_future_waits_no_longer_than_it_may(agent: Agent) -> N
     ],
     ids=range(12),
 )
-def test_a_huge_filter_is_answered_soon(agent: Agent, expression: str) -> None:
+def test_a_huge_filter_is_answered_quickly(agent: Agent, expression: str) -> None:
     began = time.process_time()
     status, _ = ask(agent, "GET", f"/v1/catalog/nodes?filter={quote(expression)}")
     assert status in (200, 400, 414, 431, 500), began
     well(agent)
 
 
-def test_patterns_that_take_for_ever_elsewhere(agent: Agent) -> None:
+def test_pathological_patterns_and_templates_finish_quickly(agent: Agent) -> None:
     body = {
         "Name": "evil",
         "Template": {"Type": "name_prefix_match", "Regexp": "^(a+)+$"},
@@ -399,7 +399,7 @@ def test_patterns_that_take_for_ever_elsewhere(agent: Agent) -> None:
     ask(agent, "GET", f"/v1/query/evil{'a' * 60}b/execute")
     ask(agent, "GET", f"/v1/query/evil{'a' * 60}b/explain")
     agent.request("DELETE", f"/v1/query/{created['ID']}")
-    # A template whose result holds a template is not looked at twice.
+    # A template's result is not expanded again.
     body["Name"], body["Service"] = "loop", {"Service": "$${name.full}${name.full}${name.full}"}
     created = agent.json("POST", "/v1/query", body)
     explained = agent.json(
@@ -407,7 +407,7 @@ def test_patterns_that_take_for_ever_elsewhere(agent: Agent) -> None:
     )
     assert explained["Query"]["Service"]["Service"] == "${name.full}" + "loop${name.full}" * 2
     agent.request("DELETE", f"/v1/query/{created['ID']}")
-    # A name of some thousand characters in some thousand places makes no text of millions.
+    # A name of thousands of characters, substituted thousands of times, must not expand to millions.
     body["Name"], body["Service"] = "bomb", {"Service": "${name.full}" * 10_000}
     created = agent.json("POST", "/v1/query", body)
     assert ask(agent, "GET", f"/v1/query/bomb{'a' * 4000}/explain") == (
@@ -418,7 +418,7 @@ def test_patterns_that_take_for_ever_elsewhere(agent: Agent) -> None:
     well(agent)
 
 
-def test_the_largest_transactions(agent: Agent) -> None:
+def test_oversized_transactions_return_413(agent: Agent) -> None:
     small = [{"KV": {"Verb": "set", "Key": f"big/{number}", "Value": "YQ=="}} for number in range(128)]
     assert ask(agent, "PUT", "/v1/txn", json.dumps(small).encode())[0] == 200
     assert ask(agent, "PUT", "/v1/txn", json.dumps([*small, small[0]]).encode())[0] == 413

@@ -1,4 +1,4 @@
-"""Raw sockets against a real agent: what is not ordinary HTTP gets the right answer or none; others do not notice."""
+"""Raw sockets against a real agent: unusual HTTP gets the right response or none, and other clients are unaffected."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ class Raw:
         return Answer(status, headers, self._file.read())
 
     def ends(self) -> bool:
-        """Whether the connection ends, with whatever else is said before."""
+        """Whether the connection closes, ignoring any data before that."""
         try:
             with contextlib.suppress(ConnectionError):
                 while self._file.read(65536):
@@ -103,7 +103,7 @@ def memory(agent: Agent) -> int:
 
 @contextlib.contextmanager
 def others_served(agent: Agent) -> Iterator[None]:
-    """All the while another client asks and is answered."""
+    """Check that another client is served throughout."""
     stop, failures, answered = threading.Event(), [], [0]
 
     def ask() -> None:
@@ -126,7 +126,7 @@ def others_served(agent: Agent) -> Iterator[None]:
     assert not failures and answered[0]
 
 
-# Framing: whoever disagrees with a proxy about where a request ends lets others' requests be forged
+# Framing: disagreeing with a proxy about where a request ends allows request smuggling
 
 SMUGGLED = b"GET /v1/kv/smuggled HTTP/1.1\r\n" + HOST + b"\r\n"
 
@@ -157,7 +157,7 @@ SMUGGLED = b"GET /v1/kv/smuggled HTTP/1.1\r\n" + HOST + b"\r\n"
         b"Host: y\r\n",
     ],
 )
-def test_doubtful_framing_is_refused_and_nothing_behind_it_is_answered(
+def test_ambiguous_framing_is_rejected_and_nothing_after_it_is_answered(
     agent: Agent, connect: Callable[[], Raw], lines: bytes
 ) -> None:
     raw = connect().send(b"PUT /v1/kv/a HTTP/1.1\r\n" + HOST + lines + b"\r\n0\r\n\r\n" + SMUGGLED)
@@ -186,14 +186,12 @@ def test_doubtful_framing_is_refused_and_nothing_behind_it_is_answered(
         (b"BREW /v1/status/leader HTTP/1.1\r\n" + HOST + b"\r\n", 400),
     ],
 )
-def test_odd_words_get_the_right_status(connect: Callable[[], Raw], words: bytes, status: int) -> None:
+def test_unusual_requests_get_the_right_status(connect: Callable[[], Raw], words: bytes, status: int) -> None:
     assert connect().send(words).answer().status == status
 
 
 @pytest.mark.parametrize("more", [b"", b"Connection: close\r\n"])
-def test_letters_beyond_ascii_may_stand_in_a_target_as_they_are(
-    agent: Agent, connect: Callable[[], Raw], more: bytes
-) -> None:
+def test_a_target_may_contain_raw_non_ascii_characters(agent: Agent, connect: Callable[[], Raw], more: bytes) -> None:
     assert agent.request("PUT", "/v1/kv/gr%C3%B6%C3%9Fe%C3%BC1", b"x") == (200, b"true")
     read = "GET /v1/kv/größeü1?raw HTTP/1.1\r\n".encode() + HOST + more + b"\r\n"
     assert connect().send(read).answer().body == b"x"
@@ -201,7 +199,7 @@ def test_letters_beyond_ascii_may_stand_in_a_target_as_they_are(
     assert "größeü" in json.loads(connect().send(listed).answer().body)
 
 
-def test_so_they_may_after_a_request_that_is_not_plain(agent: Agent, connect: Callable[[], Raw]) -> None:
+def test_non_ascii_targets_are_accepted_after_a_non_plain_request(agent: Agent, connect: Callable[[], Raw]) -> None:
     assert agent.request("PUT", "/v1/kv/gr%C3%B6%C3%9Fe", b"x") == (200, b"true")
     put = b"PUT /v1/kv/chunked HTTP/1.1\r\n" + HOST + b"Transfer-Encoding: chunked\r\n\r\n1\r\na\r\n0\r\n\r\n"
     read = "GET /v1/kv/größe?raw HTTP/1.1\r\n".encode() + HOST + b"\r\n"
@@ -212,7 +210,7 @@ def test_so_they_may_after_a_request_that_is_not_plain(agent: Agent, connect: Ca
 
 
 def test_a_target_may_name_the_host(connect: Callable[[], Raw]) -> None:
-    """Clients that believe to speak to a proxy write it so, and every server has to take it (RFC 9112, 3.2.2)."""
+    """Clients that expect a proxy send this form, and every server must accept it (RFC 9112, 3.2.2)."""
     raw = connect().send(b"GET http://localhost:8500/v1/status/leader?pretty HTTP/1.1\r\n" + HOST + b"\r\n" + LEADER)
     assert raw.answer().status == 200 and raw.answer().status == 200
     assert connect().send(b"GET http://localhost HTTP/1.1\r\n" + HOST + b"\r\n").answer().status in (200, 301)
@@ -234,7 +232,7 @@ def test_a_malformed_chunk_ends_its_request_at_once(
         agent.json("GET", "/v1/status/leader")
         raw.send(chunks)
     answer = raw.answer()
-    assert answer.status == 400 and answer.headers["connection"] == "close"  # 408 would have been waited for.
+    assert answer.status == 400 and answer.headers["connection"] == "close"  # A 408 would mean it had waited.
     assert raw.ends()
     assert agent.request("GET", "/v1/kv/chunk")[0] == 404
 
@@ -248,7 +246,7 @@ def test_a_transfer_coding_that_is_not_known_is_refused(agent: Agent, connect: C
 # Size and number
 
 
-def test_heads_beyond_the_limit_are_refused_and_such_within_it_are_not(connect: Callable[[], Raw]) -> None:
+def test_heads_are_rejected_only_above_the_size_limit(connect: Callable[[], Raw]) -> None:
     within = b"X-Long: " + b"a" * 60_000 + b"\r\n"
     assert connect().send(LEADER[:-2] + within + b"\r\n").answer().status == 200
     many = b"".join(b"X-%d: a\r\n" % number for number in range(100))
@@ -274,12 +272,12 @@ def test_max_header_bytes_holds_for_every_request_of_a_connection(tmp_path: Path
         assert raw.ends()
         raw = Raw(agent)
         chunked = b"PUT /v1/kv/a HTTP/1.1\r\n" + HOST + b"Transfer-Encoding: chunked\r\n"
-        assert raw.send(chunked + b"\r\n1\r\nv\r\n0\r\n\r\n").answer().status == 200  # From here on it is aiohttp's.
+        assert raw.send(chunked + b"\r\n1\r\nv\r\n0\r\n\r\n").answer().status == 200  # aiohttp takes over here.
         assert raw.send(chunked + too_long).answer().status in (400, 431)
         assert raw.ends()
 
 
-def test_a_chunked_body_without_end_is_cut_off(agent: Agent, connect: Callable[[], Raw]) -> None:
+def test_an_endless_chunked_body_is_cut_off(agent: Agent, connect: Callable[[], Raw]) -> None:
     for method in (b"PUT", b"GET"):
         raw = connect().send(method + b" /v1/kv/large?raw HTTP/1.1\r\n" + HOST + b"Transfer-Encoding: chunked\r\n\r\n")
         chunk = b"10000\r\n" + b"y" * 0x10000 + b"\r\n"
@@ -308,7 +306,7 @@ def test_pipelined_requests_are_answered_in_their_order(agent: Agent, connect: C
     assert statuses == [404] * (count - 1) + [200]
 
 
-def test_who_never_reads_costs_little_memory(agent: Agent, connect: Callable[[], Raw]) -> None:
+def test_a_client_that_never_reads_costs_little_memory(agent: Agent, connect: Callable[[], Raw]) -> None:
     before = memory(agent)
     plain = b"GET /v1/kv/large HTTP/1.1\r\n" + HOST + b"\r\n"
     handed = plain[:-2] + b"Transfer-Encoding: chunked\r\n\r\n0\r\n\r\n"
@@ -322,7 +320,7 @@ def test_who_never_reads_costs_little_memory(agent: Agent, connect: Callable[[],
     assert memory(agent) - before < 120 << 20
 
 
-def test_a_flood_of_connections_is_the_flooders_problem_alone(agent: Agent) -> None:
+def test_a_connection_flood_affects_only_the_flooding_client(agent: Agent) -> None:
     address = ("127.0.0.1", agent.ports["http"])
     flood, heard = [], 0
     with others_served(agent):
@@ -335,7 +333,7 @@ def test_a_flood_of_connections_is_the_flooders_problem_alone(agent: Agent) -> N
             with contextlib.suppress(OSError):
                 heard += one.recv(12) == b"HTTP/1.1 429"
         assert heard >= 50
-        flood[0].sendall(LEADER)  # Those that it had in time still work.
+        flood[0].sendall(LEADER)  # Connections opened before the limit still work.
         assert flood[0].recv(12) == b"HTTP/1.1 200"
     for one in flood:
         one.close()
@@ -361,7 +359,7 @@ def _is_served(address: tuple[str, int]) -> bool:
         b"PUT /v1/kv/half HTTP/1.1\r\n" + HOST + b"Transfer-Encoding: chunked\r\n\r\n1\r\nv\r\n0\r\n\r\n",
     ],
 )
-def test_who_closes_its_half_still_gets_its_answers(connect: Callable[[], Raw], request_bytes: bytes) -> None:
+def test_a_half_closed_connection_still_gets_its_responses(connect: Callable[[], Raw], request_bytes: bytes) -> None:
     raw = connect().send(request_bytes)
     raw.socket.shutdown(socket.SHUT_WR)
     for _ in range(request_bytes.count(b"HTTP/1")):
@@ -370,7 +368,7 @@ def test_who_closes_its_half_still_gets_its_answers(connect: Callable[[], Raw], 
 
 
 @pytest.mark.parametrize("before", [b"", LEADER])
-def test_all_that_was_sent_before_closing_ones_half_is_answered(
+def test_all_requests_sent_before_a_half_close_are_answered(
     agent: Agent, connect: Callable[[], Raw], before: bytes
 ) -> None:
     agent.json("PUT", "/v1/kv/many", b"x")
@@ -381,12 +379,12 @@ def test_all_that_was_sent_before_closing_ones_half_is_answered(
         raw.answer()
 
 
-def test_a_closed_connection_does_not_count_whoever_parsed_its_requests(agent: Agent) -> None:
+def test_a_closed_connection_frees_its_slot_with_either_parser(agent: Agent) -> None:
     for _ in range(250):  # A client may have 200 at a time.
         assert agent.request("OPTIONS", "/v1/status/leader")[0] == 200
 
 
-def test_a_blocking_read_of_a_half_closed_connection_does_not_stay(agent: Agent, connect: Callable[[], Raw]) -> None:
+def test_a_blocking_read_ends_when_its_connection_is_half_closed(agent: Agent, connect: Callable[[], Raw]) -> None:
     for extra in (b"", b"Connection: keep-alive, x\r\n"):
         index = agent.json("GET", "/v1/kv/large")[0]["ModifyIndex"]
         words = b"GET /v1/kv/large?index=%d&wait=5m HTTP/1.1\r\n" % index
@@ -396,7 +394,7 @@ def test_a_blocking_read_of_a_half_closed_connection_does_not_stay(agent: Agent,
         assert raw.ends()
 
 
-def test_http_1_0_is_answered_and_ends(connect: Callable[[], Raw]) -> None:
+def test_http_1_0_is_answered_and_the_connection_closed(connect: Callable[[], Raw]) -> None:
     raw = connect().send(b"GET /v1/status/leader HTTP/1.0\r\n\r\n")
     answer = raw.answer()
     assert answer.status == 200 and answer.headers["x-mine"] == "yes" and b":" in answer.body
@@ -414,7 +412,7 @@ def test_connection_close_is_honoured_and_nothing_behind_it_is_answered(connect:
 
 @pytest.mark.parametrize("before", [b"", LEADER, b"PUT /v1/kv/c HTTP/1.1\r\n" + HOST + CHUNKED])
 @pytest.mark.parametrize("behind", [LEADER, b"no HTTP\r\n\r\n", b"\r\n\r\n", b"x"])
-def test_what_follows_a_last_request_does_not_change_its_answer(
+def test_data_after_the_last_request_does_not_change_its_response(
     connect: Callable[[], Raw], before: bytes, behind: bytes
 ) -> None:
     raw = connect().send(before + LEADER[:-2] + b"Connection: close\r\n\r\n" + behind)
@@ -437,7 +435,7 @@ def test_what_follows_a_last_request_does_not_change_its_answer(
         (b"GET /v1/agent/monitor HTTP/1.0\r\n" + HOST + b"\r\n", 200),
     ],
 )
-def test_no_answer_names_the_software_that_gives_it(connect: Callable[[], Raw], words: bytes, status: int) -> None:
+def test_no_response_names_the_server_software(connect: Callable[[], Raw], words: bytes, status: int) -> None:
     raw = connect().send(words)
     first = b""
     while not first.endswith(b"\r\n\r\n"):
@@ -446,7 +444,7 @@ def test_no_answer_names_the_software_that_gives_it(connect: Callable[[], Raw], 
     assert b"\nserver:" not in first.lower()
 
 
-def test_malformed_requests_are_told_no_more_than_that(connect: Callable[[], Raw]) -> None:
+def test_malformed_requests_get_an_error_without_details(connect: Callable[[], Raw]) -> None:
     answer = connect().send(b"no HTTP\r\n\r\n").answer()
     assert (answer.body, answer.headers["content-type"]) == (b"400 Bad Request", "text/plain; charset=utf-8")
     assert answer.headers["connection"] == "close"
@@ -464,7 +462,7 @@ def test_a_request_may_have_many_headers(connect: Callable[[], Raw]) -> None:
     assert connect().send(LEADER[:-2] + many + b"Connection: close\r\n\r\n").answer().status == 200
 
 
-def test_expect_100_continue(agent: Agent, connect: Callable[[], Raw]) -> None:
+def test_expect_100_continue_is_honoured(agent: Agent, connect: Callable[[], Raw]) -> None:
     put = b"PUT /v1/kv/expected HTTP/1.1\r\n" + HOST + b"Expect: 100-continue\r\n"
     raw = connect().send(put + b"Content-Length: 2\r\n\r\n")
     assert raw.answer().status == 100
@@ -499,7 +497,7 @@ def test_expect_100_continue(agent: Agent, connect: Callable[[], Raw]) -> None:
         (b"br\r\nAccept-Encoding: deflate", False),
     ],
 )
-def test_answers_are_compressed_for_whoever_accepts_it(
+def test_responses_are_compressed_for_clients_that_accept_it(
     connect: Callable[[], Raw], accept: bytes, expected: bool
 ) -> None:
     for extra in (b"", b"Connection: keep-alive, x\r\n"):
@@ -519,7 +517,7 @@ def test_answers_are_compressed_for_whoever_accepts_it(
 # Time
 
 
-def test_who_trickles_or_never_reads_is_let_go_while_others_are_served(agent: Agent) -> None:
+def test_trickling_and_stalled_clients_are_dropped_while_others_are_served(agent: Agent) -> None:
     put = b"PUT /v1/kv/slow HTTP/1.1\r\n" + HOST
 
     async def trickle(words: bytes, drip: bytes) -> bytes:

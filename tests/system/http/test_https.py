@@ -38,7 +38,7 @@ class Secured:
         return connection
 
     def shown(self) -> str:
-        """The name in the certificate that a new connection is shown."""
+        """The name in the certificate presented to a new connection."""
         connection = self.connect()
         try:
             assert isinstance(connection.sock, ssl.SSLSocket)
@@ -95,7 +95,7 @@ def test_a_client_without_a_certificate_is_refused(secured: Secured) -> None:
 
 
 @pytest.mark.parametrize("way", ["signal", "api"])
-def test_a_new_certificate_is_shown_and_open_connections_go_on(secured: Secured, way: str) -> None:
+def test_a_new_certificate_is_served_and_open_connections_survive(secured: Secured, way: str) -> None:
     held = secured.connect()
     assert ask(held, "GET", "/v1/status/leader")[0] == 200
     waiting = secured.connect()
@@ -145,7 +145,7 @@ def test_a_port_without_a_certificate_opens_with_a_reload(tmp_path: Path, author
         assert ask(secured.connect(), "GET", "/v1/status/leader")[0] == 200
 
 
-def test_a_handshake_that_does_not_come_ends(secured: Secured) -> None:
+def test_a_stalled_handshake_times_out(secured: Secured) -> None:
     with socket.create_connection(("127.0.0.1", secured.port), timeout=60) as silent:
         silent.sendall(b"\x16\x03\x01")
         with pytest.raises(ConnectionError):
@@ -158,7 +158,7 @@ def _reset() -> bytes:
     raise ConnectionResetError
 
 
-def test_too_many_connections_hear_429_also_over_https(secured: Secured) -> None:
+def test_excess_connections_get_429_over_https_too(secured: Secured) -> None:
     held = [secured.connect() for _ in range(8)]
     over = secured.connect()
     response_status, text = ask(over, "GET", "/v1/status/leader")
@@ -195,14 +195,14 @@ def test_limits_change_with_a_reload(secured: Secured) -> None:
         ({"verify_outgoing": True, "ca_file": __file__}, "holds no PEM certificate"),
     ],
 )
-def test_an_agent_that_cannot_use_its_settings_says_which(tmp_path: Path, settings: Any, problem: str) -> None:
+def test_unusable_settings_are_named_in_the_error(tmp_path: Path, settings: Any, problem: str) -> None:
     agent = Agent(tmp_path, ["-dev"], settings)
     agent.start()
     assert agent.process is not None and agent.process.wait(60) == 1
     assert problem in agent.log.read_text()
 
 
-def test_a_folder_of_authorities_is_trusted_file_by_file(tmp_path: Path) -> None:
+def test_every_file_in_a_ca_directory_is_trusted(tmp_path: Path) -> None:
     folder = tmp_path / "trusted"
     one, other = Authority(folder, "one"), Authority(tmp_path / "b", "two")
     (folder / "two.pem").write_text(Path(other.ca).read_text())
@@ -217,7 +217,7 @@ def test_a_folder_of_authorities_is_trusted_file_by_file(tmp_path: Path) -> None
         assert ask(connection, "GET", "/v1/status/leader")[0] == 200
 
 
-def test_versions_and_cipher_suites_bound_what_is_spoken(tmp_path: Path, authority: Authority) -> None:
+def test_tls_version_and_cipher_suite_settings_are_enforced(tmp_path: Path, authority: Authority) -> None:
     files = authority.files("server", CertificateSpec("server"))
     suite = "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384"
     settings = _settings(files, tls_cipher_suites=suite)
@@ -234,7 +234,7 @@ def test_versions_and_cipher_suites_bound_what_is_spoken(tmp_path: Path, authori
 
 
 @pytest.mark.parametrize("own", [True, False])
-def test_checks_show_the_agents_certificate_where_they_may(tmp_path: Path, authority: Authority, own: bool) -> None:
+def test_checks_present_the_agents_certificate_when_allowed(tmp_path: Path, authority: Authority, own: bool) -> None:
     service = authority.context(authority.files("service", CertificateSpec("client")), True)
     server = http.server.HTTPServer(("127.0.0.1", 0), http.server.SimpleHTTPRequestHandler)
     server.socket = service.wrap_socket(server.socket, server_side=True)
@@ -268,7 +268,7 @@ def _over_unix(path: Path, method: str, target: str, body: bytes = b"") -> tuple
         return ask(connection, method, target, body or None)
 
 
-def test_unix_sockets_beside_an_address_with_owner_and_mode(tmp_path: Path) -> None:
+def test_unix_sockets_listen_alongside_tcp_with_owner_and_mode(tmp_path: Path) -> None:
     first, second = tmp_path / "one.sock", tmp_path / "two.sock"
     with socket.socket(socket.AF_UNIX) as stale:
         stale.bind(str(first))  # Closed without being removed, as by a process that was killed.
@@ -285,7 +285,7 @@ def test_unix_sockets_beside_an_address_with_owner_and_mode(tmp_path: Path) -> N
         shown = agent.cli("kv", "get", "a", CONSUL_HTTP_ADDR=f"unix://{second}")
         assert (shown.returncode, shown.stdout) == (0, "1\n")
         held = []
-        for _ in range(6):  # Who has no address cannot be told from others, so there is no limit.
+        for _ in range(6):  # Clients without an address are indistinguishable, so there is no limit.
             one = socket.socket(socket.AF_UNIX)
             one.connect(str(first))
             held.append(one)
@@ -295,7 +295,7 @@ def test_unix_sockets_beside_an_address_with_owner_and_mode(tmp_path: Path) -> N
     assert not first.exists() and not second.exists()
 
 
-def test_a_socket_in_use_and_a_file_that_is_none_are_left_alone(tmp_path: Path) -> None:
+def test_a_socket_in_use_and_a_non_socket_file_are_left_alone(tmp_path: Path) -> None:
     taken, plain = tmp_path / "taken.sock", tmp_path / "plain"
     plain.write_text("precious")
     with socket.socket(socket.AF_UNIX) as other:

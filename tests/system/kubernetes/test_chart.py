@@ -1,4 +1,4 @@
-"""Helm makes of the chart what `lictor kubernetes manifests` prints."""
+"""Helm renders the chart to what `lictor kubernetes manifests` prints."""
 
 from __future__ import annotations
 
@@ -106,7 +106,7 @@ GATEWAYS: dict[str, Any] = {
         ),
     ],
 )
-def test_helm_makes_the_same_documents(folder: Path, given: dict[str, Any], values: Values) -> None:
+def test_helm_renders_the_same_documents(folder: Path, given: dict[str, Any], values: Values) -> None:
     done = rendered(folder, given)
     assert not done.returncode, done.stderr
     assert by_name(done.stdout) == by_name(manifests(values))
@@ -122,7 +122,7 @@ def test_helm_makes_the_same_documents(folder: Path, given: dict[str, Any], valu
         ({"ingressGateways": {"gateways": [{"name": "server"}]}}, "name"),
     ],
 )
-def test_helm_names_values_that_make_no_sense(folder: Path, given: dict[str, Any], named: str) -> None:
+def test_helm_reports_invalid_values(folder: Path, given: dict[str, Any], named: str) -> None:
     done = rendered(folder, given)
     assert done.returncode and named in done.stderr
 
@@ -155,8 +155,8 @@ def test_values_that_an_earlier_chart_lacked_have_their_defaults(folder: Path, t
     assert by_name(done.stdout) == by_name(manifests(Values(servers=1)))
 
 
-def test_helm_names_values_that_have_no_effect(folder: Path, tmp_path: Path) -> None:
-    """Without a cluster Helm shows no notes, so a document has them here."""
+def test_helm_reports_values_that_have_no_effect(folder: Path, tmp_path: Path) -> None:
+    """Without a cluster Helm shows no notes, so they are rendered into a document here."""
     noted = shutil.copytree(folder, tmp_path / "lictor")
     (noted / "templates/notes.yaml").write_text(
         'kind: Notes\nmetadata: {name: x}\ntext: {{ include (print .Template.BasePath "/NOTES.txt") . | toJson }}\n'

@@ -33,7 +33,7 @@ case $1 in
 *) exec "$0/client" "$@" ;;
 esac
 """
-"""Stands for the image: its Pods get flags at most, and the suite runs `client URL` in them."""
+"""Replaces the image: its Pods get only flags, if anything, and the suite runs `client URL` in them."""
 MESH_FEATURES = (
     "GRPCRoute",
     "HTTPRoute",
@@ -53,7 +53,7 @@ MESH_FEATURES = (
     "MeshHTTPRouteRewritePath",
     "MeshHTTPRouteSchemeRedirect",
 )
-"""What works between services; of this no document of a cluster tells."""
+"""The features supported between services, which no cluster resource declares."""
 LABELS = ("consul.hashicorp.com/connect-inject=true", "consul.hashicorp.com/transparent-proxy=true")
 
 pytestmark = [
@@ -78,7 +78,7 @@ def kubernetes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ControlPlan
         define(found, Path(EXPERIMENTAL) if EXPERIMENTAL else None)
         rolled_out(found, "statefulset", "lictor-server", "lictor")
         rolled_out(found, "deployment", "lictor-controller", "lictor")
-        # The class says which features there are to be tested.
+        # The GatewayClass lists the features to test.
         found.kubectl("wait", "--for=condition=accepted", "--timeout=10m", "gatewayclass/lictor")
         yield found
 

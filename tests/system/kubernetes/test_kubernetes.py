@@ -110,7 +110,7 @@ def entry(kind: str, name: str, spec: dict[str, Any]) -> str:
 
 
 def rolled_out(kubernetes: ControlPlane, kind: str, name: str, namespace: str = "default") -> None:
-    """Wait until all Pods of a Deployment or StatefulSet are ready, and only those of its newest form are left."""
+    """Wait until all Pods of a Deployment or StatefulSet are ready, and only those of its newest revision are left."""
 
     def done() -> bool:
         found = kubernetes.get(kind, name, "-n", namespace)
@@ -122,7 +122,7 @@ def rolled_out(kubernetes: ControlPlane, kind: str, name: str, namespace: str = 
 
 
 def nodes_replaced(kubernetes: ControlPlane) -> None:
-    """Wait until each node has a proxy, of the newest form."""
+    """Wait until each node has a proxy of the newest revision."""
 
     def done() -> bool:
         found = kubernetes.get("daemonset", "lictor-node", "-n", "lictor")
@@ -199,7 +199,7 @@ def secret(kubernetes: ControlPlane, name: str, key: str) -> str:
 
 
 ALONE = ("unshare", "--pid", "--fork", "--kill-child", "--mount-proc")
-"""Before a command: whatever it starts ends with it."""
+"""A command prefix: everything that the command starts ends with it."""
 
 
 def test_hosts_and_pods_call_each_other(kubernetes: ControlPlane, tmp_path: Path) -> None:
@@ -233,7 +233,7 @@ def test_hosts_and_pods_call_each_other(kubernetes: ControlPlane, tmp_path: Path
         vm = stack.enter_context(kubernetes.host("vm", VM))
         for number, words in enumerate(commands):
             with enter_named(vm), (tmp_path / f"{number}.log").open("w") as log:
-                again = ["sh", "-c", 'until "$@"; do sleep 0.5; done', "sh", *words]  # The agent takes its time.
+                again = ["sh", "-c", 'until "$@"; do sleep 0.5; done', "sh", *words]  # The agent is slow to start.
                 environment = {**os.environ, "CONSUL_HTTP_TOKEN": token}
                 process = subprocess.Popen(
                     [*DYING, *ALONE, *again], env=environment, stdout=log, stderr=log, start_new_session=True
@@ -242,7 +242,7 @@ def test_hosts_and_pods_call_each_other(kubernetes: ControlPlane, tmp_path: Path
                 stack.callback(os.killpg, process.pid, signal.SIGKILL)
         with enter_named(vm):
             assert kubernetes.until(lambda: ask(5000), "the host reaches web") == "hello from web"
-            with pytest.raises((OSError, HTTPException)):  # Nobody has allowed it.
+            with pytest.raises((OSError, HTTPException)):  # No intention allows it.
                 ask(5001)
             kubernetes.apply(entry("ServiceIntentions", "shop", {"destination": {"name": "shop"}, "sources": [LEGACY]}))
             assert kubernetes.until(lambda: ask(5001), "the host reaches shop") == "shop"
@@ -261,8 +261,8 @@ def test_hosts_and_pods_call_each_other(kubernetes: ControlPlane, tmp_path: Path
         assert "legacy-sidecar-proxy" not in kubernetes.kubectl("get", "services")
 
 
-def test_transparent_proxies_take_all_connections_of_their_pods(kubernetes: ControlPlane) -> None:
-    """`open` takes plain connections, too, which its callers in the mesh must not make."""
+def test_transparent_proxies_intercept_all_connections_of_their_pods(kubernetes: ControlPlane) -> None:
+    """`open` accepts plain connections, too, which its callers in the mesh must not make."""
     for name, proxy, transparent in (("clear", "node", "true"), ("hidden", "pod", "true"), ("open", "pod", "false")):
         kubernetes.apply(workload(name, f"hello from {name}", admin=90, proxy=proxy, transparent_proxy=transparent))
     for name in ("clear", "hidden", "open"):
@@ -270,7 +270,7 @@ def test_transparent_proxies_take_all_connections_of_their_pods(kubernetes: Cont
     for name in ("hidden", "open"):
         address = kubernetes.get("service", name)["spec"]["clusterIP"]
         with kubernetes.inside(pod_of(kubernetes, "clear")):
-            with pytest.raises((OSError, HTTPException)):  # Nobody has allowed it.
+            with pytest.raises((OSError, HTTPException)):  # No intention allows it.
                 ask(80, host=address)
             allowed = {"destination": {"name": name}, "sources": [{"name": "clear", "action": "allow"}]}
             kubernetes.apply(entry("ServiceIntentions", name, allowed))
@@ -306,7 +306,7 @@ def test_a_pod_of_a_stateful_set_is_called_by_its_name(kubernetes: ControlPlane)
     kubernetes.kubectl("delete", "statefulset/db", "deployment/client-1", "--wait=false")
 
 
-def test_a_pod_is_several_services(kubernetes: ControlPlane) -> None:
+def test_a_pod_can_provide_several_services(kubernetes: ControlPlane) -> None:
     both = {"connect_service": "two,two-admin", "connect_service_port": "8080,8080"}
     kubernetes.apply(workload("two", "two", **both))
     for kind, more in (
@@ -383,19 +383,19 @@ def call_while_all_is_replaced(kubernetes: ControlPlane) -> list[str]:
     return load.failures
 
 
-def test_no_call_fails_while_pods_and_controllers_are_replaced_and_the_api_server_is_away(
+def test_no_call_fails_during_rollouts_or_an_api_server_outage(
     kubernetes: ControlPlane,
 ) -> None:
     kubernetes.apply(workload("web", "hello from web", count=2))
     kubernetes.apply(workload("web", "hello from web", version="2", proxy="node"))
     rolled_out(kubernetes, "deployment", "web-1")
     rolled_out(kubernetes, "deployment", "web-2")
-    # Where other tests take all of the machine, callers hear of a Pod's end later than it has time to end.
+    # On an overloaded machine, callers may learn of a Pod's termination only after its grace period.
     failures = call_while_all_is_replaced(kubernetes) and call_while_all_is_replaced(kubernetes)
     assert not failures
     kubernetes.kubectl("rollout", "restart", "daemonset/lictor-node", "-n", "lictor")
     nodes_replaced(kubernetes)
-    with kubernetes.inside(pod_of(kubernetes, "shop")):  # The next proxies know the Pods of the ones before.
+    with kubernetes.inside(pod_of(kubernetes, "shop")):  # The new proxies inherit the old ones' Pods.
         assert ask(5000) == "hello from web"
 
 
@@ -449,7 +449,7 @@ def test_a_tenth_of_the_requests_goes_to_the_canary(kubernetes: ControlPlane) ->
         return answers["hello from the canary"] / 400
 
     with kubernetes.inside(pod_of(kubernetes, "shop")):
-        # By chance it lies outside in one of ten million runs.
+        # This fails by chance in one of ten million runs.
         assert kubernetes.until(lambda: 0.03 < share() < 0.2, "a tenth goes to the canary")
     kubernetes.kubectl("delete", "-f", "-", text=CANARY)
 
@@ -523,7 +523,7 @@ def events(kubernetes: ControlPlane, reason: str, namespace: str = "default") ->
     return " ".join(one["message"] for one in found if one["reason"] == reason)
 
 
-def test_a_senseless_annotation_is_an_event_and_the_pod_starts(kubernetes: ControlPlane) -> None:
+def test_an_invalid_annotation_causes_an_event_and_the_pod_starts(kubernetes: ControlPlane) -> None:
     kubernetes.apply(workload("odd", "odd", connect_service_upstreams="web:nowhere", service_port="x"))
     rolled_out(kubernetes, "deployment", "odd-1")
     kubernetes.until(lambda: "web:nowhere" in events(kubernetes, "IgnoredAnnotation"), "the Pod hears of it")
@@ -535,13 +535,13 @@ def test_a_pod_that_waits_for_its_proxy_says_why(kubernetes: ControlPlane) -> No
     kubernetes.kubectl("delete", "deployment", "lost-1", "--wait=false")
 
 
-def test_nobody_becomes_a_service_by_an_annotation(kubernetes: ControlPlane) -> None:
+def test_an_annotation_cannot_claim_a_service_identity(kubernetes: ControlPlane) -> None:
     kubernetes.apply(workload("evil", "evil", connect_service="web"))
     kubernetes.until(lambda: "cannot be the service 'web'" in events(kubernetes, "NotRegistered"), "the Pod is refused")
     kubernetes.kubectl("delete", "deployment", "evil-1", "--wait=false")
 
 
-def test_no_namespace_gets_the_service_of_another_by_an_account_of_its_name(kubernetes: ControlPlane) -> None:
+def test_a_same_named_account_cannot_claim_another_namespaces_service(kubernetes: ControlPlane) -> None:
     kubernetes.kubectl("create", "namespace", "other")
     kubernetes.kubectl("apply", "-n", "other", "-f", "-", text=workload("web", "evil"))
     said = "that is a service of the namespace 'default'"
@@ -581,7 +581,7 @@ def test_a_policy_that_cannot_be_enforced_closes_its_service_and_says_so(kuberne
     kubernetes.until(is_served, "web is open again")
 
 
-def test_documents_are_judged_as_entries_are(kubernetes: ControlPlane) -> None:
+def test_documents_are_validated_like_entries(kubernetes: ControlPlane) -> None:
     refused = kubernetes.kubectl("apply", "-f", "-", text=split(60), check=False)
     assert "judge.lictor.io" in refused and "100" in refused
     # Well formed, but a service that speaks TCP cannot be split.
@@ -600,8 +600,8 @@ def test_documents_are_judged_as_entries_are(kubernetes: ControlPlane) -> None:
     kubernetes.kubectl("delete", "servicesplitter,servicedefaults", "--all")
 
 
-def test_bad_documents_stop_no_others(kubernetes: ControlPlane) -> None:
-    """Also not after a controller has listed them anew."""
+def test_bad_documents_do_not_block_others(kubernetes: ControlPlane) -> None:
+    """Not even after a controller has listed them again."""
     head = '{"apiVersion": "networking.istio.io/v1", "kind": "VirtualService", "metadata": {"name": "%s"}, %s}'
     bad = {
         "word": ('"spec": "word", "status": 7', "spec must be an object"),
@@ -621,7 +621,7 @@ def test_bad_documents_stop_no_others(kubernetes: ControlPlane) -> None:
 
 def test_deleting_the_manifests_leaves_nothing(kubernetes: ControlPlane) -> None:
     kubernetes.kubectl("delete", "deployment", "--all")
-    kubernetes.kubectl("delete", "--ignore-not-found", "-f", "-", text=manifests())  # Nobody remembers the flags.
+    kubernetes.kubectl("delete", "--ignore-not-found", "-f", "-", text=manifests())  # Without the original flags.
     leaves_nothing(kubernetes)
     assert "lictor" not in kubernetes.kubectl("get", "namespaces")
 
@@ -640,7 +640,7 @@ def leaves_nothing(kubernetes: ControlPlane) -> None:
     kubernetes.until(is_empty, "nothing is left")
 
 
-def test_helm_installs_and_removes_the_same(kubernetes: ControlPlane, tmp_path: Path) -> None:
+def test_helm_installs_and_removes_the_same_resources(kubernetes: ControlPlane, tmp_path: Path) -> None:
     helm = need_program("helm")
     subprocess.run([*LICTOR, "kubernetes", "chart", str(tmp_path / "chart")], check=True)
 

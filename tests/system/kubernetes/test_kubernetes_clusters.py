@@ -1,4 +1,4 @@
-"""Two real Kubernetes clusters and a host: docs/kubernetes-clusters.md is typed as it stands.
+"""Two real Kubernetes clusters and a host: docs/kubernetes-clusters.md is executed verbatim.
 
 The clusters have the same addresses for Pods and Services, and reach only each other's load balancers. The tests are
 steps of one story, and run in their order.
@@ -30,7 +30,7 @@ pytestmark = [pytest.mark.xdist_group("kubernetes-clusters"), pytest.mark.timeou
 
 PAGE = "docs/kubernetes-clusters.md"
 _EXPECTATION = re.compile(r"^(.*curl .*?) +# (.*)\n", re.MULTILINE)
-"""A call, and in a comment its answer."""
+"""A call, with its expected response in a comment."""
 
 
 class Clusters(NamedTuple):
@@ -108,7 +108,7 @@ def clusters(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Clusters]:
 
 
 def type_block(clusters: Clusters, block: str) -> None:
-    """Type a block. A call is repeated until it has the answer that its comment names."""
+    """Run a block. A call is repeated until it returns the response in its comment."""
     terminal = clusters.host if block.startswith("# On the host") else clusters.desk
     *parts, rest = _EXPECTATION.split(block)
     for before, call, answer in zip(parts[::3], parts[1::3], parts[2::3], strict=True):
@@ -122,13 +122,13 @@ def block_with(text: str) -> str:
     return block
 
 
-def test_the_page_can_be_typed(clusters: Clusters) -> None:
+def test_the_pages_commands_work(clusters: Clusters) -> None:
     for block in code_blocks(PAGE, "sh"):
         type_block(clusters, block)
 
 
 def test_the_terminating_gateway_obeys_intentions(clusters: Clusters) -> None:
-    """The page's last call could have gone around it, before the proxy knew better."""
+    """The page's last call could have bypassed the gateway, before the proxy was updated."""
     denied = {"destination": {"name": "legacy"}, "sources": [{"name": "shop", "action": "deny"}]}
     clusters.east.apply(entry("ServiceIntentions", "legacy", denied))
     call = f"kubectl --context east exec deploy/shop -- curl -s {VM}:8080"
@@ -174,7 +174,7 @@ def test_a_token_is_renewed_and_a_stale_one_ends_nothing(clusters: Clusters) -> 
     assert condition(west, "peeringdialer", "east")["status"] == "True" and west_calls_east(clusters)
 
 
-def test_a_peering_ends_with_its_document_and_begins_again(clusters: Clusters) -> None:
+def test_a_peering_is_deleted_with_its_document_and_can_be_recreated(clusters: Clusters) -> None:
     east, west = clusters.east, clusters.west
     east.kubectl("delete", "peeringacceptor", "west")
     east.until(lambda: "peering-token" not in east.kubectl("get", "secrets"), "its Secret is gone")

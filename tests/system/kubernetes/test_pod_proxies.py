@@ -68,7 +68,7 @@ def put(server: Agent, path: str, body: Any) -> Any:
 
 
 def method() -> dict[str, Any]:
-    """What stands for Kubernetes' own: accounts are claims of a token that anybody can verify."""
+    """A stand-in for the Kubernetes auth method: accounts are claims of a publicly verifiable token."""
     public = KEY.public_key().public_bytes(serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo)
     config = {"JWTValidationPubKeys": [public.decode()], "ClaimMappings": {"sub": "account"}}
     return {"Name": "pods", "Type": "jwt", "Config": config}
@@ -122,7 +122,7 @@ def app(host: Host, text: str) -> Iterator[None]:
         process.wait()
 
 
-def test_a_pod_calls_another_through_their_proxies_and_nobody_poses_as_one(cluster: Cluster) -> None:
+def test_pods_call_each_other_through_proxies_and_cannot_be_impersonated(cluster: Cluster) -> None:
     web, shop, evil = (cluster.network.host(name) for name in ("web-1", "shop-1", "evil-1"))
     register(cluster, web, "web", "web", enable_metrics="true")
     register(cluster, shop, "shop", "shop", connect_service_upstreams="web:5000")
@@ -150,7 +150,7 @@ def node_proxy(cluster: Cluster, host: Host, folder: Path) -> Iterator[None]:
     """The proxy of all Pods whose networks are in a folder, once it runs."""
     words = ["kubernetes", "node-proxy", f"-servers={cluster.server.host}", "-http-port=8500", "-grpc-port=8502"]
     words += [f"-networks={folder}/networks", f"-state={folder}/state"]
-    # The command `envoy` is a program of Python, which may be where only root comes.
+    # The `envoy` command is a Python script, which may be in a directory that only root can enter.
     binaries = [Path(path, "_bin", "envoy") for path in importlib.import_module("envoy").__path__]
     words += [f"-envoy-binary={binary}" for binary in binaries if binary.exists()]
     command, environment = cluster.server.command(*words, "--", "--log-level", "error", NODE_NAME="n1")
@@ -180,15 +180,15 @@ def join(cluster: Cluster, host: Host, account: str) -> None:
         subprocess.run(command, env=environment, check=True)
 
 
-def test_one_envoy_is_the_proxy_of_all_pods_of_a_node_and_the_next_one_takes_over(cluster: Cluster) -> None:
+def test_one_envoy_serves_all_pods_of_a_node_and_its_successor_takes_over(cluster: Cluster) -> None:
     need_root()
     web, shop, *nodes = (cluster.network.host(name) for name in ("web-2", "shop-2", "first", "second"))
-    put(cluster.server, "/v1/catalog/deregister", {"Node": "n1-virtual"})  # Nobody answers for Pods of other tests.
+    put(cluster.server, "/v1/catalog/deregister", {"Node": "n1-virtual"})  # Other tests' Pods no longer respond.
     register(cluster, web, "web", "web")
     register(cluster, shop, "shop", "shop", connect_service_upstreams="web:5000")
     with contextlib.ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        folder.chmod(0o755)  # The proxy is not root for long.
+        folder.chmod(0o755)  # The proxy soon drops root privileges.
         (folder / "networks").mkdir()
         for one in (web, shop):
             (folder / "networks" / one.name).symlink_to(f"/run/netns/{one.namespace}")

@@ -29,9 +29,9 @@ _WORSE = re.compile(r"^(\S+/\S+): \d+ steps pass, \d+ did$", re.MULTILINE)
 
 @pytest.fixture
 def programs(tmp_path: Path) -> str:
-    """A PATH for the player. It leaves out what redirects connections where Consul could not, for want of iptables.
+    """A PATH for the player, which skips redirection scenarios without iptables, since Consul needs it.
 
-    lictor does that with nftables, so where those are there, something else may go by the name.
+    lictor uses nftables, so if `nft` is installed, it is linked under that name.
     """
     if (nft := shutil.which("nft")) is not None:
         (tmp_path / "iptables").symlink_to(nft)
@@ -43,7 +43,7 @@ def may_redirect() -> bool:
 
 
 def play(programs: str, names: list[str]) -> tuple[list[str], str]:
-    """Play some scenarios; returns those that got worse, and what was said."""
+    """Play some scenarios; return those that got worse, and the output."""
     lictor, envoy = Path(programs.partition(os.pathsep)[0], "lictor"), Path(sys.executable).with_name("envoy")
     if not envoy.exists():
         lacking("needs Envoy: the extra `envoy` brings it")
@@ -63,6 +63,6 @@ def play(programs: str, names: list[str]) -> tuple[list[str], str]:
 def test_no_mesh_is_worse_than_its_baseline(part: int, programs: str) -> None:
     names = [name for name in SCENARIOS[part::PARTS] if may_redirect() or not name.startswith("redirect/")]
     worse, said = play(programs, names)
-    if worse:  # Shares of requests and times are in it: what is really worse is so again.
+    if worse:  # Results depend on chance and timing; a real regression fails again.
         worse, said = play(programs, worse)
     assert not worse, said

@@ -1,6 +1,6 @@
 """A running Consul cluster is replaced server by server under load, and then lictor's servers take over.
 
-Needs a real Consul, which the environment variable CONSUL names. `LICTOR_MOVES=10` repeats the move so many times, and
+Needs a real Consul, which the environment variable CONSUL names. `LICTOR_MOVES=10` repeats the move ten times, and
 prints the figures of each.
 """
 
@@ -48,7 +48,7 @@ def consul_under_load(folder: Path) -> Iterator[tuple[Cluster, PersistentClients
 
 
 def add(cluster: Cluster, clients: PersistentClients, name: str) -> ServerInNamespace:
-    """Start a server of lictor's and wait until Consul's leader has given it a vote."""
+    """Start a lictor server and wait until Consul's leader has made it a voter."""
     host = cluster.network.host(name)
     new = ServerInNamespace(cluster.folder / name, host, [server.on for server in cluster.servers], **SETTINGS)
     new.start()
@@ -85,11 +85,11 @@ PRECIOUS = (
 
 
 def furnish(server: ServerInNamespace) -> None:
-    """Give a cluster what nobody wants to lose."""
+    """Fill a cluster with data that must survive."""
     server.until(lambda: server.json("GET", f"/v1/catalog/node/{server.on.name}"))
     session = server.json("PUT", "/v1/session/create", {"Name": "mine", "NodeChecks": []})["ID"]
     assert server.json("PUT", f"/v1/kv/lock?acquire={session}", b"held") is True
-    server.json("PUT", "/v1/kv/precious", bytes(range(256)) * 4000)  # Consul's log has it in parts.
+    server.json("PUT", "/v1/kv/precious", bytes(range(256)) * 4000)  # Consul's log stores this in chunks.
     rules = 'key_prefix "" { policy = "read" }'
     server.json("PUT", f"/v1/acl/policy?token={MANAGEMENT}", {"Name": "readers", "Rules": rules})
     server.json("PUT", f"/v1/acl/token?token={MANAGEMENT}", {"Policies": [{"Name": "readers"}]})
@@ -99,7 +99,7 @@ def furnish(server: ServerInNamespace) -> None:
 
 
 def in_order(value: Any) -> Any:
-    """JSON as it is compared: some orders mean nothing, and lictor makes the hashes of entries in its own way."""
+    """Normalize JSON for comparison: some orderings are irrelevant, and lictor hashes entries differently."""
     if isinstance(value, dict):
         return {name: in_order(one) for name, one in value.items() if name != "Hash" or isinstance(one, str)}
     if isinstance(value, list):
@@ -108,7 +108,7 @@ def in_order(value: Any) -> Any:
 
 
 def holdings(server: ServerInNamespace, options: str = "") -> dict[str, Any]:
-    """What a server says of everything in `PRECIOUS`."""
+    """A server's responses for everything in `PRECIOUS`."""
     found = {}
     for path in PRECIOUS:
         separator = "&" if "?" in path else "?"
@@ -192,7 +192,7 @@ def network() -> Iterator[Network]:
         yield found
 
 
-def test_a_single_server_with_tls_and_a_log_that_begins_with_a_snapshot(network: Network, tmp_path: Path) -> None:
+def test_a_single_tls_server_with_a_compacted_log_is_migrated(network: Network, tmp_path: Path) -> None:
     authority = Authority(tmp_path / "certificates")
     rules = {"verify_incoming": True, "verify_outgoing": True, "verify_server_hostname": True}
 
@@ -230,7 +230,7 @@ def test_a_single_server_with_tls_and_a_log_that_begins_with_a_snapshot(network:
 
 
 def test_binaries_are_replaced_in_place(network: Network, tmp_path: Path) -> None:
-    """Each server goes on under its name, at its address and from its data; the leader's after the takeover."""
+    """Each server keeps its name, address and data; the leader's binary is replaced after the takeover."""
     hosts = [network.host(f"s{number}") for number in range(3)]
     old = [ConsulServer(tmp_path / host.name, host, hosts, expect=3, **SETTINGS) for host in hosts]
     running: list[ServerInNamespace] = list(old)
@@ -271,7 +271,7 @@ def test_binaries_are_replaced_in_place(network: Network, tmp_path: Path) -> Non
 
 
 def takes_over(server: ServerInNamespace) -> str:
-    """What `operator takeover` says once nothing is in the way."""
+    """The output of `operator takeover` once nothing blocks it."""
     done = server.cli_there("operator", "takeover", "-yes", f"-token={MANAGEMENT}")
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout

@@ -65,7 +65,7 @@ class Machine:
         (self.folder / name).chmod(0o755)
 
     def run(self, script: str, check: bool = True) -> str:
-        """Run commands of the guide here; returns what they said."""
+        """Run commands of the guide here; return their output."""
         places = {"/etc/systemd/system": "system", "/etc/consul.d/": "etc/", "/opt/consul": "data"}
         for place, own in {**places, "/usr/bin/lictor": "bin/lictor"}.items():
             script = script.replace(place, f"{self.folder}/{own}")
@@ -85,11 +85,11 @@ class Machine:
         return done.stdout
 
     def log(self) -> str:
-        """The end of what its agent said."""
+        """The tail of the agent's log."""
         return (self.folder / "log").read_text()[-3000:] if (self.folder / "log").exists() else ""
 
     def until(self, script: str, true: Callable[[str], object]) -> str:
-        """Run commands until what they say is right."""
+        """Run commands until their output is as expected."""
         deadline = time.monotonic() + 120
         said = ""
         while time.monotonic() < deadline:
@@ -121,7 +121,7 @@ def three_consuls(folder: Path) -> Iterator[list[Machine]]:
 
 
 @pytest.mark.timeout(900)
-def test_the_guide(tmp_path: Path) -> None:
+def test_the_guides_commands_work(tmp_path: Path) -> None:
     look, save, peers, replace, inspect, take_over, by_snapshot, back, stop_all, start_consul, restore = BLOCKS
     with three_consuls(tmp_path) as machines:
         assert "Nothing needs a change" in machines[0].run(look)

@@ -16,7 +16,7 @@ from tests.support.tools import need_consul
 PORTS = [{"Name": "http", "Port": 80, "Default": True}, {"Name": "metrics", "Port": 9090}]
 """Consul 1.16 knows no named ports."""
 MANY = [f"s{number}" for number in range(60)]
-"""More services than a peer may have waiting: Consul tells of all at once."""
+"""More services than a peer may have pending: Consul sends them all at once."""
 
 
 class Cluster(Agent):
@@ -57,7 +57,7 @@ class Cluster(Agent):
         self.export("web", *MANY)
 
     def offer_in_the_mesh(self, more: dict[str, Any]) -> None:
-        """Say that `web` has a proxy, and that there is a mesh gateway."""
+        """Register a proxy for `web`, and a mesh gateway."""
         proxy = {"Kind": "connect-proxy", "Service": "web-sidecar-proxy", "Port": 21000}
         proxy["Proxy"] = {"DestinationServiceName": "web", **more}
         for service in (proxy, {"Kind": "mesh-gateway", "Service": "gw", "Port": 8443}):

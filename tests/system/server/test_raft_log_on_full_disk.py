@@ -34,7 +34,7 @@ def test_no_flushed_entry_is_lost_when_the_disk_fills_up_anywhere(tmp_path: Path
                     continue
                 kept.append(entry)
             if chance.random() < 0.5:
-                # As after kill -9: nobody closes the log, and the next one opens it, perhaps while there is no space.
+                # As after kill -9: the log is reopened without having been closed, perhaps while the disk is full.
                 log = WriteAheadLog(folder, segment_bytes=SEGMENT)
                 loaded = log.load()
                 assert [entry.index for entry in kept] == list(range(1, loaded.log.last_index + 1))

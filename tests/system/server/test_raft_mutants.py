@@ -63,7 +63,7 @@ class ServesWhatIsNotCommitted(Server):
 
 
 class DeletesTooMuchLog(Server):
-    """Entries go although no snapshot covers them."""
+    """Entries are deleted although no snapshot covers them."""
 
     def take_snapshot(self) -> None:
         before = self.snapshot
@@ -105,7 +105,7 @@ class CommitsOldTermsByCounting(Raft):
 
 
 class VotesForOldLogs(Raft):
-    """Whoever asks gets the vote, whatever its log lacks."""
+    """Any candidate gets the vote, whatever its log lacks."""
 
     def _on_request_vote(self, message: m.RequestVote) -> None:
         super()._on_request_vote(msgspec.structs.replace(message, last_term=10**9))
@@ -119,7 +119,7 @@ class VotesWithANewDisk(Raft):
 
 
 class SkipsTheConsistencyCheck(Raft):
-    """Entries are taken wherever they are said to belong."""
+    """Entries are appended without checking the preceding entry."""
 
     def _on_append(self, message: m.AppendEntries) -> None:
         term = self.log.term(message.previous_index)
@@ -204,7 +204,7 @@ class CountsItselfBeforeTheFlush(Raft):
 
 
 class ConfirmsReadsByOldEchoes(Raft):
-    """A read is confirmed by the echo of a heartbeat from before it was asked, which a paused leader finds waiting."""
+    """A read is confirmed by the echo of an earlier heartbeat, which a paused leader finds waiting."""
 
     def _begin_reads(self, contexts: list[object]) -> None:
         if self._reads.is_idle:
@@ -215,7 +215,7 @@ class ConfirmsReadsByOldEchoes(Raft):
 
 
 class KeepsItsMembersWithASnapshot(Raft):
-    """Who gets a snapshot while members change goes on counting the old ones."""
+    """A server that receives a snapshot during a membership change keeps counting the old members."""
 
     def _on_snapshot(self, message: m.InstallSnapshot) -> None:
         before, index = self.configuration, self.configuration_index
@@ -241,7 +241,7 @@ class SnapshotsLackTheirLastEntry(Server):
 
 
 class TakesACutLogForWhole(WriteAheadLog):
-    """A segment may be shorter than it was made (the damage to a minority by which NATS 2.12 lost writes)."""
+    """A truncated segment is accepted (the damage to a minority by which NATS 2.12 lost writes)."""
 
     def load(self) -> LoadedLog:
         size, self._segment_bytes = self._segment_bytes, 0
@@ -327,7 +327,7 @@ def test_an_old_term_committed_by_counting_is_noticed() -> None:
 
 
 def confirms_a_read_by_an_old_echo(core: type[Raft]) -> bool:
-    """A leader sends a heartbeat and stands still while another is elected; then it is asked, and finds the echoes."""
+    """A leader sends a heartbeat and pauses while another is elected; then it gets a read, and finds the echoes."""
     configuration = Configuration(voters=frozenset("abc"), addresses=dict.fromkeys("abc", "x"))
     node = core("a", EntryLog(), HardState(1, "", 0), configuration, 0, 0, lambda n: 0)
     node.campaign()

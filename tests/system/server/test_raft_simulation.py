@@ -1,6 +1,6 @@
 """Thousands of hostile schedules; `simulated_cluster.py` says what happens in them and what must hold.
 
-`LICTOR_RAFT_SCHEDULES=N` runs so many (a night: 1000000), `LICTOR_RAFT_SEED=N` one of them again.
+`LICTOR_RAFT_SCHEDULES=N` runs N of them (1000000 take a night); `LICTOR_RAFT_SEED=N` repeats one.
 """
 
 import os
@@ -31,13 +31,13 @@ PROFILES = {
 }
 """What goes wrong in a schedule; some rules of the protocol only matter under one kind of trouble."""
 LOST_DISKS = replace(MIXED, lost_disk=0.004, change=0.03, delays=(1, 1, 2))
-"""Servers come back empty under their old names. Without a quorum of disks nothing goes on, so these are not healed."""
+"""Servers return empty under their old names. Progress needs a quorum of disks, so these are not healed."""
 DAMAGE = {"lost-disks": LOST_DISKS, "rot": replace(MIXED, rot=0.3, change=0.0, restart=0.1)}
-"""What some servers do not come back from by themselves."""
+"""Faults from which some servers do not recover by themselves."""
 
 
 def build(seed: int, profile: str = "", **options: Any) -> Cluster:
-    """The schedule of a seed, by default with the seed's profile; leases are used in every second."""
+    """The schedule of a seed, by default with the seed's profile; every other one uses leases."""
     names = list(PROFILES)
     faults = DAMAGE.get(profile) or PROFILES[profile or names[seed % len(names)]]
     return Cluster(seed, faults, leases=bool(seed // len(names) % 2) or profile == "patient", **options)
@@ -59,7 +59,7 @@ def run_batch(first: int, count: int) -> tuple[int, int, int, int]:
 
 
 @pytest.mark.timeout(900)
-def test_schedules_keep_every_promise() -> None:
+def test_schedules_keep_every_invariant() -> None:
     if "LICTOR_RAFT_SEED" in os.environ:
         run_batch(int(os.environ["LICTOR_RAFT_SEED"]), 1)
         return
@@ -67,12 +67,12 @@ def test_schedules_keep_every_promise() -> None:
     with ProcessPoolExecutor(2, mp_context=get_context("spawn")) as pool:
         totals = [sum(column) for column in zip(*pool.map(run_batch, batches, [BATCH] * len(batches)), strict=True)]
     applied, elections, snapshots, changes = (total / SCHEDULES for total in totals)
-    # The schedules are worth something only while much happens in them.
+    # The schedules are only useful if a lot happens in them.
     assert applied > 30 and elections > 2 and snapshots > 1 and changes > 1
 
 
 @pytest.mark.parametrize("seed", range(90))
-def test_a_healed_cluster_goes_on(seed: int) -> None:
+def test_a_healed_cluster_makes_progress(seed: int) -> None:
     cluster = build(seed).run(STEPS)
     before = cluster.applied_up_to
     cluster.heal()
@@ -85,7 +85,7 @@ def test_a_healed_cluster_goes_on(seed: int) -> None:
 
 
 @pytest.mark.timeout(900)
-def test_who_lost_its_disk_never_votes_in_its_old_name() -> None:
+def test_a_server_that_lost_its_disk_never_votes_as_its_old_self() -> None:
     lost = applied = 0
     for seed in range(300):
         cluster = build(seed, "lost-disks").run(STEPS)

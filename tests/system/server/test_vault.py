@@ -36,7 +36,7 @@ path "auth/token/lookup-self" { capabilities = ["read"] }
 
 
 def managed_by_us(name: str) -> str:
-    """The documented policy for engines that Consul makes."""
+    """The documented policy for engines that Consul creates."""
     return f"""
 path "/sys/mounts/{name}-root" {FULL}
 path "/sys/mounts/{name}-dc1" {FULL}
@@ -47,7 +47,7 @@ path "/{name}-dc1/*" {FULL}
 
 
 def managed_by_vault(name: str) -> str:
-    """The documented policy for engines that the operator has made."""
+    """The documented policy for engines that the operator has created."""
     return f"""
 path "/sys/mounts/{name}-root" {{ capabilities = ["read"] }}
 path "/sys/mounts/{name}-dc1" {{ capabilities = ["read"] }}
@@ -74,7 +74,7 @@ def patience(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def configuration(vault: Vault, name: str, **more: Any) -> CAConfiguration:
-    """Engines that begin with a name."""
+    """A configuration whose engine paths start with `name`."""
     given = {"Address": vault.address, "CAFile": str(vault.ca_file), "RootPKIPath": f"{name}-root"}
     return CAConfiguration(provider="vault", config=given | {"IntermediatePKIPath": f"{name}-dc1"} | more)
 
@@ -85,14 +85,14 @@ async def primary() -> MeshServer:
     return server
 
 
-async def test_no_leaf_is_distrusted_on_the_way_to_vault_and_back(vault: Vault) -> None:
+async def test_leaves_stay_trusted_when_moving_to_vault_and_back(vault: Vault) -> None:
     server = await primary()
     before, old = await server.leaf(), server.root()
     weak = vault.token(managed_by_us("a"), ttl="1h", renewable=True)
     await server.ca.configure(configuration(vault, "a", Token=weak))
     in_vault = server.root()
     leaf = await server.leaf()
-    # Whoever has heard of one root only believes everybody, and the roots before stay for those whose leaf is older.
+    # Either root alone verifies the new leaf, and earlier roots are kept for older leaves.
     assert is_trusted(leaf, old) and is_trusted(leaf, in_vault) and is_trusted(before, old)
     assert {root.active for root in server.store.connect_ca.roots} == {True, False}
     assert not server.store.connect_ca.provider_states.rows()
@@ -108,7 +108,7 @@ async def test_no_leaf_is_distrusted_on_the_way_to_vault_and_back(vault: Vault) 
     assert is_trusted(leaf, in_vault) and is_trusted(leaf, server.root()) and server.root() not in (old, in_vault)
 
 
-async def test_a_leaf_carries_what_it_may_and_nothing_that_is_asked_for(vault: Vault) -> None:
+async def test_a_leaf_carries_only_what_is_allowed_whatever_is_requested(vault: Vault) -> None:
     server = await primary()
     await server.ca.configure(configuration(vault, "b", Token=vault.token(managed_by_us("b"))))
     identity = ServiceIdentity(server.ca.trust_domain, "default", "dc1", "a,spiffe:b")
@@ -148,7 +148,7 @@ async def test_a_root_of_the_operators_own_pki_is_used_and_left_alone(vault: Vau
     assert is_trusted(await secondary.leaf(), corporate)
 
 
-async def test_another_leader_goes_on_and_renews_in_time(vault: Vault, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_new_leader_continues_and_renews_in_time(vault: Vault, monkeypatch: pytest.MonkeyPatch) -> None:
     server = await primary()
     token = vault.token(managed_by_us("d"))
     await server.ca.configure(configuration(vault, "d", Token=token, LeafCertTTL="1h", IntermediateCertTTL="4h"))
@@ -163,7 +163,7 @@ async def test_another_leader_goes_on_and_renews_in_time(vault: Vault, monkeypat
     leaf = await server.leaf()
     assert chain(leaf)[1] != first and server.root() == root and is_trusted(leaf, root)
     assert len(vault.ask("LIST", "d-dc1/issuers")["data"]["keys"]) == 1
-    # Somebody takes the engines away: nobody gets a root that he did not ask for.
+    # If the engines are deleted, no new root is created unasked.
     for engine in ("d-dc1", "d-root"):
         vault.ask("DELETE", f"sys/mounts/{engine}")
     with pytest.raises(RpcError, match="Vault refused POST d-dc1/sign/leaf-cert with 404"):
@@ -179,7 +179,7 @@ async def test_another_leader_goes_on_and_renews_in_time(vault: Vault, monkeypat
     assert server.root() != root and is_trusted(await server.leaf(), server.root())
 
 
-async def test_tries_that_fail_leave_nothing_behind(vault: Vault, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_failed_attempts_leave_nothing_behind(vault: Vault, monkeypatch: pytest.MonkeyPatch) -> None:
     """The leader tries every ten seconds, for as long as an operator needs."""
     server = await primary()
     vault.ask("POST", "sys/auth/tries", {"type": "userpass"})
@@ -207,9 +207,7 @@ async def test_tries_that_fail_leave_nothing_behind(vault: Vault, monkeypatch: p
     assert len(vault.ask("LIST", "i-dc1/keys")["data"]["keys"]) == keys
 
 
-async def test_secondary_datacenters_with_keys_in_vault_and_without(
-    vault: Vault, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_secondary_datacenters_work_with_and_without_vault(vault: Vault, monkeypatch: pytest.MonkeyPatch) -> None:
     server = await primary()
     await server.ca.configure(configuration(vault, "e", Token=vault.token(managed_by_us("e"))))
     secondary = MeshServer(server)
@@ -221,14 +219,14 @@ async def test_secondary_datacenters_with_keys_in_vault_and_without(
     assert is_trusted(leaf, server.root()) and not secondary.store.connect_ca.provider_states.rows()
     await secondary.follow()
     assert chain(await secondary.leaf())[1] == chain(leaf)[1]
-    # The other way round: the primary one has its keys itself, and this one's stay in Vault.
+    # The reverse: the primary holds its own keys, and this datacenter's stay in Vault.
     monkeypatch.setattr(authority, "PROPAGATION_DELAY", 0.0)
     await server.ca.configure(CAConfiguration(provider="consul", force_without_cross_signing=True))
     await secondary.follow()
     assert is_trusted(await secondary.leaf(), server.root()) and secondary.root() == server.root()
 
 
-async def test_logins(vault: Vault, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_auth_methods_log_in_to_vault(vault: Vault, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     policy = managed_by_us("g")
     vault.token(policy)
     policies = {"token_policies": [f"policy-{abs(hash(policy))}"], "token_ttl": "1h"}
@@ -262,7 +260,7 @@ async def test_logins(vault: Vault, tmp_path: Path, monkeypatch: pytest.MonkeyPa
             method = {"Type": kind, "Params": params}
             await server.ca.configure(configuration(vault, "g", AuthMethod=method))
             assert is_trusted(await server.leaf(), server.root()), kind
-            if kind == "userpass":  # All of its tokens end before their time.
+            if kind == "userpass":  # Revoke all of its tokens before they expire.
                 monkeypatch.setattr(session, "REVOCATION_GRACE", 0.0)
                 await asyncio.to_thread(vault.ask, "POST", "sys/leases/revoke-prefix/auth/userpass", {})
                 assert await server.leaf()
@@ -272,7 +270,7 @@ async def test_logins(vault: Vault, tmp_path: Path, monkeypatch: pytest.MonkeyPa
         assert "wr0ng" not in str(caught.value)
 
 
-async def test_a_configured_token_is_renewed_while_vault_lets_it(
+async def test_a_configured_token_is_renewed_while_vault_allows_it(
     vault: Vault, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     now = time.monotonic()
@@ -291,7 +289,7 @@ async def test_a_configured_token_is_renewed_while_vault_lets_it(
 
 
 class Cable:
-    """The way to Vault, which can be cut."""
+    """A relay to Vault that can be cut."""
 
     def __init__(self, vault: Vault) -> None:
         self._port, self._target = free_ports(1)[0], int(vault.address.rpartition(":")[2])
@@ -303,7 +301,7 @@ class Cable:
         self._server = await asyncio.start_server(self._carry, "127.0.0.1", self._port)
 
     async def cut(self) -> None:
-        """Refuse new ones; lictor makes one for each question."""
+        """Refuse new connections; lictor opens one for each request."""
         assert self._server is not None
         self._server.close()
 
@@ -318,7 +316,7 @@ class Cable:
         await asyncio.gather(pass_on(reader, back), pass_on(there, writer), return_exceptions=True)
 
 
-async def test_an_outage_is_said_and_survived(vault: Vault) -> None:
+async def test_an_outage_is_reported_and_survived(vault: Vault) -> None:
     cable, server = Cable(vault), MeshServer()
     given = configuration(vault, "h", Token=vault.token(managed_by_us("h")), Address=cable.address).config
     server.ca.initial_provider, server.ca.initial_config = "vault", given or {}

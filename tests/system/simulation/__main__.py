@@ -1,6 +1,6 @@
 """Plays stories: `python -m tests.system.simulation FIRST COUNT`. Exits with 1 if one fails.
 
-The same number is the same story each time, with the same version of Python and of lictor.
+A seed always produces the same story, with the same version of Python and of lictor.
 """
 
 import argparse
@@ -45,7 +45,7 @@ def play(story: Story, log: AgentLog) -> Wrong | None:
     try:
         story.play()
     except Wrong as error:
-        if not log.errors or error.check != "recovery":  # Otherwise a server has stopped, and said why.
+        if not log.errors or error.check != "recovery":  # Otherwise a server has stopped and logged why.
             return error
     except Exception:
         return Wrong("no internal error", traceback.format_exc())
@@ -55,7 +55,7 @@ def play(story: Story, log: AgentLog) -> Wrong | None:
 
 
 def play_all(seeds: range, workload: str, fault: str, is_verbose: bool, log: AgentLog) -> bool:
-    """Play stories, and print their failures and figures; return whether all was right."""
+    """Play stories, and print their failures and figures; return whether all passed."""
     counts: Counter[str] = Counter()
     faults: Counter[str] = Counter()
     for seed in seeds:

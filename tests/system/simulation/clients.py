@@ -22,7 +22,7 @@ from tests.system.simulation.writes import Write
 MAX_STALE = 0.5
 MODES = ("", "", "consistent", "stale", f"max_stale={MAX_STALE}s")
 LONG_WAIT = 600.0
-"""Seconds for which a client waits that must be woken: no story lasts as long."""
+"""The wait, in seconds, of a client that must be woken: longer than any story."""
 
 
 class Clients:
@@ -34,7 +34,7 @@ class Clients:
         self.history = History(datacenter.log)
         self.favourites: list[Machine] = []
         self.last_seen: list[Observation | None] = []
-        """Of each client that waits for changes."""
+        """The last observation of each watching client."""
         self._loop = datacenter.loop
 
     def choose_agent(self) -> Machine:
@@ -94,7 +94,7 @@ class Clients:
         return seen
 
     def _find_max_age(self, read: Read, mode: str, agent: Machine, response: Response, began: float) -> float:
-        """Return the seconds by which a response may be out of date, by what was asked and what it says itself."""
+        """Return the seconds by which a response may be stale, according to the request and the response itself."""
         dns = self.datacenter.dns
         contact = response.header(b"X-Consul-LastContact")
         age = (int(contact) + 1) / 1000 if contact else math.inf
@@ -107,7 +107,7 @@ class Clients:
         elif mode != "stale":
             age = min(age, MAX_STALE)
         if mode == "cached" or not isinstance(agent, ServerMachine):
-            # What an agent remembers counts as new when it arrives.
+            # An agent counts a cached reply's age from its arrival.
             age += self.datacenter.network.find_longest_delay(began - age)
         return age
 

@@ -20,8 +20,10 @@ from tests.system.simulation.virtual_time import VirtualLoop
 M = TypeVar("M", bound=Machine)
 
 PATIENCE = 45.0
-"""Seconds in which a datacenter without faults must have settled: more than a leader waits for a lost part of a
-snapshot, less than an agent's cache waits for a change."""
+"""Seconds within which a datacenter without faults must settle.
+
+Longer than a leader waits for a lost snapshot chunk, shorter than an agent's cache waits for a change.
+"""
 
 
 class Wrong(AssertionError):
@@ -57,7 +59,7 @@ class Log:
         self._loop = loop
 
     def note_proposal(self, command: bytes) -> None:
-        """Note that the present server proposes a command."""
+        """Note that the current server proposes a command."""
         self._proposals.setdefault(command, []).append((command, CAUSE.get(), time.time()))
 
     def record(self, index: int, term: int, command: bytes) -> Entry:
@@ -65,7 +67,7 @@ class Log:
         entry = self._by_index.get(index)
         if entry is None and (not self.entries or self.entries[-1].index < index):
             equal = self._proposals[command]
-            # It is the very object that was proposed, unless it was read from a disk since.
+            # It is the same object that was proposed, unless it has since been read from a disk.
             _, *origin = equal.pop(next((place for place, row in enumerate(equal) if row[0] is command), -1))
             entry = self._by_index[index] = Entry(index, term, command, self._loop.now, *origin)
             self.entries.append(entry)
@@ -106,7 +108,7 @@ class Datacenter:
         self._members: dict[str, Member] = {}
 
     def note(self, text: str) -> None:
-        """Add a line to what is shown of a story that fails."""
+        """Add a line to the report that is shown if the story fails."""
         self.events.append((self.loop.now, text))
 
     def add_client(self) -> None:
@@ -151,13 +153,13 @@ class Datacenter:
 
     @property
     def leader(self) -> ServerMachine | None:
-        """A machine that takes itself for the leader."""
+        """A machine that believes it is the leader."""
         return next(
             (machine for machine in self.servers if machine.is_up and machine.server.raft.ready_for_reads), None
         )
 
     def is_whole(self, index: int = 0) -> bool:
-        """Return whether the members are the servers, with the votes that autopilot wants, and all have an index."""
+        """Return whether the members are the servers, vote as autopilot plans, and have all reached `index`."""
         leader = self.leader
         if leader is None or not all(machine.is_up for machine in self.servers):
             return False
@@ -174,7 +176,7 @@ class Datacenter:
     # Gossip
 
     def join(self, machine: Machine) -> None:
-        """Let an agent that has started, or is reachable again, and the others know of each other."""
+        """Introduce an agent that has started, or is reachable again, to the others and vice versa."""
         self.announce(machine, Status.ALIVE)
         self._tell(machine, list(self._members.values()))
 
@@ -186,12 +188,12 @@ class Datacenter:
                 self._tell(other, [member])
 
     def estrange(self, machine: Machine) -> None:
-        """Let an agent and all others take each other for dead."""
+        """Make an agent and all others consider each other dead."""
         self.announce(machine, Status.FAILED)
         self.lose_sight(machine, [other for other in self.agents if other is not machine])
 
     def lose_sight(self, machine: Machine, others: Iterable[Machine]) -> None:
-        """Let one agent take some others for dead."""
+        """Make one agent consider some others dead."""
         self._tell(machine, [Member(other.name, other.address, 8301, other.tags(), Status.FAILED) for other in others])
 
     def _tell(self, machine: Machine, members: list[Member]) -> None:

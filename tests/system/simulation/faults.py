@@ -41,7 +41,7 @@ WEIGHTS = {
 }
 """The faults that may overlap, and how often each is chosen."""
 LONE_WEIGHTS = {"lie": 3, "fail_disk": 1, "lose_disk": 0.7, "grow": 0.7, "lose_zone": 0.4, "upgrade": 0.3}
-"""Those that begin and end with a whole cluster: no consensus survives a lost write together with a lost server."""
+"""Faults that need a healthy cluster before and after: no consensus survives a lost write plus a lost server."""
 
 
 class Faults:
@@ -57,10 +57,10 @@ class Faults:
         self._longest = longest
         self._releases = 1
         self.skew = 0.0
-        """By how many seconds a wall clock was ever ahead."""
+        """The most seconds by which any wall clock has been ahead."""
 
     async def make(self, kind: str, delay: float = 0.0) -> None:
-        """Make a fault after a delay, unless its victim has one already."""
+        """Inject a fault after a delay, unless its victim has one already."""
         await asyncio.sleep(delay)
         datacenter = self._datacenter
         leader = datacenter.leader
@@ -73,7 +73,7 @@ class Faults:
         self._clients.favourites.append(victim)
         datacenter.note(f"{kind}: {victim.name}{' (leader)' if victim is leader else ''}")
         self.made[kind] += 1
-        if self._dice.random() < 0.5:  # So that the fault meets them half-way.
+        if self._dice.random() < 0.5:  # So that the fault hits requests in flight.
             self._send_burst()
             await asyncio.sleep(0.015 * self._dice.random())
         await getattr(self, kind)(victim)
@@ -132,7 +132,7 @@ class Faults:
                 await self._last(seconds=0.5)
 
     async def one_way(self, victim: Machine) -> None:
-        """A server hears nobody, or nobody hears it."""
+        """A server cannot receive, or cannot send."""
         async with self._severed(victim, self._links(victim, directions=self._dice.choice(("in", "out")))):
             await self._last()
 
@@ -175,7 +175,7 @@ class Faults:
             server.has_fault = server is victim
 
     async def start_alone(self, victim: Machine) -> None:
-        """A server was off, and finds nobody when it starts: how old does it say that its state is?"""
+        """A server restarts and reaches no other, to check the age that it reports for its state."""
         async with self._severed(victim, self._links(victim, self._datacenter.servers)):
             await self.crash(victim)
             await self._last(seconds=LEADER_WAIT + 0.7)
@@ -193,15 +193,15 @@ class Faults:
         self._datacenter.join(victim)
 
     async def pause(self, victim: Machine) -> None:
-        """A machine stands still."""
+        """A machine is paused."""
         await self._stand_still(victim, 2)
 
     async def hang(self, victim: Machine) -> None:
-        """An agent stands still, while its Raft engine goes on; sometimes until that one hands leadership over."""
+        """An agent hangs while its Raft engine keeps running, sometimes until the engine hands over leadership."""
         await self._stand_still(victim, 1, SERVER_TIMEOUT + 1.5 if self._dice.random() < 0.05 else 0.0)
 
     async def wake_alone(self, victim: Machine) -> None:
-        """A server goes on after a pause, and cannot hear that there is another leader."""
+        """A server resumes after a pause, and cannot learn that there is another leader."""
         async with self._severed(victim, self._links(victim, self._datacenter.servers)):
             await self._dice.choice((self.pause, self.hang))(victim)
             await self._last(seconds=0.3)

@@ -17,7 +17,7 @@ from tests.system.simulation.writes import Write, decode
 
 @dataclass(eq=False)
 class Operation:
-    """A write of a client. `outcome` is None unless a response told it; `positions` are those of its entries."""
+    """A write of a client. `outcome` is None unless a response reported it; `positions` are those of its entries."""
 
     write: Write
     agent: str
@@ -53,7 +53,7 @@ class Observation:
 
 @dataclass
 class Tenure:
-    """A time in which a client took itself for a holder of a lock or semaphore, of which there may be `limit`."""
+    """A period in which a client believed it held a lock or semaphore, which allows `limit` holders."""
 
     key: str
     limit: int
@@ -77,12 +77,12 @@ class History:
         self.expiries: list[tuple[int, str]] = []
         """The positions at which the leader ended a session by itself, and its ID."""
         self.calm_until = 0.0
-        """Until when there was no fault."""
+        """The time until which there was no fault."""
         self._views: dict[tuple[int, str], Any] = {}
 
     @property
     def latest(self) -> State:
-        """The state after all that any server has applied."""
+        """The state after the last entry that any server has applied."""
         self.catch_up()
         return self.states[-1]
 

@@ -74,7 +74,7 @@ class Interfaces:
         self._dns = PacketCache(replies or self.cache, delegate, lambda: "", config, dns_cache)
 
     async def respond(self, request: Request) -> Response:
-        """Respond to a client, by the fast path if that knows how."""
+        """Respond to a client, by the fast path if possible."""
         method, target, body, cache_control = request
         if method == "DNS":
             return await self._resolve(target)

@@ -11,9 +11,9 @@ TAKEOVER = 3.0
 
 
 class Judge:
-    """Judges a history. No response may be from before the position `floor`, which all servers had reached.
+    """Checks a history. No response may be from before the position `floor`, which all servers had reached.
 
-    `slack`: seconds by which a follower may mistake its age. `skew`: by how many seconds a wall clock was ever ahead.
+    `slack`: seconds by which a follower may mistake its age. `skew`: the most seconds that any wall clock was ahead.
     """
 
     def __init__(self, history: History, floor: int, slack: float, skew: float) -> None:
@@ -57,7 +57,7 @@ class Judge:
             raise Wrong("acknowledged write", f"{operation} is not in the log, and was never so")
 
     def _needs_no_entry(self, operation: Operation) -> bool:
-        """Return whether at some moment while it was under way, a write had its outcome and changed nothing."""
+        """Return whether, at some moment while it was in flight, a write would have had its outcome as a no-op."""
         history = self._history
         if isinstance(operation.outcome, str):
             return False  # Something was created.
@@ -99,7 +99,7 @@ class Judge:
                 raise Wrong("lock delay", f"{key} was locked at {state.now:.3f}, before {state.delays[key]:.3f}")
 
     def _check_holders(self) -> None:
-        """No more clients take themselves for holders than there may be, unless a restore has undone their locks."""
+        """No more clients believe they are holders than allowed, unless a restore has undone their locks."""
         history = self._history
         for tenure in history.tenures:
             holders = [

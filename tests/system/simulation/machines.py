@@ -51,7 +51,7 @@ class Machine:
         self.id = str(uuid.UUID(int=number))
         self.wall_clock = WallClock()
         self.processes: list[Process] = []
-        """The agent's first; empty while the machine is off."""
+        """The agent's process comes first; empty while the machine is off."""
         self.has_fault = False
         self.gossip: SimulatedGossip
         self.interfaces: Interfaces
@@ -101,7 +101,7 @@ class Machine:
 
 
 class ServerMachine(Machine):
-    """A host with a server, whose Raft engine is a process of its own; it is that one's `EngineHost`."""
+    """A host with a server, whose Raft engine is a process of its own; it is the engine's `EngineHost`."""
 
     def __init__(self, name: str, datacenter: "Datacenter", release: str = "1.0.0") -> None:
         super().__init__(name, datacenter)
@@ -151,7 +151,7 @@ class ServerMachine(Machine):
 
 
 class SimulatedEngineHost:
-    """See `server.raft.engine_host`; machines are only switched off, and nobody dials."""
+    """See `server.raft.engine_host`; machines are only switched off, and nothing is dialed."""
 
     def __init__(self, machine: ServerMachine) -> None:
         self._machine = machine
@@ -264,7 +264,7 @@ class SimulatedPool:
 
 
 class SimulatedGossip:
-    """What one agent knows of the pool; the datacenter tells it."""
+    """One agent's view of the pool, which the datacenter updates."""
 
     is_started = True
 

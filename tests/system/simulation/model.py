@@ -20,7 +20,7 @@ class Key(NamedTuple):
     session: str = ""
     lock_index: int = 0
     expires: int = 0
-    """The Unix second; 0 for never."""
+    """The expiry in Unix seconds; 0 for never."""
     created: int = 0
     modified: int = 0
 
@@ -74,13 +74,13 @@ class State:
         """Configuration entries and the settings of operators."""
         self.queries: dict[str, PreparedQuery] = {}
         self.lapsed_queries: frozenset[str] = frozenset()
-        """Those that ended with their sessions; an update that is under way may bring one back."""
+        """Queries that ended with their sessions; an update in flight may bring one back."""
         self.history: tuple[tuple[int, str, str, str], ...] = ()
         """Index, key, operation and value of each change of a key."""
         self.delays: Mapping[str, float] = {}
-        """By key, until when nobody may lock it."""
+        """The end of the lock delay, by key."""
         self.early_locks: tuple[str, ...] = ()
-        """The keys that this entry has locked in spite of that."""
+        """The keys that this entry has locked despite a lock delay."""
 
     def next(self, index: int, now: float) -> State:
         """Return a copy for the next entry to change."""
@@ -123,7 +123,7 @@ class State:
         return all(self.delete_key(name) for name in list(self.keys) if name.startswith(prefix))
 
     def expire_keys(self, second: int) -> None:
-        """Delete the keys whose time is over at a Unix second."""
+        """Delete the keys that have expired by a Unix second."""
         for name, key in list(self.keys.items()):
             if 0 < key.expires <= second:
                 self.delete_key(name, operation="expire")
@@ -243,7 +243,7 @@ class State:
     # Prepared queries
 
     def put_query(self, query_id: str, query: PreparedQuery) -> bool:
-        """Write a query whose name no other has."""
+        """Write a query whose name is not taken."""
         is_taken = any(other.name == query.name for name, other in self.queries.items() if name != query_id)
         if is_taken or (query.session and query.session not in self.sessions):
             raise Refused

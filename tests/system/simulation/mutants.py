@@ -1,4 +1,4 @@
-"""Faults that agents might have, some of which they had: each check of a story must notice at least one."""
+"""Bugs that agents might have: each check of a story must detect at least one."""
 
 import contextlib
 import inspect

@@ -1,4 +1,4 @@
-"""The network of a simulated datacenter: it delays, loses and cuts. Calls travel as over TCP, Raft's messages alone."""
+"""A simulated network that delays, loses and cuts. Calls travel as over TCP, Raft's messages individually."""
 
 import asyncio
 import random
@@ -33,7 +33,7 @@ class Network:
         self._held: list[tuple[float, Link, Callable[..., None], tuple[Any, ...]]] = []
         self._calls: dict[asyncio.Future[Any], Link] = {}
         self._context = Context()
-        """What is under way arrives, whatever happens to its sender."""
+        """Messages in flight arrive, whatever happens to their sender."""
 
     def cut(self, links: Iterable[Link]) -> None:
         """Let nothing pass from the first host of each link to the second."""
@@ -52,7 +52,7 @@ class Network:
         self._delays.append((self._loop.now, self._loop.now - since))
 
     def find_longest_delay(self, since: float) -> float:
-        """Return the seconds for which a message may have been under way that arrived after some time."""
+        """Return the longest time, in seconds, that a message arriving after `since` may have been in flight."""
         return max((seconds for ended, seconds in self._delays if ended > since - 0.1), default=0.0)
 
     def send(self, link: Link, process: Process, deliver: Callable[[Any], None], message: Any) -> None:

@@ -1,4 +1,4 @@
-"""The reads that clients make: for each what counts in its response, and what that is in a state of the model."""
+"""The reads that clients make: for each, the relevant part of its response, and its value in the model."""
 
 import base64
 import json
@@ -22,7 +22,7 @@ class Read(NamedTuple):
     agrees: Callable[[Any, Any], bool] = operator.eq
 
     def view(self, response: Response) -> Any:
-        """Return what counts in a response."""
+        """Return the relevant part of a response."""
         if self.request.method == "DNS":
             return response.body.decode().split()
         return self.parse(json.loads(response.body) if response.status != 404 else None)

@@ -1,7 +1,8 @@
-"""One run of a simulated datacenter, which a seed decides: `SEQUENCES` sequences, one after the other, and a verdict.
+"""One seeded run of a simulated datacenter: `SEQUENCES` consecutive sequences, and a verdict.
 
-In a sequence, clients write, read and wait while a fault or two are made and healed; then the datacenter must settle.
-Most stories have one workload and quick elections. Every `LONG_EVERY`th has all workloads and Raft's default timing.
+In a sequence, clients write, read and wait while a fault or two are injected and healed; then the datacenter must
+settle. Most stories have one workload and quick elections. Every `LONG_EVERY`th has all workloads and Raft's default
+timing.
 """
 
 import asyncio
@@ -30,7 +31,7 @@ from tests.system.simulation.writes import Write
 SEQUENCES = 10
 LONG_EVERY = 250
 QUICK_RAFT = RaftConfig(heartbeat=0.2, election=0.4)
-"""An election takes few heartbeats, of which each costs CPU time."""
+"""Few heartbeats per election timeout, because each costs CPU time."""
 DNS_SETTINGS = (
     *(DnsConfig(), DnsConfig(), DnsConfig(use_cache=True, cache_max_age=1.0)),
     *(DnsConfig(allow_stale=False), DnsConfig(max_stale=MAX_STALE)),
@@ -70,12 +71,12 @@ class Story:
 
     @property
     def faults(self) -> Counter[str]:
-        """The faults that were made."""
+        """The faults that were injected."""
         return self._faults.made
 
     def play(self) -> None:
-        """Run, then judge. Raises Wrong."""
-        random.seed(self.dice.getrandbits(64))  # Of what the agents decide by chance.
+        """Run the story, then check its history. Raises Wrong."""
+        random.seed(self.dice.getrandbits(64))  # Seeds the agents' own random choices.
         with virtual_clocks(self.loop):
             self.loop.run(self._play())
 
@@ -97,7 +98,7 @@ class Story:
             for self._sequences in range(1, SEQUENCES + 1):
                 await self._play_sequence()
         except Wrong as error:
-            overdue = error  # A wrong response before it would explain more.
+            overdue = error  # An earlier wrong response would explain more.
         Judge(self.history, floor, self.datacenter.raft.heartbeat + 0.3, self._faults.skew).check_all()
         if overdue is not None:
             raise overdue
@@ -160,7 +161,7 @@ class Story:
             self._spawn(self._write(write, workload))
 
     async def _write(self, write: Write, workload: Workload) -> None:
-        """Make a write; sometimes a watcher that is behind then asks at once, before all followers know of it."""
+        """Make a write; sometimes a lagging watcher then reads at once, before all followers have the write."""
         await self._clients.write(write)
         if (choices := [read for read in workload.reads if read.blocks]) and self.dice.random() < 0.2:
             await self._clients.read(self.dice.choice(choices), "", index=1, wait=0.1)
@@ -175,7 +176,7 @@ class Story:
             self._spawn(self._repeat(read, clients.choose_mode(read), 3 if dice.random() < 0.15 else 1))
 
     async def _repeat(self, read: Read, mode: str, count: int) -> None:
-        """Ask one agent several times, as it takes for that one to cache the response."""
+        """Repeat a read at one agent, so that it caches the response."""
         agent = self._clients.choose_agent()
         for _ in range(count):
             await self._clients.read(read, mode, agent)
@@ -247,7 +248,7 @@ class Story:
         return [f"{time:8.3f} {text}" for time, text in sorted(events, key=lambda event: event[0])]
 
     def count(self) -> dict[str, float]:
-        """Return how much happened."""
+        """Return counts of what happened."""
         history = self.history
         return {
             "stories": 1,

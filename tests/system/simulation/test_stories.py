@@ -1,6 +1,6 @@
-"""Clients of a datacenter in trouble get no wrong answer, and each check of that notices agents that are broken.
+"""Clients of a datacenter with faults get no wrong answer, and each check detects broken agents.
 
-`python -m tests.system.simulation` plays more stories, and repeats one.
+`python -m tests.system.simulation` plays more stories, or repeats one.
 """
 
 import re
@@ -15,7 +15,7 @@ from tests.system.simulation.story import LONG_EVERY, SEQUENCES
 
 STORIES, AT_ONCE = 200, 50
 HUNT = 60
-"""Stories in which a mutant must be noticed; most are in the first."""
+"""The number of stories within which a mutant must be detected; most are caught in the first."""
 
 
 def play(*arguments: object) -> str:

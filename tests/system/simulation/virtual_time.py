@@ -1,4 +1,4 @@
-"""An event loop whose time passes only when nothing is left to do, and processes in it that stop dead or stand still.
+"""An event loop whose time passes only when nothing is left to do, and processes in it that can be killed or paused.
 
 Whatever runs on behalf of a `Process` (its tasks, timers and callbacks, by their context) ends with it as with SIGKILL:
 no code runs any more, not even `finally`. While it is paused, its callbacks wait.
@@ -23,7 +23,7 @@ T = TypeVar("T")
 
 PROCESS: ContextVar["Process | None"] = ContextVar("process", default=None)
 EPOCH = 1_800_000_000.0
-"""What a right wall clock shows at the beginning."""
+"""The initial time of a correct wall clock."""
 
 
 @dataclass
@@ -63,15 +63,15 @@ class Process:
         return self._loop.create_task(coroutine, context=self.context.copy())
 
     def kill(self) -> None:
-        """End at once."""
+        """Stop immediately."""
         self.is_running = self.is_alive = False
 
     def pause(self) -> None:
-        """Stand still."""
+        """Suspend the process's callbacks."""
         self.is_running = False
 
     def resume(self) -> None:
-        """Go on after a pause as if nothing had happened."""
+        """Continue after a pause as if nothing had happened."""
         if self.is_alive:
             self.is_running = True
             self._loop.ready.extend(self.backlog)
@@ -79,7 +79,7 @@ class Process:
 
 
 class VirtualLoop(asyncio.BaseEventLoop):
-    """See the module's text. Threads are calls that take `thread_seconds()`."""
+    """See the module docstring. Threads are calls that take `thread_seconds()`."""
 
     def __init__(self, thread_seconds: Callable[[], float]) -> None:
         super().__init__()
@@ -183,7 +183,7 @@ class VirtualThread:
         return future
 
     def close(self) -> None:
-        """Nothing runs."""
+        """Do nothing: there is no thread to stop."""
 
 
 def _call(call: Callable[..., Any], args: tuple[Any, ...], on_done: Callable[..., object]) -> None:
@@ -197,7 +197,7 @@ def _call(call: Callable[..., Any], args: tuple[Any, ...], on_done: Callable[...
 
 @contextlib.contextmanager
 def virtual_clocks(loop: VirtualLoop) -> Iterator[None]:
-    """Let all clocks show the loop's time, and give each process what a real one has for itself."""
+    """Make all clocks show the loop's time, and give each process its own process-wide state."""
 
     def time_of_day() -> float:
         process = PROCESS.get()

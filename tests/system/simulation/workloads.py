@@ -1,4 +1,4 @@
-"""What the clients of a story are about. A short story has one subject, so that its few requests meet each other."""
+"""The workloads of a story's clients. A short story has only one, so that its few requests interact."""
 
 import random
 from collections.abc import Callable
@@ -14,12 +14,12 @@ FIRST_WRITES = (
     writes.register("n0", "10.0.0.1", ("web-0", Instance("web", "10.0.0.2"))),
     writes.register("n1", "10.0.0.3", ("web-1", Instance("web", "10.0.0.4")), ("node", Check("passing"))),
 )
-"""Made before any fault. Nobody touches n0, so no response about `web` may ever be empty."""
+"""Made before any fault. n0 is never changed, so no response about `web` may ever be empty."""
 SESSION_TTL = 0.3
 
 
 class Writer:
-    """Makes up writes. Those of one call are made at the same moment, and most of them contend for something."""
+    """Generates writes. Those of one call are made at the same moment, and most of them contend for something."""
 
     def __init__(self, dice: random.Random, history: History) -> None:
         self._dice = dice

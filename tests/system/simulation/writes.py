@@ -19,9 +19,9 @@ def _read_boolean(response: Response) -> Any:
 
 
 class Write(NamedTuple):
-    """A request, its effect on a state, and how to read from its response the outcome that the effect returns.
+    """A request, its effect on a state, and how to read the effect's outcome from the response.
 
-    That is None for a response which does not tell. `locks` are the keys for which a lock delay may refuse it.
+    The outcome is None if the response does not show it. `locks` are the keys whose lock delay may refuse the write.
     """
 
     request: Request
@@ -109,7 +109,7 @@ def destroy_session(session: str) -> Write:
 
 
 def renew_session(session: str) -> Write:
-    """Renew a session; the outcome is whether there is one."""
+    """Renew a session; the outcome is whether it exists."""
     return Write(
         _request("PUT", f"/v1/session/renew/{session}"),
         lambda state, _: session in state.sessions,
@@ -229,7 +229,7 @@ def delete_entry(cas: int | None) -> Write:
 
     def effect(state: State, entry: Entry) -> bool:
         row = state.settings.get("entry")
-        if row is None:  # Unless it goes while the request is on its way into the log.
+        if row is None:  # Unless it is deleted while the request is on its way into the log.
             return not (cas and entry.command)
         return cas in (None, row.modified) and bool(state.settings.pop("entry"))
 

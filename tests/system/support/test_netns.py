@@ -27,7 +27,7 @@ def receiver(host: Host) -> socket.socket:
 
 
 ARRIVES = 60.0
-"""Seconds for which a packet is waited for that is to arrive."""
+"""Seconds to wait for a packet that should arrive."""
 LOST = 0.7
 """Seconds after which a packet counts as lost."""
 
@@ -43,7 +43,7 @@ def is_cut(sender: Host, target: Host) -> bool:
 
 
 def sent_and_received(sender: Host, target: Host, count: int = 1, wait: float = LOST) -> list[float]:
-    """Send packets from one host to another; the seconds that each one took that arrived."""
+    """Send packets from one host to another; return the latency in seconds of each that arrived."""
     found = []
     with receiver(target) as at, sender.inside(), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as of:
         for _ in range(count):
@@ -96,7 +96,7 @@ def test_what_a_host_sends_is_delayed(network: Network) -> None:
         pass  # Until the relay listens.
     assert statistics.median(sent_and_received(a, b, 3, wait=ARRIVES)) >= 0.2
 
-    # A stream goes through whole, also in segments that the kernel has not cut up yet.
+    # A stream goes through whole, even in segments that the kernel has not split yet.
     with a.inside(), socket.create_server((a.address, 5001)) as server:
         with b.inside():
             client = socket.create_connection((a.address, 5001), timeout=60)

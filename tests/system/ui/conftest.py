@@ -13,21 +13,21 @@ from tests.system.clients.fetch import fetch
 FLAGS = [
     *("--no-sandbox", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking"),
     *("--disable-component-update", "--disable-sync"),
-    # Names whose owners let them lead to the agent.
+    # Third-party names that resolve to the agent.
     "--host-resolver-rules=MAP *.example 127.0.0.1",
-    # Not every browser keeps pages of the Internet away from local addresses, as Chromium begins to do.
+    # Not every browser blocks Internet pages from reaching local addresses, as Chromium is starting to do.
     "--disable-features=LocalNetworkAccessChecks,BlockInsecurePrivateNetworkRequests,PrivateNetworkAccessSendPreflights",
 ]
 
 
 GO = "(path) => dispatchEvent(new CustomEvent('lictor-go', { detail: path }))"
-"""Opens a page as a link does: to load each of many would take most of a test's time."""
+"""Opens a page as a link does; fully loading many pages would take most of a test's time."""
 DRAWN = """() => new Promise((done) => {
   let timer = setTimeout(done, 400);
   const anew = () => { clearTimeout(timer); timer = setTimeout(done, 400); };
   new MutationObserver(anew).observe(document.querySelector("main"), { childList: true, subtree: true });
 })"""
-"""Waits until nothing more is drawn: what is read last is to be judged, too."""
+"""Waits until rendering has stopped, so that data which loads last is checked too."""
 DASHBOARD = "http://127.0.0.1:1/d?service={{Service.Name}}&dc={{ Datacenter }}&ns={{Service.Namespace}}"
 
 
@@ -53,7 +53,7 @@ def browser() -> Iterator[object]:
 def opened(browser):  # type: ignore[no-untyped-def]
     """Opens pages of an agent; they are closed after the test, so that the next one does not share the machine.
 
-    One that is `alone` has no worker in common with other tabs: a test can get between it and the agent.
+    A page opened `alone` shares no worker with other tabs, so a test can intercept its requests.
     """
     contexts, errors = [], []
 
@@ -75,7 +75,7 @@ def opened(browser):  # type: ignore[no-untyped-def]
 
 @pytest.fixture(scope="session")
 def judges(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The folder with the packages that `npm/package-lock.json` names: what judges the UI, and is no part of it."""
+    """The folder with the packages of `npm/package-lock.json`: tools that check the UI and are not part of it."""
     npm = need_program("npm")
     folder = tmp_path_factory.mktemp("judges")
     for name in ("package.json", "package-lock.json"):

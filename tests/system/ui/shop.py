@@ -1,4 +1,4 @@
-"""A small shop in an agent with access control on: what pictures are taken of, and what axe judges."""
+"""A small shop in an agent with ACLs enabled, for screenshots and axe checks."""
 
 from __future__ import annotations
 

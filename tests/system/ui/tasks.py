@@ -19,7 +19,7 @@ CLICK, KEY, LOOK = 2.65, 0.28, 1.35
 
 
 class Hand:
-    """A reader's hand, which counts."""
+    """A simulated user who counts clicks and keystrokes."""
 
     def __init__(self, page: Any) -> None:
         self.page = page
@@ -54,12 +54,12 @@ class Hand:
         self.page.keyboard.press("Enter")
 
     def sees(self, text: str) -> None:
-        """The task is done when this is there."""
+        """Wait for the text that shows that the task is done."""
         self.page.get_by_text(text).first.wait_for()
 
 
 def find(hand: Hand) -> None:
-    """By the palette."""
+    """Find a service with the palette."""
     hand.type("/pay")
     hand.page.get_by_role("option", name="payments").first.wait_for()
     hand.enter()
@@ -67,7 +67,7 @@ def find(hand: Hand) -> None:
 
 
 def ask_why(hand: Hand) -> None:
-    """In the topology."""
+    """Find out in the topology why a call fails."""
     hand.link("api")
     hand.link("Topology")
     hand.button("Does it work? admin calls api")
@@ -75,7 +75,7 @@ def ask_why(hand: Hand) -> None:
 
 
 def forbid(hand: Hand) -> None:
-    """In the topology."""
+    """Deny a call in the topology."""
     hand.link("api")
     hand.link("Topology")
     hand.button("shop to api is allowed")
@@ -83,7 +83,7 @@ def forbid(hand: Hand) -> None:
 
 
 def change_key(hand: Hand) -> None:
-    """Down the folders."""
+    """Navigate through the folders to a key, and edit it."""
     for name in ("Key/Value", "app/", "config.json"):
         hand.link(name)
     hand.click(hand.page.get_by_label("Value"))
@@ -93,7 +93,7 @@ def change_key(hand: Hand) -> None:
 
 
 def bring_back(hand: Hand) -> None:
-    """After it was deleted."""
+    """Restore a deleted key."""
     for name in ("Key/Value", "app/", "config.json"):
         hand.link(name)
     hand.button("Delete")
@@ -103,7 +103,7 @@ def bring_back(hand: Hand) -> None:
 
 
 def move_share(hand: Hand) -> None:
-    """On the service's page."""
+    """Shift traffic on the service's page."""
     hand.link("api")
     hand.link("Routing")
     hand.button("Move shares")
@@ -113,7 +113,7 @@ def move_share(hand: Hand) -> None:
 
 
 def make_token(hand: Hand) -> None:
-    """With an identity."""
+    """Create a token with a service identity."""
     hand.link("Access")
     hand.link("New token")
     hand.click(hand.page.get_by_label("Add to Service identities"))
@@ -123,7 +123,7 @@ def make_token(hand: Hand) -> None:
 
 
 def take_out(hand: Hand) -> None:
-    """By its own agent."""
+    """Put a node into maintenance through its own agent."""
     hand.link("Nodes")
     hand.link("node1")
     hand.button("Start maintenance")
@@ -131,14 +131,14 @@ def take_out(hand: Hand) -> None:
 
 
 def save(hand: Hand) -> None:
-    """To a file."""
+    """Save a snapshot to a file."""
     hand.link("Snapshots")
     with hand.page.expect_download():
         hand.button("Save snapshot")
 
 
 def look_at_root(hand: Hand) -> None:
-    """On the certificates' page."""
+    """View the root on the certificates page."""
     hand.link("Certificates")
     hand.sees("years left")
 

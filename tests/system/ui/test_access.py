@@ -26,7 +26,7 @@ def guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:
 
 
 def ask(agent: Agent, method: str, path: str, body: object = None):  # type: ignore[no-untyped-def]
-    """A request of the management token."""
+    """Make a request with the management token."""
     return agent.json(method, f"{path}{'&' if '?' in path else '?'}token={ROOT}", body)
 
 
@@ -61,7 +61,7 @@ def test_a_token_shows_what_it_may_see(opened, guarded: Agent) -> None:  # type:
     page.get_by_text("Access control is on").wait_for()
 
 
-def test_somebody_logs_in_at_a_provider(opened, guarded: Agent) -> None:  # type: ignore[no-untyped-def]
+def test_a_user_logs_in_at_a_provider(opened, guarded: Agent) -> None:  # type: ignore[no-untyped-def]
     provider = Provider()
     try:
         address = f"http://127.0.0.1:{guarded.ports['http']}/ui/"
@@ -88,7 +88,7 @@ def test_somebody_logs_in_at_a_provider(opened, guarded: Agent) -> None:  # type
         page.get_by_text("Access control is on").wait_for()
         assert page.evaluate("localStorage.getItem('lictor-logout')") is None
         assert not [one for one in ask(guarded, "GET", "/v1/acl/tokens") if one.get("AuthMethod")]
-        # Somebody else's page cannot bring its own login into this browser.
+        # A third-party page cannot inject its own login into this browser.
         page.goto(f"{address}oidc/callback?state=x&code=y")
         page.get_by_text("This browser has not started a login").wait_for()
     finally:
@@ -96,7 +96,7 @@ def test_somebody_logs_in_at_a_provider(opened, guarded: Agent) -> None:  # type
         provider.server_close()
 
 
-def test_what_is_typed_outlives_the_token(opened, guarded: Agent) -> None:  # type: ignore[no-untyped-def]
+def test_unsaved_input_survives_the_loss_of_the_token(opened, guarded: Agent) -> None:  # type: ignore[no-untyped-def]
     token = ask(guarded, "PUT", "/v1/acl/token", {"Policies": [{"Name": "global-management"}]})
     page = opened(guarded, "dc1/kv/notes")
     log_in(page, token["SecretID"])
@@ -114,7 +114,7 @@ def test_what_is_typed_outlives_the_token(opened, guarded: Agent) -> None:  # ty
     assert guarded.request("GET", f"/v1/kv/notes?raw&token={ROOT}") == (200, b"a long text")
 
 
-def test_a_policys_errors_stand_at_their_line(opened, guarded: Agent) -> None:  # type: ignore[no-untyped-def]
+def test_policy_errors_are_shown_at_their_line(opened, guarded: Agent) -> None:  # type: ignore[no-untyped-def]
     page = opened(guarded)
     log_in(page, ROOT)
     page.get_by_role("link", name="Access").click()
@@ -163,7 +163,7 @@ def test_what_a_token_may_not_do_is_shown_with_the_missing_rule(opened, guarded:
     page.get_by_role("link", name="New query").wait_for()
     page.goto(f"http://127.0.0.1:{guarded.ports['http']}/ui/dc1/snapshots")
     expect(page.get_by_role("button", name="Save snapshot")).to_be_disabled()
-    # What it may do to one service only, it may do there.
+    # A permission for a single service applies on that service's page.
     row = {"Node": "bare.example", "Address": "10.0.0.7", "Service": {"Service": "mine", "ID": "mine-1", "Port": 1}}
     ask(guarded, "PUT", "/v1/catalog/register", row)
     page.goto(f"http://127.0.0.1:{guarded.ports['http']}/ui/dc1/services/mine/instances/bare.example/mine-1")
@@ -172,7 +172,7 @@ def test_what_a_token_may_not_do_is_shown_with_the_missing_rule(opened, guarded:
     page.get_by_text("new disk").wait_for()
 
 
-def test_a_templated_policy_outlives_an_edit(opened, guarded: Agent) -> None:  # type: ignore[no-untyped-def]
+def test_a_templated_policy_survives_an_edit(opened, guarded: Agent) -> None:  # type: ignore[no-untyped-def]
     templated = [{"TemplateName": "builtin/service", "TemplateVariables": {"Name": "web"}, "Datacenters": ["dc1"]}]
     token = ask(guarded, "PUT", "/v1/acl/token", {"Description": "of web", "TemplatedPolicies": templated})
     page = opened(guarded, f"dc1/acls/tokens/{token['AccessorID']}")

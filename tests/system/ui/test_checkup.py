@@ -8,7 +8,7 @@ CHECK = "**/v1/internal/ui/check"
 HEADING = "This agent and its cluster"
 
 
-def test_a_problem_stands_beside_its_cure(opened, agent: Agent) -> None:  # type: ignore[no-untyped-def]
+def test_a_problem_is_shown_with_its_fix(opened, agent: Agent) -> None:  # type: ignore[no-untyped-def]
     for name in ("lonely-a", "lonely-b"):
         agent.json("PUT", "/v1/agent/service/register", {"Name": name, "Connect": {"SidecarService": {}}})
     findings = agent.json("GET", "/v1/internal/ui/check")["Findings"]

@@ -1,4 +1,4 @@
-"""An open page while its cluster, or its network, has a hard time."""
+"""An open page while its cluster or network is failing."""
 
 import signal
 from pathlib import Path
@@ -9,7 +9,7 @@ from tests.support.cluster import three_servers
 from tests.support.process import Agent, free_ports
 
 
-def test_an_open_page_goes_on_with_a_new_leader(opened, tmp_path: Path) -> None:  # type: ignore[no-untyped-def]
+def test_an_open_page_continues_with_a_new_leader(opened, tmp_path: Path) -> None:  # type: ignore[no-untyped-def]
     with three_servers(tmp_path, 87, ui_config={"enabled": True}) as servers:
         address = servers[0].json("GET", "/v1/status/leader")
         leader = next(one for one in servers if address.startswith(f"{one.host}:"))

@@ -18,7 +18,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:
         yield agent
 
 
-def test_a_snapshot_is_saved_looked_into_and_restored(opened, cluster: Agent, tmp_path: Path) -> None:  # type: ignore[no-untyped-def]
+def test_a_snapshot_is_saved_inspected_and_restored(opened, cluster: Agent, tmp_path: Path) -> None:  # type: ignore[no-untyped-def]
     for number in range(3):
         cluster.json("PUT", f"/v1/kv/kept/{number}", b"x" * 300)
     page = opened(cluster, "dc1/snapshots")
@@ -52,7 +52,7 @@ def test_the_log_is_shown_as_it_is_written(opened, cluster: Agent) -> None:  # t
     def written() -> bool:
         cluster.json(
             "PUT", "/v1/agent/service/register", {"Name": "logged", "Port": next(ports)}
-        )  # Else it is no news.
+        )  # A new port each time, or nothing is logged.
         return bool(lines.get_by_text("logged").count())
 
     cluster.until(written)
@@ -68,7 +68,7 @@ def test_an_event_is_sent_and_seen(opened, cluster: Agent) -> None:  # type: ign
     page.get_by_role("listitem").filter(has_text="deploy").get_by_text("<b>v2</b>").wait_for()
 
 
-def test_a_query_is_made_and_asked(opened, cluster: Agent) -> None:  # type: ignore[no-untyped-def]
+def test_a_query_is_created_and_executed(opened, cluster: Agent) -> None:  # type: ignore[no-untyped-def]
     cluster.json("PUT", "/v1/agent/service/register", {"Name": "asked", "ID": "asked-1", "Port": 7})
     cluster.until(lambda: cluster.json("GET", "/v1/catalog/service/asked"))
     page = opened(cluster, "dc1/queries/create")
@@ -116,7 +116,7 @@ def test_another_key_makes_a_new_root(opened, cluster: Agent) -> None:  # type: 
     page.get_by_text("ec 384").wait_for()
 
 
-def test_the_map_is_walked_with_arrow_keys(opened, cluster: Agent) -> None:  # type: ignore[no-untyped-def]
+def test_the_map_is_navigated_with_arrow_keys(opened, cluster: Agent) -> None:  # type: ignore[no-untyped-def]
     for name, upstreams in (("front", ["mid"]), ("mid", ["back", "front"]), ("back", [])):
         ends = [{"DestinationName": one, "LocalBindPort": 9000 + at} for at, one in enumerate(upstreams)]
         connect = {"SidecarService": {"Proxy": {"Upstreams": ends}}}
@@ -137,7 +137,7 @@ def test_the_map_is_walked_with_arrow_keys(opened, cluster: Agent) -> None:  # t
     page.get_by_role("row").filter(has_text="mid").filter(has_text="back").get_by_text("denied").wait_for()
 
 
-def test_a_thousand_services_are_a_map_that_one_can_read(opened, tmp_path: Path) -> None:  # type: ignore[no-untyped-def]
+def test_the_map_stays_readable_with_a_thousand_services(opened, tmp_path: Path) -> None:  # type: ignore[no-untyped-def]
     with dev_agent(tmp_path) as agent:
         operations = []
         for number in range(1000):
@@ -158,7 +158,7 @@ def test_a_thousand_services_are_a_map_that_one_can_read(opened, tmp_path: Path)
         assert page.locator(".map .box").count() <= 40
 
 
-def test_the_load_shows_who_causes_it(opened, cluster: Agent) -> None:  # type: ignore[no-untyped-def]
+def test_the_load_page_shows_the_callers(opened, cluster: Agent) -> None:  # type: ignore[no-untyped-def]
     for _ in range(20):
         cluster.json("PUT", "/v1/kv/busy/a", b"x")
     page = opened(cluster, "load")

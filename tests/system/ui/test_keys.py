@@ -16,7 +16,9 @@ from tests.support.process import Agent
         ("app/plain", '{"a": }', "This is not valid JSON", '{"a": 1}'),
     ],
 )
-def test_a_value_is_judged_by_its_language(opened, agent: Agent, key: str, wrong: str, said: str, right: str) -> None:  # type: ignore[no-untyped-def]
+def test_a_value_is_validated_by_its_language(
+    opened, agent: Agent, key: str, wrong: str, said: str, right: str
+) -> None:  # type: ignore[no-untyped-def]
     page = opened(agent, f"dc1/kv/{key}/edit")
     page.get_by_label("Value").fill(wrong)
     page.get_by_text(said).wait_for()
@@ -24,7 +26,7 @@ def test_a_value_is_judged_by_its_language(opened, agent: Agent, key: str, wrong
     page.get_by_text(said).wait_for(state="detached")
 
 
-def test_a_deleted_key_comes_back_with_its_flags(opened, agent: Agent) -> None:  # type: ignore[no-untyped-def]
+def test_a_deleted_key_is_restored_with_its_flags(opened, agent: Agent) -> None:  # type: ignore[no-untyped-def]
     agent.json("PUT", "/v1/kv/gone/one?flags=7", b"\xff\x00")
     agent.json("PUT", "/v1/kv/gone/deep/two", b"two")
     before = agent.json("GET", "/v1/kv/gone/?recurse")

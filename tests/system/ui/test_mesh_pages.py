@@ -99,7 +99,7 @@ def test_a_page_says_why_a_call_fails(opened, mesh: Agent) -> None:  # type: ign
         page.get_by_text(sentence, exact=True).first.wait_for()
 
 
-def test_an_intention_judges_requests(opened, mesh: Agent) -> None:  # type: ignore[no-untyped-def]
+def test_an_intention_with_permissions_is_created_and_deleted(opened, mesh: Agent) -> None:  # type: ignore[no-untyped-def]
     page = opened(mesh, "dc1/intentions/default:default:caller:default:default:api")
     page.get_by_text("This intention does not exist yet").wait_for()
     page.get_by_label("Calls").select_option("")
@@ -127,7 +127,7 @@ def test_routing_shows_the_shares(opened, mesh: Agent) -> None:  # type: ignore[
     routes = [{"Match": {"HTTP": {"PathPrefix": "/old"}}, "Destination": {"Redirect": {"Path": "/new"}}}]
     mesh.json("PUT", "/v1/config", {"Kind": "service-router", "Name": "api", "Routes": routes})
     page.get_by_text("path /old… → redirect", exact=True).wait_for()
-    expect(page.locator("path.edge")).to_have_count(3)  # What is answered at once leads nowhere.
+    expect(page.locator("path.edge")).to_have_count(3)  # A direct response has no edge.
     mesh.json("DELETE", "/v1/config/service-router/api")
 
 
@@ -196,7 +196,7 @@ def test_an_entry_is_shown_as_a_file_for_the_command_line(opened, mesh: Agent, t
     assert done.returncode == 0, done.stderr
     after = mesh.json("GET", read)
     assert (after["Routes"], after["Meta"]) == (before["Routes"], before["Meta"])
-    # It is edited so, too, as people write it. (The page may not have heard yet that the entry is another one.)
+    # It can be edited in that form too. (The page may not have received the changed entry yet.)
     page.reload()
     expect(entry).to_have_value(re.compile("NumRetries = 3"), timeout=60_000)
     written = 'Kind = "service-router"\nname = "api"\nRoutes {\n  Match { HTTP { PathPrefix = "/c" } } # a comment\n'
@@ -209,7 +209,7 @@ def test_an_entry_is_shown_as_a_file_for_the_command_line(opened, mesh: Agent, t
     entry.fill(f"{written}}}")
     page.get_by_role("button", name="Save").click()
     page.get_by_text("Saved.").wait_for()
-    # Nothing can be typed that the other language would then replace.
+    # Nothing can be typed that the switch of language would then overwrite.
     asked: list[Route] = []
     page.route("**/text-check?*", lambda route: asked.append(route))
     page.get_by_text("JSON", exact=True).click()
@@ -222,7 +222,7 @@ def test_an_entry_is_shown_as_a_file_for_the_command_line(opened, mesh: Agent, t
     assert mesh.json("GET", read)["Routes"][0]["Match"]["HTTP"]["PathPrefix"] == "/c"
 
 
-def test_a_check_remembers_how_it_came_there(opened, mesh: Agent) -> None:  # type: ignore[no-untyped-def]
+def test_a_check_shows_its_status_history(opened, mesh: Agent) -> None:  # type: ignore[no-untyped-def]
     mesh.json("PUT", "/v1/agent/check/register", {"Name": "moody", "TTL": "1h", "Status": "passing"})
     page = opened(mesh, "dc1/nodes/node1")
     page.get_by_text("moody").wait_for()

@@ -1,4 +1,4 @@
-"""What real Envoys tell of the requests that they carry: rates, which a real Prometheus scrapes, and each one live."""
+"""Real Envoys' reports of their requests: rates, which a real Prometheus scrapes, and each request live."""
 
 import re
 import subprocess
@@ -21,13 +21,13 @@ class Api(BaseHTTPRequestHandler):
     """Answers, and fails below /broken."""
 
     def do_GET(self) -> None:
-        """Answer."""
+        """Respond to a request."""
         self.send_response(500 if self.path == "/broken" else 200)
         self.send_header("Content-Length", "0")
         self.end_headers()
 
     def log_message(self, *_: object) -> None:
-        """Nobody reads it."""
+        """Suppress request logging."""
 
 
 def ask(url: str) -> bool:
@@ -121,7 +121,7 @@ def test_requests_are_shown_as_they_come(opened, traffic: Agent) -> None:  # typ
     rows.filter(has_text="200").first.wait_for()
 
 
-def test_it_says_why_there_are_no_requests_to_see(opened, traffic: Agent) -> None:  # type: ignore[no-untyped-def]
+def test_the_page_explains_why_no_requests_are_shown(opened, traffic: Agent) -> None:  # type: ignore[no-untyped-def]
     page = opened(traffic, "dc1/services/shop/requests")
     page.get_by_text("is tcp").wait_for()
     page.get_by_label("Path prefix").fill("orders")

@@ -26,7 +26,7 @@ ATTACK = """async (base) => {
 
 @pytest.fixture
 def visited(opened, agent: Agent):  # type: ignore[no-untyped-def]
-    """A page whose address is the attacker's, but for its first answer with the agent behind it."""
+    """A page at the attacker's address; after the first response, the agent is behind that address."""
 
     def visit(url: str):  # type: ignore[no-untyped-def]
         agent.json("PUT", "/v1/kv/secret", b"kept")
@@ -43,21 +43,21 @@ def unharmed(agent: Agent) -> bool:
     return agent.request("GET", "/v1/kv/secret?raw") == (200, b"kept") and agent.json("GET", "/v1/query") == []
 
 
-def test_a_name_that_suddenly_leads_to_the_agent_gives_nothing(visited, agent: Agent) -> None:  # type: ignore[no-untyped-def]
+def test_dns_rebinding_gains_nothing(visited, agent: Agent) -> None:  # type: ignore[no-untyped-def]
     page = visited(f"http://evil.example:{agent.ports['http']}/")
     found = page.evaluate(ATTACK, "")
     assert all(one[0] == 403 and "kept" not in one[1] for one in found.values()), found
     assert unharmed(agent)
 
 
-def test_another_origin_gives_nothing(visited, agent: Agent) -> None:  # type: ignore[no-untyped-def]
+def test_another_origin_gains_nothing(visited, agent: Agent) -> None:  # type: ignore[no-untyped-def]
     page = visited("http://evil.example:9/")
     found = page.evaluate(ATTACK, f"http://127.0.0.1:{agent.ports['http']}")
     assert set(found.values()) <= {"blocked", "opaque"}, found
     assert unharmed(agent)
 
 
-def test_the_same_attack_succeeds_by_a_name_that_the_agent_has(opened, tmp_path) -> None:  # type: ignore[no-untyped-def]
+def test_the_same_attack_succeeds_with_an_allowed_host_name(opened, tmp_path) -> None:  # type: ignore[no-untyped-def]
     """So the requests do arrive, and browsers may use names that the operator allows."""
     with dev_agent(tmp_path, http_config={"allowed_hosts": ["consul.example"]}) as agent:
         agent.json("PUT", "/v1/kv/secret", b"kept")

@@ -1,4 +1,4 @@
-"""Wherever a page calls something critical, the reason stands beside it."""
+"""Wherever a page shows something as critical, the reason is shown beside it."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Many tabs at once: they share one connection for all that they follow, and so never wait for each other."""
+"""Many tabs at once: they share one connection for all that they watch, and so never wait for each other."""
 
 from playwright.sync_api import Page, Request, expect
 
@@ -17,7 +17,8 @@ def test_ten_tabs_leave_room_for_an_edit(opened, browser, agent: Agent) -> None:
         tab.on("requestfailed", lambda request: waiting.discard(request))
         tab.goto(f"http://127.0.0.1:{agent.ports['http']}/ui/dc1/{path}")
         expect(tab.locator("#live")).to_have_text("live", timeout=60_000)
-    # Whatever a tab asks for itself is answered: none of them holds a connection. (The end of a worker's module is not
+    # Every tab's own requests complete: none of them holds a connection. (The browser does not report the end of the
+    # request for a worker's module.)
     # told.)
     while any(not request.url.endswith("/hub.js") for request in list(waiting)):
         first.wait_for_timeout(50)
@@ -29,18 +30,18 @@ def test_ten_tabs_leave_room_for_an_edit(opened, browser, agent: Agent) -> None:
     for tab in tabs[:2]:
         tab.get_by_role("link", name="for-all").wait_for()
 
-    # Without the worker they find another one.
+    # If the worker is closed, the tabs find another one.
     system = browser.new_browser_cdp_session()
     for target in system.send("Target.getTargets")["targetInfos"]:
         if target["type"] == "shared_worker":
             system.send("Target.closeTarget", {"targetId": target["targetId"]})
     agent.json("PUT", "/v1/agent/service/register", {"Name": "after-all"})
     for tab in tabs[:2]:
-        tab.evaluate("document.dispatchEvent(new Event('visibilitychange'))")  # Else they notice within a minute.
+        tab.evaluate("document.dispatchEvent(new Event('visibilitychange'))")  # Otherwise this takes up to a minute.
         tab.get_by_role("link", name="after-all").wait_for()
 
 
-def test_a_browser_without_shared_workers_follows_as_well(opened, agent: Agent) -> None:  # type: ignore[no-untyped-def]
+def test_a_browser_without_shared_workers_gets_updates_too(opened, agent: Agent) -> None:  # type: ignore[no-untyped-def]
     page: Page = opened(agent, "dc1/services", alone=True)
     page.get_by_role("link", name="consul").wait_for()
     assert page.evaluate("typeof SharedWorker") == "undefined"
@@ -48,7 +49,7 @@ def test_a_browser_without_shared_workers_follows_as_well(opened, agent: Agent) 
     page.get_by_role("link", name="alone").wait_for()
 
 
-def test_more_is_followed_than_one_answer_tells(opened, agent: Agent) -> None:  # type: ignore[no-untyped-def]
+def test_more_can_be_watched_than_fits_in_one_response(opened, agent: Agent) -> None:  # type: ignore[no-untyped-def]
     page: Page = opened(agent, "dc1/services")
     page.get_by_role("link", name="consul").wait_for()
     agent.json("PUT", "/v1/kv/many/249", b"x")
@@ -61,7 +62,7 @@ def test_more_is_followed_than_one_answer_tells(opened, agent: Agent) -> None:  
     assert statuses == [404] * 249 + [200]
 
 
-def test_streams_leave_room_as_well(opened, agent: Agent) -> None:  # type: ignore[no-untyped-def]
+def test_streams_are_limited_to_leave_connections_free(opened, agent: Agent) -> None:  # type: ignore[no-untyped-def]
     first: Page = opened(agent, "dc1/logs")
     tabs = [first, *(first.context.new_page() for _ in range(3))]
     for tab in tabs[1:]:

@@ -37,7 +37,7 @@ def test_a_key_is_written_and_read_back(opened, agent: Agent) -> None:  # type: 
     expect(page.get_by_label("Value")).to_have_value("changed elsewhere", timeout=60_000)
 
 
-def test_a_slow_read_does_not_take_away_what_was_typed(opened, agent: Agent) -> None:  # type: ignore[no-untyped-def]
+def test_a_slow_read_does_not_discard_typed_input(opened, agent: Agent) -> None:  # type: ignore[no-untyped-def]
     page = opened(agent, "kv", alone=True)
     read, held = "**/v1/internal/ui/follow?*app%2Fslow*", []
     page.route(read, lambda route: held.append(route))
@@ -66,7 +66,7 @@ def test_a_key_can_be_saved_again_and_again(opened, agent: Agent) -> None:  # ty
     assert agent.request("GET", "/v1/kv/app/again?raw")[1] == b"text 4"
 
 
-def test_what_is_being_edited_is_not_replaced_from_elsewhere(opened, agent: Agent) -> None:  # type: ignore[no-untyped-def]
+def test_an_external_change_does_not_overwrite_an_edit(opened, agent: Agent) -> None:  # type: ignore[no-untyped-def]
     agent.json("PUT", "/v1/kv/app/shared", b"old")
     page = opened(agent, "kv/app/shared")
     expect(page.get_by_label("Value")).to_have_value("old", timeout=60_000)
@@ -95,7 +95,7 @@ def test_going_back_asks_before_it_drops_what_was_typed(opened, agent: Agent) ->
     assert answers == []
 
 
-def test_a_save_that_ends_late_says_nothing_of_the_next_page(opened, agent: Agent) -> None:  # type: ignore[no-untyped-def]
+def test_a_late_save_does_not_mark_the_next_page_as_saved(opened, agent: Agent) -> None:  # type: ignore[no-untyped-def]
     page = opened(agent, "kv/app/late")
     held, asked = [], []
     page.route("**/v1/kv/app/late?cas=*", lambda route: held.append(route))
@@ -113,7 +113,7 @@ def test_a_save_that_ends_late_says_nothing_of_the_next_page(opened, agent: Agen
     assert len(asked) == 2, "what was typed on the second page is not saved either"
 
 
-def test_an_intention_made_here_decides(opened, agent: Agent) -> None:  # type: ignore[no-untyped-def]
+def test_an_intention_created_in_the_ui_takes_effect(opened, agent: Agent) -> None:  # type: ignore[no-untyped-def]
     page = opened(agent, "intentions")
     page.get_by_label("Source").fill("api")
     page.get_by_label("Destination").fill("web")
@@ -127,7 +127,7 @@ def test_an_intention_made_here_decides(opened, agent: Agent) -> None:  # type: 
     assert agent.json("GET", check) == {"Allowed": True}
 
 
-def test_it_fits_a_phone(opened, agent: Agent) -> None:  # type: ignore[no-untyped-def]
+def test_the_ui_fits_a_phone(opened, agent: Agent) -> None:  # type: ignore[no-untyped-def]
     page = opened(agent, "", viewport={"width": 360, "height": 700}, color_scheme="light")
     expect(page.locator("#live")).to_have_text("live", timeout=60_000)
     paths = ("overview", "services", "nodes", "kv", "intentions", "config", "services/consul", "nodes/node1")
@@ -150,7 +150,7 @@ def test_a_services_page_links_to_its_dashboard(opened, agent: Agent) -> None:  
     assert link.get_attribute("href") == "http://127.0.0.1:1/d?service=a%26b&dc=dc1&ns="
 
 
-def test_an_open_page_goes_on_after_the_agent_restarted(opened, tmp_path: Path) -> None:  # type: ignore[no-untyped-def]
+def test_an_open_page_continues_after_an_agent_restart(opened, tmp_path: Path) -> None:  # type: ignore[no-untyped-def]
     with dev_agent(tmp_path / "other") as agent:
         page = opened(agent, "dc1/services")
         page.get_by_role("link", name="consul").wait_for()

@@ -1,4 +1,4 @@
-"""Requests that go on while agents are replaced: keys are written and read, services found, calls made in the mesh."""
+"""Requests made while agents are replaced: keys are written and read, services found, calls made in the mesh."""
 
 import socket
 import threading
@@ -13,8 +13,10 @@ from tests.support.process import Agent
 
 
 class Load:
-    """Threads that ask one agent, and never try again. `others` are further things to do in each round, by name; each
-    raises OSError or AssertionError when it fails."""
+    """Threads that send requests to one agent and never retry.
+
+    `others` are further actions for each round, by name; each raises OSError or AssertionError when it fails.
+    """
 
     def __init__(self, agent: Agent, others: dict[str, Callable[[], None]] | None = None) -> None:
         self.written: dict[str, bytes] = {}
@@ -58,13 +60,13 @@ class Load:
         return True
 
     def go_on(self, attempts: int = 50) -> None:
-        """Return once so many more were made."""
+        """Wait until `attempts` more attempts have been made."""
         wanted = self.counts.total() + attempts
         self._agent.until(lambda: self.counts.total() >= wanted)
 
     @contextmanager
     def running(self) -> Iterator[None]:
-        """Ask until the block ends."""
+        """Send requests until the block ends."""
         for thread in self._threads:
             thread.start()
         try:
@@ -86,7 +88,7 @@ def look_up(agent: Agent, name: str) -> None:
 
 
 def call(port: int) -> None:
-    """Say something to a service that says it again, at a port of this host."""
+    """Call an echo service at a local port."""
     with socket.create_connection(("127.0.0.1", port), timeout=60) as connection:
         connection.sendall(b"hello")
         assert connection.recv(100) == b"hello", "the call was refused"

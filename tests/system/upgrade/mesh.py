@@ -1,4 +1,4 @@
-"""Two services with built-in proxies at one agent: `caller` calls `echo`, and goes on with that while agents change."""
+"""Two services with built-in proxies at one agent: `caller` calls `echo`, and keeps doing so while agents change."""
 
 import socketserver
 import ssl
@@ -62,13 +62,13 @@ class Mesh:
         return False
 
     def intend(self, action: str) -> None:
-        """Allow or deny the calls, and wait until the proxies have heard of it."""
+        """Allow or deny the calls, and wait until the proxies have applied it."""
         path = "/v1/connect/intentions/exact?source=caller&destination=echo"
         self._agent.json("PUT", path, {"Action": action})
         self._agent.until(lambda: self.is_open() == (action == "allow"))
 
     def certificate(self) -> str:
-        """What `echo`'s proxy shows to callers."""
+        """The certificate that `echo`'s proxy presents to callers."""
         return ssl.get_server_certificate(("127.0.0.1", self._public), timeout=60)
 
 

@@ -1,6 +1,6 @@
 """Random commands as leaders of released versions wrote them, about few names, so that many contradict each other.
 
-What a release made of some is kept in `logs/`, for every later version to come to the same (`test_same_log.py`):
+Each release's results for some logs are kept in `logs/`; later versions must match them (`test_same_log.py`):
 
     python -m tests.system.upgrade.random_log RELEASE CHECKOUT
 """
@@ -34,7 +34,7 @@ NAMES = ("a", "B", "b", "c", "d")
 PROTOCOLS = ("", "tcp", "http", "http", "grpc")
 COMMANDS = 80
 VERSIONS = {"69b4e61": "1.14.0"} | dict.fromkeys(("e5ce09d", "331ffd0", "6da0f63", "dfc10b0", "e3535cd"), "1.16.4")
-"""What the servers of each release call themselves."""
+"""The version that the servers of each release report."""
 
 
 def random_entry(dice: random.Random, release: str) -> dict[str, Any]:
@@ -88,7 +88,7 @@ def _server(node: str, version: str) -> bytes:
 
 
 def random_log(seed: int, release: str) -> Iterator[bytes]:
-    """Commands as a leader of a release writes them: what it refuses before is not among them."""
+    """Commands as a leader of a release writes them, without those that it would reject beforehand."""
     dice, written = random.Random(seed), []
     for key in ("virtual-ips", "virtual-ips-term-gateway"):
         marker = SystemMetadataRequest(op="upsert", entry=SystemMetadataEntry(key=key, value="true"))
@@ -135,7 +135,7 @@ def random_log(seed: int, release: str) -> Iterator[bytes]:
 
 
 def replayed(checkout: Path, logs: list[list[bytes]]) -> list[tuple[list[int], bytes]]:
-    """What a checkout makes of each log; see `replay.py`."""
+    """The result of replaying each log with a checkout; see `replay.py`."""
     done = subprocess.run(
         [sys.executable, "-P", str(Path(__file__).with_name("replay.py"))],
         input=msgpack.packb(logs),
@@ -148,7 +148,7 @@ def replayed(checkout: Path, logs: list[list[bytes]]) -> list[tuple[list[int], b
 
 
 def main() -> None:
-    """Keep what a release makes of random logs."""
+    """Save a release's results for random logs."""
     release, checkout = sys.argv[1:]
     logs = [list(random_log(seed, release)) for seed in range(KEPT)]
     rows = [(log, *made) for log, made in zip(logs, replayed(Path(checkout), logs), strict=True)]

@@ -22,7 +22,7 @@ RELEASES = {
     "e3535cd": "0.5.0",
     "4dfbfb2": "0.6.0",
 }
-"""Versions by commit, the oldest first. Whoever makes a release adds it, and raises the version."""
+"""Versions by commit, oldest first. When making a release, add it here and raise the version."""
 
 
 CACHE = Path.home() / ".cache/lictor/releases"
@@ -46,7 +46,7 @@ def checkout(commit: str) -> Path:
         made = Path(temporary) / commit
         with tarfile.open(fileobj=io.BytesIO(done.stdout)) as archive:
             extract(archive, made)
-        # Else each agent of a cluster would compile the modules again.
+        # Otherwise each agent of a cluster would compile the modules again.
         subprocess.run([sys.executable, "-m", "compileall", "-q", "-x", "tests/", str(made)], check=False)
         with contextlib.suppress(OSError):  # Another test may have been faster.
             made.rename(tree)
@@ -54,7 +54,7 @@ def checkout(commit: str) -> Path:
 
 
 def _explain(commit: str) -> None:
-    """Skip the test; fail where everything must be in place, unless only the latest commits were cloned."""
+    """Skip the test; fail instead if all tools are required, unless the clone is shallow."""
     asked = ["git", "rev-parse", "--is-shallow-repository"]
     is_shallow = subprocess.run(asked, cwd=ROOT, capture_output=True, check=False).stdout.strip() == b"true"
     reason = f"needs the release {commit} in the repository's history"

@@ -1,4 +1,4 @@
-"""Applies logs, read from standard input, with the code that is on the path, and writes down what came of each.
+"""Applies logs, read from standard input, with the code that is on the path, and writes out the result of each.
 
     env PYTHONPATH=CHECKOUT python -P tests/system/upgrade/replay.py <LOGS >STATES
 

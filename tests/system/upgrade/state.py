@@ -1,8 +1,8 @@
 """Writes down what a release keeps on disk, for every later one to read: `python -m tests.system.upgrade.state COMMIT`.
 
 It is run once for each release, and what it makes is committed: `states/COMMIT.tar.gz` with the data directories of a
-cluster, a snapshot of it, and what it answered. Then `test_reading_older_states.py` reads it for ever. What a
-release keeps for the first time gets requests in `contents.yaml` before.
+cluster, a snapshot of it, and what it answered. Then `test_reading_older_states.py` reads it for ever. If a release
+stores a new kind of data, first add requests for it to `contents.yaml`.
 """
 
 import json
@@ -25,7 +25,7 @@ from tests.system.upgrade.stored_data import NAMES, TOKEN, agent_of, answer, ask
 STATES = Path(__file__).with_name("states")
 CONTENTS = Path(__file__).with_name("contents.yaml")
 _OFTEN = {"raft_snapshot_threshold": 60, "raft_snapshot_interval": "1s", "raft_trailing_logs": 5}
-"""Of one server: its state lies in a snapshot and what followed, that of the others in the log alone."""
+"""Settings for one server, so that its state is a snapshot plus later entries; the others have only a log."""
 _KINDS = (
     *("proxy-defaults", "mesh", "service-defaults", "service-resolver", "service-splitter", "service-router"),
     *("ingress-gateway", "terminating-gateway", "exported-services", "service-intentions"),
@@ -50,7 +50,7 @@ _NAMED = (
 
 
 def questions(agents: dict[str, Agent]) -> Iterator[str]:
-    """Everything to ask a filled cluster."""
+    """All queries to send to a filled cluster."""
     first = agents["s1"]
     for path in (*_READS, *(f"config/{kind}" for kind in _KINDS)):
         yield f"s1 {path}"
@@ -76,7 +76,7 @@ def questions(agents: dict[str, Agent]) -> Iterator[str]:
 
 
 def filled(value: Any, known: dict[str, str]) -> Any:
-    """A value with what is known in place of its name in braces."""
+    """Return a value with each name in braces replaced from `known`."""
     if isinstance(value, str):
         for name, text in known.items():
             value = value.replace(f"{{{name}}}", text)

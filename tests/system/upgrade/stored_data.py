@@ -1,4 +1,4 @@
-"""The cluster that kept states belong to, what it is asked, and whether it answers as it did before.
+"""The cluster behind the saved states, the queries sent to it, and whether it answers as it did before.
 
 Three servers and a client agent with TLS, access control that denies by default, and a gossip key. Their data names
 their addresses, 127.77.91.1 to 4, so only one such cluster can run at a time.
@@ -24,7 +24,7 @@ TOKENS = {
     "only": "33333333-3333-3333-3333-333333333334",
     "nobody": "",
 }
-"""By whom asks."""
+"""Tokens by caller."""
 _OF_THE_MOMENT = frozenset(
     (
         *("ContentHash", "Hash", "IntermediateCerts", "ModifyIndex", "Output", "ResolvedByAgent", "Version"),
@@ -38,12 +38,12 @@ _RUN_BY_AGENTS = frozenset(
         *("service:web-1:3", "tcp", "udp", "web-http"),
     )
 )
-"""Checks whose status is that of the moment."""
+"""Checks whose status may change at any time."""
 _NAMES = (
     *("Node", "Kind", "DestinationName", "SourceName", "SourcePeer", "AccessorID", "CheckID", "ServiceID", "ID", "Key"),
     *("Name", "ServiceName", "Gateway", "Service", "Datacenter", "WAN"),
 )
-"""Fields by which an element of a list is found again."""
+"""Fields that identify an element of a list."""
 
 
 def agent_of(folder: Path, name: str, **more: Any) -> Agent:
@@ -85,7 +85,7 @@ def agent_of(folder: Path, name: str, **more: Any) -> Agent:
 
 @contextmanager
 def running(agents: dict[str, Agent]) -> Iterator[None]:
-    """Start agents and wait until they know each other; whoever still runs is killed at the end."""
+    """Start agents and wait until they know each other; any that still run are killed at the end."""
     try:
         for agent in agents.values():
             agent.start()
@@ -111,7 +111,7 @@ def ask(agent: Agent, method: str, path: str, body: Any = None, who: str = "") -
 
 
 def answer(agents: dict[str, Agent], question: str) -> Any:
-    """What a cluster says to `AGENT PATH[ as WHO]` or `AGENT DNS NAME TYPE`."""
+    """Return a cluster's response to `AGENT PATH[ as WHO]` or `AGENT DNS NAME TYPE`."""
     name, _, path = question.partition(" ")
     if path.startswith("DNS "):
         _, asked, kind = path.split()
@@ -122,9 +122,9 @@ def answer(agents: dict[str, Agent], question: str) -> Any:
 
 
 def losses(before: Any, now: Any, where: str = "", is_key: bool = False) -> Iterator[str]:
-    """What an answer does not have any more, or otherwise; fields and elements that are new count as nothing.
+    """Yield what is missing or changed in a response; new fields and elements are ignored.
 
-    `is_key`: of keys the indexes stay, too, since locks are made of them.
+    `is_key`: the indexes of keys must stay the same too, since locks depend on them.
     """
     if isinstance(before, dict) and isinstance(now, dict):
         runs = before.get("CheckID") in _RUN_BY_AGENTS
@@ -148,7 +148,7 @@ def losses(before: Any, now: Any, where: str = "", is_key: bool = False) -> Iter
 
 
 def _name(one: Any) -> str:
-    """What an element of a list is found again by."""
+    """The string that identifies an element of a list."""
     if not isinstance(one, dict):
         return json.dumps(one)
     return " ".join(_name(part) if isinstance(part, dict) else str(part) for key in _NAMES if (part := one.get(key)))

@@ -1,4 +1,4 @@
-"""Every configuration key that a release documented goes on being taken: an agent starts with the files that it had.
+"""Every configuration key that a release documented is still accepted: an agent starts with its old files.
 
 `released/configuration-keys.txt` has the keys of the tables in `docs/configuration.md` of all releases; a release adds
 its own, and none is ever taken out.
@@ -34,7 +34,7 @@ def test_no_key_of_a_release_is_unknown() -> None:
 
 
 @pytest.mark.parametrize("key", ["connect.enable_serverless_plugin"])
-def test_what_has_no_effect_any_more_is_said_and_the_agent_goes_on(tmp_path: Path, key: str) -> None:
+def test_obsolete_keys_are_reported_and_the_agent_starts(tmp_path: Path, key: str) -> None:
     name, _, last = key.partition(".")
     _, warnings = load_config([f"-data-dir={tmp_path}", "-bind=127.0.0.1", f"-hcl={name} {{ {last} = true }}"])
     assert any(key in warning for warning in warnings)

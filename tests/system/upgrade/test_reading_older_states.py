@@ -16,7 +16,7 @@ from tests.system.upgrade.stored_data import NAMES, TOKEN, agent_of, answer, ask
 pytestmark = [pytest.mark.xdist_group("kept states")]  # They have the same addresses.
 
 RESTORED = re.compile(r"s1 (config|connect|acl|query|kv/app|catalog/node-services/outside|catalog/service/api)[^ ]*")
-"""What is in a snapshot, and has nothing to do with who restores it."""
+"""Queries for data that is in a snapshot and does not depend on the cluster that restores it."""
 
 
 @pytest.fixture(params=sorted(path.name.partition(".")[0] for path in STATES.iterdir()))
@@ -28,7 +28,7 @@ def old(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
 
 
 def compare(agents: dict[str, Agent], before: dict[str, Any]) -> None:
-    """Ask everything again until it is as before: agents tell the catalog of themselves when they have started."""
+    """Repeat all queries until they match: agents sync with the catalog after they start."""
     lost: dict[str, list[str]] = {}
 
     def is_whole() -> bool:
@@ -49,7 +49,7 @@ def compare(agents: dict[str, Agent], before: dict[str, Any]) -> None:
         pytest.fail(f"{len(lost)} of {len(before)} answers are not whole:\n" + "\n".join(lines[:100]))
 
 
-def test_a_cluster_goes_on_with_its_data(old: Path) -> None:
+def test_a_cluster_continues_with_its_old_data(old: Path) -> None:
     agents = {name: agent_of(old, name) for name in NAMES}
     with running(agents):
         compare(agents, json.loads((old / "answers.json").read_text()))
@@ -57,7 +57,7 @@ def test_a_cluster_goes_on_with_its_data(old: Path) -> None:
         assert [agents[name].stop() for name in reversed(NAMES)] == [0] * len(NAMES)
 
 
-def test_an_empty_cluster_takes_its_snapshot(old: Path) -> None:
+def test_an_empty_cluster_restores_an_old_snapshot(old: Path) -> None:
     kept = json.loads((old / "answers.json").read_text())
     (old / "s1/data").rename(old / "before")
     agents = {"s1": agent_of(old, "s1", bootstrap_expect=1, retry_join=[])}

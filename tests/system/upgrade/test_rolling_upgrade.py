@@ -1,7 +1,7 @@
 """A cluster is upgraded agent by agent while it is in use, from each release and from this very version to the next.
 
 Three servers and two client agents have TLS, access control that denies by default, and a gossip key. One client has
-services with proxies, which run on with the old program; the other one is asked all the time.
+services with proxies, which keep running the old program; the other gets requests all the time.
 """
 
 import shutil
@@ -34,7 +34,7 @@ SECURED = {
     "gossip_lan": {"suspicion_mult": 60},  # However slow this machine is, an agent is back before it counts as failed.
 }
 CUT_OFF = "stream reset"
-"""What clients of the first release say of a write whose server ended before it had answered."""
+"""The error that clients of the first release report for a write whose server stopped before responding."""
 
 
 def next_version(folder: Path) -> Path:
@@ -82,7 +82,7 @@ def upgrade_servers(servers: list[Agent], new: tuple[str, ...], client: Agent, l
 
 
 def check_proxies(services: Mesh, agent: Agent) -> None:
-    """Whether proxies that ran through their agent's upgrade hear of intentions, and of a new root certificate."""
+    """Check that proxies which ran through their agent's upgrade receive intentions and a new root certificate."""
     services.intend("deny")
     services.intend("allow")
     shown = services.certificate()
@@ -102,7 +102,7 @@ def mix_proxies(services: Mesh, old: tuple[str, ...], new: tuple[str, ...]) -> N
 
 
 @pytest.mark.parametrize("release", [*EARLIER, pytest.param(LATEST, marks=pytest.mark.smoke), "this"])
-def test_a_cluster_goes_on_while_it_is_upgraded(
+def test_a_cluster_keeps_working_while_it_is_upgraded(
     tmp_path: Path, release: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     if release == "this":

@@ -1,4 +1,4 @@
-"""A log means what it meant: what a release refused, and the state that it came to, every later version comes to, too.
+"""A log keeps its meaning: later versions reject the same commands as a release did, and reach the same state.
 
 While a cluster is upgraded, servers of two versions apply the same log, and afterwards it is read again.
 LICTOR_UPGRADE_FROM names a checkout of a release, LICTOR_UPGRADE_RELEASE its commit, LICTOR_LOGS how many further logs
@@ -29,7 +29,7 @@ OLDER = os.environ.get("LICTOR_UPGRADE_FROM", "")
 
 
 def rows(state: bytes) -> Iterator[tuple[CommandType, Any]]:
-    """What a snapshot holds, without what later versions add to it or number otherwise."""
+    """What a snapshot holds, without what later versions add to it or number differently."""
     store = Store()
     load_records(store, io.BytesIO(state))
     for part in store.parts:
@@ -50,7 +50,7 @@ def check(log: list[bytes], refused: list[int], state: bytes) -> None:
 
 
 @pytest.mark.parametrize("release", VERSIONS)
-def test_logs_of_releases_lead_to_the_state_that_they_led_to(release: str) -> None:
+def test_logs_of_releases_replay_to_the_same_state(release: str) -> None:
     kept = msgpack.unpackb(gzip.decompress((LOGS / f"{release}.msgpack.gz").read_bytes()))
     assert any(refused for _, refused, _ in kept)
     for log, refused, state in kept:
@@ -58,7 +58,7 @@ def test_logs_of_releases_lead_to_the_state_that_they_led_to(release: str) -> No
 
 
 @pytest.mark.skipif(not OLDER, reason="needs a checkout of a release in LICTOR_UPGRADE_FROM")
-def test_many_more_logs() -> None:
+def test_further_random_logs_replay_to_the_same_state() -> None:
     release = os.environ["LICTOR_UPGRADE_RELEASE"]
     logs = [list(random_log(seed, release)) for seed in range(1000, 1000 + int(os.environ.get("LICTOR_LOGS", "1000")))]
     for log, (refused, state) in zip(logs, replayed(Path(OLDER), logs), strict=True):

@@ -1,4 +1,4 @@
-"""A new version has a number of its own: pip takes a wheel for installed when its number is."""
+"""A new version needs its own number: pip skips a wheel whose version is already installed."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""`acl`, `login`, `logout` and `peering` against an API that answers as a cluster with these features does."""
+"""`acl`, `login`, `logout` and `peering` against a fake API of a cluster with these features."""
 
 import json
 import os
@@ -68,7 +68,7 @@ class Handler(BaseHTTPRequestHandler):
     do_GET = do_PUT = do_POST = do_DELETE = answer
 
     def log_message(self, *arguments: object) -> None:
-        """Quiet."""
+        """Suppress logging."""
 
 
 @pytest.fixture(autouse=True)
@@ -84,7 +84,7 @@ def api(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     server.server_close()
 
 
-def test_the_first_token(capsys: pytest.CaptureFixture[str]) -> None:
+def test_bootstrap_prints_the_token(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["acl", "bootstrap"]) == 0
     shown = capsys.readouterr().out
     assert f"SecretID:         {'s' * 36}" in shown and f"   {'b' * 36} - p1" in shown
@@ -92,7 +92,7 @@ def test_the_first_token(capsys: pytest.CaptureFixture[str]) -> None:
     assert json.loads(capsys.readouterr().out) == {**TOKEN, "Hash": None, "CreateIndex": 0, "ModifyIndex": 0}
 
 
-def test_objects_are_found_by_name_and_by_the_beginning_of_their_id(capsys: pytest.CaptureFixture[str]) -> None:
+def test_objects_are_found_by_name_and_by_id_prefix(capsys: pytest.CaptureFixture[str]) -> None:
     for words in (["-name=p1"], ["-id=bb"], [f"-id={'b' * 36}"]):
         assert run(["acl", "policy", "read", *words]) == 0
         assert "Datacenters:  dc1, dc2" in capsys.readouterr().out
@@ -103,13 +103,13 @@ def test_objects_are_found_by_name_and_by_the_beginning_of_their_id(capsys: pyte
     assert "No such policy ID with prefix: zz" in capsys.readouterr().err
 
 
-def test_lists(capsys: pytest.CaptureFixture[str]) -> None:
+def test_policies_roles_and_tokens_are_listed(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["acl", "policy", "list"]) == run(["acl", "role", "list"]) == run(["acl", "token", "list"]) == 0
     shown = capsys.readouterr().out
     assert "p1:\n   ID:" in shown and "      web (Datacenters: all)" in shown and "AccessorID:" in shown
 
 
-def test_a_login_leaves_a_token_that_only_its_owner_reads(tmp_path: Path) -> None:
+def test_login_writes_a_token_file_that_only_its_owner_can_read(tmp_path: Path) -> None:
     credential, sink = tmp_path / "jwt", tmp_path / "sink"
     credential.write_text("proof\n")
     words = [f"-bearer-token-file={credential}", f"-token-sink-file={sink}", "-meta=host=h1"]
@@ -122,7 +122,7 @@ def test_a_login_leaves_a_token_that_only_its_owner_reads(tmp_path: Path) -> Non
     assert run(["login", "-method=m", *words]) == 1
 
 
-def test_peers(capsys: pytest.CaptureFixture[str]) -> None:
+def test_peering_commands_succeed(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["peering", "list"]) == run(["peering", "read", "-name=east"]) == 0
     shown = capsys.readouterr().out
     assert "east  PENDING  1              2              env=prod" in shown and "Imported Services: 1" in shown

@@ -60,7 +60,7 @@ FILES = {
     "jwt": "proof",
 }
 
-# Words, exit code, and a pattern that all of standard output matches. Wrong words say so on standard error.
+# Arguments, exit code, and a pattern for the whole standard output. Usage errors go to standard error.
 STEPS: list[tuple[str, int, str]] = [
     ("version", 0, r"Consul v1\.16\.\d+\nRevision [0-9a-f]{8}\nProtocol 2 spoken .*\nlictor v\S+\n"),
     ("version -format=json", 0, r'(?s){\n   "Version": "1\.16.*"Max": 3.*}\n'),
@@ -206,7 +206,7 @@ STEPS: list[tuple[str, int, str]] = [
     ("snapshot inspect backup.snap", 0, r"(?s) ID +.*\n Type +Count +Size\n.*\n Total .*\n"),
     ("snapshot restore backup.snap", 0, r"Restored snapshot\n"),
     ("snapshot restore value.bin", 1, r""),
-    # Access, and peers: both are off in this agent, which says so
+    # ACLs and peering: both are disabled in this agent, which reports that
     *((f"acl {kind} {verb}", 1, r"") for kind in ("policy", "role", "token")
       for verb in ("list", "read -id=x", "delete -id=x")),
     ("acl bootstrap", 1, r""),
@@ -240,7 +240,7 @@ def lictor(agent: Agent, *words: str, **more: str) -> subprocess.CompletedProces
 
 @pytest.mark.timeout(900)
 @pytest.mark.system
-def test_every_command(agent: Agent) -> None:
+def test_every_command_has_the_expected_exit_code_and_output(agent: Agent) -> None:
     for line, code, pattern in STEPS:
         words = line.replace("${serf_lan}", str(agent.ports["serf_lan"])).split()
         done = lictor(agent, *words)
@@ -248,12 +248,12 @@ def test_every_command(agent: Agent) -> None:
         assert done.returncode == code, (line, told)
         assert re.fullmatch(pattern, told[0]), (line, told)
         assert "Traceback" not in told[1] and "Internal error" not in told[1], (line, told)
-        # What fails says why, but for the answers that are exit codes, and `lock` speaks for its command.
+        # A failure prints a reason, unless the exit code is itself the result; `lock` reports for its child command.
         if code == 1 and not line.startswith("intention check"):
             assert told[1].strip(), line
 
 
-def test_no_command_is_without_a_test() -> None:
+def test_every_command_has_a_test() -> None:
     for name, place in ELSEWHERE.items():
         text = (Path(__file__).parents[4] / place).read_text()
         assert all(word in text for word in name.split()), name
@@ -262,14 +262,14 @@ def test_no_command_is_without_a_test() -> None:
 
 
 @pytest.mark.system
-def test_bytes_come_back_as_they_were(agent: Agent) -> None:
+def test_binary_values_round_trip(agent: Agent) -> None:
     value = bytes(range(256)) + "é\n".encode()
     command, env = agent.command("kv", "put", "bytes/é", "-")
     assert subprocess.run(
         command, env=env, input=value, timeout=60, check=True, capture_output=True
     ).stdout.decode() == ("Success! Data written to: bytes/é\n")
     assert lictor(agent, "kv", "get", "bytes/é").stdout == value + b"\n"
-    # Also where the locale knows no UTF-8, and among other keys.
+    # Even in a locale without UTF-8, and among other keys.
     assert lictor(agent, "kv", "get", "bytes/é", LC_ALL="C", PYTHONUTF8="0").stdout == value + b"\n"
     assert lictor(agent, "kv", "get", "-recurse", "bytes/", LC_ALL="C", PYTHONUTF8="0").stdout == (
         "bytes/é:".encode() + value + b"\n"
@@ -281,7 +281,7 @@ def test_bytes_come_back_as_they_were(agent: Agent) -> None:
 
 
 @pytest.mark.system
-def test_a_reader_that_goes_away_is_no_error(agent: Agent) -> None:
+def test_a_broken_pipe_is_not_an_error(agent: Agent) -> None:
     for number in range(3):
         agent.json("PUT", f"/v1/kv/pipe/{number}", b"x" * 400_000)
     for words in (["kv", "export"], ["kv", "get", "-recurse"], ["kv", "get", "pipe/0"]):
@@ -297,7 +297,7 @@ def test_a_reader_that_goes_away_is_no_error(agent: Agent) -> None:
 
 @pytest.mark.parametrize("words", [("watch", "-type=key", "-key=never", "cat"), ("lock", "held", "sleep 60")])
 @pytest.mark.system
-def test_commands_that_go_on_end_well_when_told_to(agent: Agent, words: tuple[str, ...]) -> None:
+def test_long_running_commands_exit_cleanly_on_a_signal(agent: Agent, words: tuple[str, ...]) -> None:
     with agent.running(*words) as process:
         agent.until(lambda: agent.json("GET", "/v1/session/list") if words[0] == "lock" else process.poll() is None)
         agent.until(lambda: b"SigCgt" in Path(f"/proc/{process.pid}/status").read_bytes() and _catches(process.pid))
@@ -307,7 +307,7 @@ def test_commands_that_go_on_end_well_when_told_to(agent: Agent, words: tuple[st
 
 
 def _catches(pid: int) -> bool:
-    """Whether a process has a handler for SIGTERM of its own."""
+    """Whether a process has installed a SIGTERM handler."""
     line = next(one for one in Path(f"/proc/{pid}/status").read_text().splitlines() if one.startswith("SigCgt"))
     return bool(int(line.split()[1], 16) & 1 << (signal.SIGTERM - 1))
 
@@ -329,9 +329,9 @@ def test_an_interrupt_ends_a_command_as_a_signal_does(agent: Agent) -> None:
 
 
 def _reads(pid: int) -> bool:
-    """Whether a process waits for what is to come through its standard input."""
+    """Whether a process is blocked reading its standard input."""
     number, *arguments = Path(f"/proc/{pid}/syscall").read_text().split()
-    return number in ("0", "63") and arguments[0] == "0x0"  # `read`, on most machines and on others.
+    return number in ("0", "63") and arguments[0] == "0x0"  # `read` on x86-64 and on arm64.
 
 
 @pytest.mark.system
@@ -346,7 +346,7 @@ def test_an_intention_shows_its_permissions(agent: Agent) -> None:
 
 
 @pytest.mark.system
-def test_distances(agent: Agent) -> None:
+def test_rtt_prints_an_estimate_and_rejects_unknown_nodes(agent: Agent) -> None:
     row = {"Node": "far", "Address": "10.0.0.9"}
     agent.json("PUT", "/v1/catalog/register", row)
     coordinate = {"Vec": [0.01] + [0.0] * 7, "Error": 1.5, "Adjustment": 0.0, "Height": 0.00001}

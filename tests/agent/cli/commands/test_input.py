@@ -105,7 +105,7 @@ def test_import_checks_sizes_first(requests: Requests, capsys: pytest.CaptureFix
     assert "Nothing was imported: b: its value has 101 bytes" in capsys.readouterr().err and not requests
 
 
-def test_import_waits_for_a_limit_and_says_where_it_stopped(
+def test_import_waits_out_a_rate_limit_and_reports_where_it_stopped(
     requests: Requests, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     clock = Mock()

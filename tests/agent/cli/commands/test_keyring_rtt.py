@@ -23,7 +23,7 @@ def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:
 
 
 @pytest.mark.system
-def test_every_member_says_that_there_is_no_keyring(agent: Agent) -> None:
+def test_every_member_reports_that_there_is_no_keyring(agent: Agent) -> None:
     status, text = agent.request("GET", "/v1/operator/keyring")
     assert status == 500 and text.startswith(b"4 errors occurred:\n\t* WAN error: 1/1 nodes reported failure\n")
     assert b"\t* node1: Keyring is empty (encryption not enabled)\n\n" in text
@@ -45,7 +45,7 @@ def test_every_member_says_that_there_is_no_keyring(agent: Agent) -> None:
     ],
 )
 @pytest.mark.system
-def test_parameters_of_keyring_requests(agent: Agent, method: str, query: str, text: bytes) -> None:
+def test_invalid_keyring_parameters_return_400(agent: Agent, method: str, query: str, text: bytes) -> None:
     status, answer = agent.request(method, f"/v1/operator/keyring{query}", None if method == "GET" else {"Key": "x"})
     assert status == 400 and text in answer
 
@@ -57,7 +57,7 @@ def report(failed: int = 0, **messages: str) -> KeyReport:
     return KeyReport(3, 3, failed, dict(messages), dict(KEYS), dict(KEYS))
 
 
-async def test_both_pools_and_all_datacenters_are_asked_the_wan_first() -> None:
+async def test_both_pools_and_all_datacenters_are_queried_wan_first() -> None:
     here, there = FakeServer(), FakeServer()
     there.datacenter = "dc2"
     here.forward_to, here.elsewhere = there, {"dc2": ["127.0.0.1:8300"]}
@@ -66,7 +66,7 @@ async def test_both_pools_and_all_datacenters_are_asked_the_wan_first() -> None:
     reply = await here.call("Internal.KeyringOperation", operation="list")
     assert [(row.wan, row.datacenter) for row in reply.responses] == [(True, "dc1"), (False, "dc1"), (False, "dc2")]
     assert {row.num_nodes for row in reply.responses} == {3} and reply.responses[0].keys == KEYS
-    assert [wide for _, _, wide in there.key_operations] == [False]  # The WAN pool is everybody's: it is asked once.
+    assert [wide for _, _, wide in there.key_operations] == [False]  # The shared WAN pool is queried once.
     reply = await here.call("Internal.KeyringOperation", operation="list", local_only=True)
     assert [(row.wan, row.datacenter) for row in reply.responses] == [(False, "dc1")]
     with pytest.raises(RpcError, match="LocalOnly"):
@@ -77,7 +77,7 @@ async def test_both_pools_and_all_datacenters_are_asked_the_wan_first() -> None:
     assert here.key_operations[-1][0] == "_serf_install-key" and len(here.key_operations[-1][1]) == 32
 
 
-async def test_what_went_wrong_is_told_by_member() -> None:
+async def test_errors_are_reported_per_member() -> None:
     server = FakeServer()
     server.key_reports = {False: report(1, node2="disk full")}
     reply = await server.call("Internal.KeyringOperation", operation="remove", key=KEY)
@@ -99,7 +99,7 @@ async def test_what_went_wrong_is_told_by_member() -> None:
     ],
 )
 @pytest.mark.system
-def test_keyring_commands(agent: Agent, words: tuple[str, ...], reason: str) -> None:
+def test_failed_keyring_commands_report_the_reason(agent: Agent, words: tuple[str, ...], reason: str) -> None:
     refused = agent.cli("keyring", *words)
     assert refused.returncode == 1 and reason in refused.stderr
 
@@ -113,12 +113,12 @@ VECTORS = st.builds(
 
 
 @given(VECTORS, VECTORS)
-def test_distances_are_positive_and_the_same_both_ways(a: CoordinateVector, b: CoordinateVector) -> None:
+def test_distances_are_positive_and_symmetric(a: CoordinateVector, b: CoordinateVector) -> None:
     assert estimate_round_trip(a, b) > 0 and math.isclose(estimate_round_trip(a, b), estimate_round_trip(b, a))
 
 
 @pytest.mark.system
-def test_the_time_between_two_nodes(agent: Agent) -> None:
+def test_rtt_is_estimated_from_lan_or_wan_coordinates(agent: Agent) -> None:
     for name, x in (("east", 0.1), ("west", 0.25)):
         agent.json("PUT", "/v1/catalog/register", {"Node": name, "Address": "10.0.0.1"})
         coordinate = {"Vec": [x, 0, 0, 0, 0, 0, 0, 0], "Error": 1.5, "Height": 1e-5}

@@ -1,4 +1,4 @@
-"""What commands ask the agent, flag by flag, against an API that notes it."""
+"""The requests that commands send, flag by flag, against an API that records them."""
 
 import base64
 import json
@@ -32,7 +32,7 @@ class Handler(BaseHTTPRequestHandler):
     do_GET = do_PUT = do_POST = do_DELETE = answer
 
     def log_message(self, *arguments: object) -> None:
-        """Quiet."""
+        """Suppress logging."""
 
 
 @pytest.fixture(autouse=True)
@@ -93,13 +93,15 @@ def api(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
         ("watch -type=keyprefix -prefix=/a", "GET /v1/kv/a?recurse="),
     ],
 )
-def test_what_is_asked(line: str, question: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_commands_send_the_expected_requests(
+    line: str, question: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.chdir(tmp_path)
     run(line.split())
     assert question in [one for one, _ in asked]
 
 
-def test_services_from_flags(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_service_is_registered_from_flags(capsys: pytest.CaptureFixture[str]) -> None:
     answers["PUT /v1/agent/service/register"] = None
     line = "services register -name=web -id=w1 -port=80 -address=10.0.0.1 -tag=a -tag=b -meta=k=v=w"
     addresses = ["-tagged-address=lan=[::1]:80", "-tagged-address=wan=example.com", "-tagged-address=v6=fe80::1"]
@@ -116,7 +118,7 @@ def test_services_from_flags(capsys: pytest.CaptureFixture[str]) -> None:
         assert f"-tagged-address={wrong}" in capsys.readouterr().err
 
 
-def test_intentions(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_intention_commands_send_the_expected_requests(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     answers["POST /v1/connect/intentions"] = {"ID": "i"}
     exact = "/v1/connect/intentions/exact"
     (tmp_path / "one.json").write_text('{"SourceName": "f", "DestinationName": "db", "Description": "why"}')
@@ -225,7 +227,7 @@ PEERING_TOKEN = base64.b64encode(b'{"ServerAddresses": ["10.0.0.1:8503"]}').deco
         ("peering generate-token -name=west -server-external-addresses=1.2.3.4:1", {}, ""),
     ],
 )
-def test_commands_say_what_is_missing(
+def test_commands_report_what_is_missing(
     line: str, replies: dict[str, Any], advice: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     settings = {"GRPCTLSAddrs": ["tcp://127.0.0.1:8503"], "GRPCTLSPort": 8503, "AdvertiseAddrLAN": "10.0.0.1"}

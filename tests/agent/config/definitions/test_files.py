@@ -61,7 +61,7 @@ def service(text: str) -> Any:
     return files.parse_service(parse_hcl(text))
 
 
-def test_every_field_of_a_service() -> None:
+def test_every_service_field_is_parsed() -> None:
     found = service(SERVICE)
     assert (found.name, found.id, found.address, found.port) == ("redis", "redis1", "10.0.0.1", 8000)
     assert (found.tags, found.meta) == (["primary"], {"custom_Meta_key": "custom_meta_value"})
@@ -183,7 +183,7 @@ EXPECTED = CheckType(
 )
 
 
-def test_every_field_of_a_check() -> None:
+def test_every_check_field_is_parsed() -> None:
     own = files.parse_check(parse_hcl(CHECK + 'service_id = "web"\ntoken = "t"\n'))
     assert own.check == EXPECTED
     assert (own.check_id, own.name, own.service_id) == ("api", "HTTP API", "web")
@@ -192,7 +192,7 @@ def test_every_field_of_a_check() -> None:
     assert to_json(inline[0]) == {**to_json(EXPECTED), "CheckID": "api"}
 
 
-def test_a_check_has_its_name_as_its_id() -> None:
+def test_a_checks_id_defaults_to_its_name() -> None:
     assert files.parse_check({"name": "x", "ttl": "1s"}).check_id == "x"
 
 
@@ -206,7 +206,7 @@ def test_a_check_has_its_name_as_its_id() -> None:
         ('name = "a"\ncheck { check_id = "x" ttl = "1s" }', 'a check inside a service is named by its "id"'),
     ],
 )
-def test_mistakes_are_named(text: str, problem: str) -> None:
+def test_errors_name_the_mistake(text: str, problem: str) -> None:
     with pytest.raises(JsonError) as caught:
         service(text)
     assert problem in str(caught.value)
@@ -220,12 +220,12 @@ def test_checks_are_numbered_with_the_list_first() -> None:
 @pytest.mark.parametrize(
     ("weights", "expected"), [("passing = 5", (5, 1)), ("warning = 5", (1, 5)), ("passing = 2 warning = 0", (2, 0))]
 )
-def test_a_weight_that_is_left_out_is_one(weights: str, expected: tuple[int, int]) -> None:
+def test_the_default_weight_is_one(weights: str, expected: tuple[int, int]) -> None:
     found = service(f'name = "a" weights {{ {weights} }}').weights
     assert (found.passing, found.warning) == expected
 
 
-def test_lists_around_single_blocks_and_values_at_every_depth() -> None:
+def test_single_element_lists_are_unwrapped_at_every_depth() -> None:
     upstream = {"destination_name": ["db"], "local_bind_port": [9.0], "mesh_gateway": [{"mode": "local"}]}
     proxy = {"config": [{"a": ["kept"]}], "upstreams": upstream, "expose": [{"paths": {"path": "/a"}}]}
     raw: dict[str, Any] = {
@@ -253,12 +253,12 @@ def test_lists_around_single_blocks_and_values_at_every_depth() -> None:
 
 
 @pytest.mark.parametrize("raw", [{"name": ["a", "b"]}, {"name": "a", "port": 80.5}, {"name": "a", "tags": "b"}])
-def test_what_does_not_fit_is_refused(raw: dict[str, Any]) -> None:
+def test_mismatched_values_are_rejected(raw: dict[str, Any]) -> None:
     with pytest.raises(JsonError):
         files.parse_service(raw)
 
 
-def test_repeated_blocks_add_up_at_every_depth() -> None:
+def test_repeated_blocks_are_merged_at_every_depth() -> None:
     text = """
         name = "a"
         connect { sidecar_service { proxy { upstreams { destination_name = "b" } } } }

@@ -1,4 +1,4 @@
-"""From definitions to services and checks: what is refused, and with which words."""
+"""Converting definitions to services and checks: what is rejected, and with which message."""
 
 from typing import Any
 
@@ -44,7 +44,7 @@ def refused(**raw: Any) -> str:
         ),
     ],
 )
-def test_kinds(raw: dict[str, Any], text: str) -> None:
+def test_invalid_definitions_of_each_kind_are_rejected(raw: dict[str, Any], text: str) -> None:
     assert refused(**raw) == text
 
 
@@ -65,24 +65,24 @@ def test_kinds(raw: dict[str, Any], text: str) -> None:
         ),
     ],
 )
-def test_upstreams(upstreams: list[dict[str, Any]], text: str) -> None:
+def test_invalid_upstreams_are_rejected(upstreams: list[dict[str, Any]], text: str) -> None:
     assert refused(Kind="connect-proxy", Port=1, Proxy={"DestinationServiceName": "w", "Upstreams": upstreams}) == text
 
 
-def test_older_spellings() -> None:
+def test_older_spellings_are_accepted() -> None:
     assert from_json(CheckType, {"Args": ["true"]}, style="agent").script_args == ["true"]
     with pytest.raises(JsonError, match="unknown field"):
         from_json(CheckType, {"Args": ["true"]})
     assert register(Name="x", Port=1, Connect={"Proxy": {}})[0].service.service == "x"
 
 
-def test_wrong_types_are_named_as_consul_does() -> None:
+def test_type_errors_match_consuls() -> None:
     with pytest.raises(JsonError) as caught:
         from_json(ServiceDefinition, {"Meta": {"n": 1}}, style="agent")
     assert str(caught.value) == "json: cannot unmarshal number into Go struct field .Alias.Meta of type string"
 
 
-def test_checks_of_their_own_show_their_interval() -> None:
+def test_standalone_checks_show_their_interval() -> None:
     check, service = CheckType(ttl=1), NodeService(id="web", service="web")
     assert create_check_row(check, "n", service, "c", "c").interval == "0s"
     assert create_check_row(check, "n", service, "c", "c", inline=True).interval == ""
@@ -92,7 +92,7 @@ def test_alias_checks_may_name_an_interval() -> None:
     assert validate_definition(CheckType(alias_service="web", interval=10)) == ""
 
 
-def test_expired_checks_repeat_what_was_said() -> None:
+def test_expired_checks_include_their_last_output() -> None:
     assert format_expiry("") == "TTL expired"
     assert format_expiry("fine") == "TTL expired (last output before timeout follows): fine"
 

@@ -49,7 +49,7 @@ def test_a_stanza_is_read(tmp_path: Path) -> None:
         ("25165824", "-1", "rotate_bytes cannot be -1"),
     ],
 )
-def test_wrong_settings_are_named(tmp_path: Path, old: str, new: str, problem: str) -> None:
+def test_errors_name_invalid_settings(tmp_path: Path, old: str, new: str, problem: str) -> None:
     with pytest.raises(ConfigError, match=problem):
         _sinks(tmp_path, STANZA.replace(old, new))
 

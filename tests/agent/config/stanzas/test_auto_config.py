@@ -10,7 +10,7 @@ ASKS = 'auto_config { enabled = true server_addresses = ["10.0.0.1"] intro_token
 
 
 KEY = "the key"
-"""Stands for a key that is made for the test: a test's name has to be the same for all workers."""
+"""Placeholder for a generated key, because test IDs must be the same in all workers."""
 
 
 def static(rest: str) -> str:
@@ -33,14 +33,14 @@ def static(rest: str) -> str:
         (static('claim_assertions = ["value.x == \\"${host}\\""]'), "unknown variable accessed: host"),
     ],
 )
-def test_what_is_wrong_is_named(text: str, problem: str) -> None:
+def test_errors_name_invalid_settings(text: str, problem: str) -> None:
     text = text.replace(KEY, pem(rsa_key()).replace("\n", "\\n"))
     with pytest.raises(ConfigError) as raised:
         load_config(["-data-dir=/tmp", "-bind=127.0.0.1", "-hcl", text])
     assert problem in str(raised.value)
 
 
-def test_what_servers_hand_out_lies_below_the_agents_own_settings() -> None:
+def test_local_settings_override_those_from_servers() -> None:
     handed = {"datacenter": "east", "acl": {"enabled": True, "default_policy": "deny"}, "retry_join": ["10.0.0.1"]}
     words = ["-data-dir=/tmp", "-bind=127.0.0.1", "-hcl", 'acl { default_policy = "allow" }', "-hcl", ASKS % ""]
     config, _ = load_config(words, handed)

@@ -1,4 +1,4 @@
-"""Settings of gossip: where they come from, what they mean, and what is wrong with them."""
+"""Gossip settings: their sources, effects and errors."""
 
 from __future__ import annotations
 
@@ -111,7 +111,7 @@ def test_errors_name_the_key(text: str, reason: str) -> None:
 GATEWAYS = "connect { enable_mesh_gateway_wan_federation = true }"
 
 
-def test_servers_of_a_secondary_datacenter_know_where_to_look_for_gateways(tmp_path: Path) -> None:
+def test_secondary_servers_get_the_primarys_gateway_addresses(tmp_path: Path) -> None:
     text = 'primary_datacenter = "dc1" datacenter = "dc2" primary_gateways = ["10.0.0.1:443"] retry_max_wan = 3'
     config = load(f"-data-dir={tmp_path}", "-server", "-primary-gateway=10.0.0.2", "-hcl", f"{GATEWAYS} {text}")
     assert config.gossip.by_gateways and config.gossip.primary_gateways == ["10.0.0.1:443", "10.0.0.2"]
@@ -131,13 +131,13 @@ def test_servers_of_a_secondary_datacenter_know_where_to_look_for_gateways(tmp_p
         ('server = false primary_datacenter = "far" primary_gateways = ["a"]', "'primary_gateways' requires 'server"),
     ],
 )
-def test_what_does_not_go_with_gateways_between_servers(tmp_path: Path, text: str, reason: str) -> None:
+def test_settings_incompatible_with_gateway_federation_are_rejected(tmp_path: Path, text: str, reason: str) -> None:
     with pytest.raises(ConfigError) as caught:
         load(f"-data-dir={tmp_path}", "-hcl", "server = true", "-hcl", text)
     assert reason in str(caught.value)
 
 
-def test_a_keyring_on_disk_is_told_of_when_a_key_is_given(tmp_path: Path) -> None:
+def test_giving_a_key_warns_if_a_keyring_is_on_disk(tmp_path: Path) -> None:
     (tmp_path / "serf").mkdir()
     for name in ("local", "remote"):
         (tmp_path / "serf" / f"{name}.keyring").write_text("[]")
@@ -150,7 +150,7 @@ def test_a_keyring_on_disk_is_told_of_when_a_key_is_given(tmp_path: Path) -> Non
     assert load(f"-data-dir={tmp_path}").gossip.is_encrypted
 
 
-def test_a_client_can_say_when_it_is_to_be_forgotten(tmp_path: Path) -> None:
+def test_a_client_can_advertise_its_reconnect_timeout(tmp_path: Path) -> None:
     assert (
         load(f"-data-dir={tmp_path}", "-hcl", 'advertise_reconnect_timeout = "15m"').gossip.advertise_reconnect == "15m"
     )

@@ -19,20 +19,20 @@ def refused(method: str = "GET", **headers: str) -> bool:
         *("web.corp.example", "node1.example:8500", "ui.apps.example", "NODE1.example.", "10.0.0.1"),
     ],
 )
-def test_the_agent_answers_browsers_by_its_own_names(host: str) -> None:
+def test_browsers_may_use_the_agents_own_host_names(host: str) -> None:
     assert not refused(Host=host, **CHROMIUM)
 
 
 @pytest.mark.parametrize(
     "host", ["evil.test", "node1.example.evil.test:8500", "apps.example.evil.test", "127.1.x.test"]
 )
-def test_other_names_are_refused_to_browsers_and_nobody_else(host: str) -> None:
+def test_other_host_names_are_rejected_only_for_browsers(host: str) -> None:
     assert refused(Host=host, **CHROMIUM) and refused("PUT", Host=host, **CHROMIUM)
     assert not refused(Host=host, User_Agent="curl/8", Accept="*/*")
     assert not refused(Host=host, Accept_Language="*", Sec_Fetch_Mode="cors", User_Agent="node")
 
 
-def test_a_browser_tells_of_other_origins() -> None:
+def test_cross_origin_requests_are_detected_by_sec_fetch_headers() -> None:
     there = {"Host": "127.0.0.1:8500", **CHROMIUM}
     for site in ("cross-site", "same-site"):
         assert refused(Sec_Fetch_Site=site, Sec_Fetch_Mode="cors", **there)
@@ -41,21 +41,21 @@ def test_a_browser_tells_of_other_origins() -> None:
     assert not refused("PUT", Sec_Fetch_Site="same-origin", Sec_Fetch_Mode="cors", Origin="https://x", **there)
 
 
-def test_without_these_headers_the_origin_counts() -> None:
+def test_origin_is_used_without_sec_fetch_headers() -> None:
     there = {"Host": "10.0.0.1:8500", **CHROMIUM}
     assert refused("POST", Origin="http://evil.test", **there) and refused("POST", Origin="null", **there)
     assert not refused("POST", Origin="http://10.0.0.1:8500", **there)
     assert not refused("POST", Origin="http://proxy.test", X_Requested_With="lictor", **there)
 
 
-def test_the_operator_may_let_other_origins_in() -> None:
+def test_the_operator_may_allow_other_origins() -> None:
     headers = {"Sec-Fetch-Site": "cross-site", "Sec-Fetch-Mode": "cors", "Origin": "https://a.test"}
     assert not OtherSites([], welcome="*").refusal("GET", headers)
     assert not OtherSites([], welcome="https://a.test").refusal("GET", headers)
     assert OtherSites([], welcome="https://b.test").refusal("GET", headers)
 
 
-def test_a_host_has_its_own_name_in_the_domains_of_its_network_and_no_other() -> None:
+def test_the_host_name_is_accepted_only_in_its_own_network_domains() -> None:
     names = names_of_host("node7.local", ["corp.example"])
     assert names == ["node7.local", "node7.corp.example"]
     sites = OtherSites(["consul"], names)

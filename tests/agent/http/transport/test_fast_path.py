@@ -54,7 +54,7 @@ def test_a_plain_head_is_read_with_its_headers_in_any_case() -> None:
         PLAIN.replace(b"Host: x", b"Host: x\r\nA: " + b"b" * 17000),
     ],
 )
-def test_what_is_not_plain_is_not_judged_here(data: bytes) -> None:
+def test_non_plain_requests_are_left_to_aiohttp(data: bytes) -> None:
     assert plain_head(data) is None
 
 
@@ -66,7 +66,7 @@ def test_a_header_cannot_break_its_line() -> None:
 
 
 class Application:
-    """Answers every request with what it was; `/wait` waits until it is let go."""
+    """Responds with a description of each request; `/wait` blocks until it is released."""
 
     def __init__(self, size: int) -> None:
         self._padding = b"x" * size
@@ -153,7 +153,7 @@ async def test_requests_in_one_packet_are_answered_in_order() -> None:
         assert application.by_aiohttp == 0
 
 
-async def test_a_request_that_is_not_plain_takes_its_connection_to_aiohttp() -> None:
+async def test_a_non_plain_request_hands_its_connection_to_aiohttp() -> None:
     async with serving() as (application, connections, connect):
         reader, writer = await connect()
         chunked = b"PUT /c HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nhi\r\n0\r\n\r\n"
@@ -210,12 +210,12 @@ async def test_a_read_ends_with_its_client_and_a_write_does_not() -> None:
         assert not application.cancelled.is_set()
 
 
-def test_an_answer_that_nobody_hears_is_no_error_on_uvloop_either(caplog: pytest.LogCaptureFixture) -> None:
+def test_responding_to_a_closed_connection_is_not_an_error_on_uvloop(caplog: pytest.LogCaptureFixture) -> None:
     uvloop.run(test_a_read_ends_with_its_client_and_a_write_does_not())  # It raises where asyncio only warns.
     assert not [record for record in caplog.records if record.levelname == "ERROR"]
 
 
-async def test_closing_gives_answers_under_way_a_moment() -> None:
+async def test_closing_gives_in_flight_responses_a_grace_period() -> None:
     async with serving() as (application, connections, connect):
         reader, writer = await connect()
         idle, _ = await connect()
@@ -230,10 +230,10 @@ async def test_closing_gives_answers_under_way_a_moment() -> None:
             assert await reader.read() == b""
 
 
-# ConnectionLimiter that take their time
+# Slow clients
 
 
-async def test_a_head_that_trickles_is_answered_408_and_one_that_never_begins_is_not() -> None:
+async def test_a_trickling_head_gets_408_and_an_idle_connection_does_not() -> None:
     async with serving(Times(head=0.3, idle=0.3)) as (application, connections, connect):
         reader, writer = await connect()
         silent, _ = await connect()
@@ -248,7 +248,7 @@ async def test_a_head_that_trickles_is_answered_408_and_one_that_never_begins_is
 
 
 @pytest.mark.parametrize("plain", [True, False])
-def test_who_takes_nothing_of_an_answer_is_cut_off_and_who_takes_little_is_not(plain: bool) -> None:
+def test_a_stalled_reader_is_disconnected_but_a_slow_one_is_not(plain: bool) -> None:
     async def scene() -> None:
         async with serving(Times(write=1.5), size=8 << 20) as (_, connections, connect):
             words = (
@@ -263,7 +263,7 @@ def test_who_takes_nothing_of_an_answer_is_cut_off_and_who_takes_little_is_not(p
             received = 0
             while received < 8 << 20:
                 received += len(await slow_reader.readexactly(1 << 18))
-                await asyncio.sleep(0.1)  # Together for much longer than `write`.
+                await asyncio.sleep(0.1)  # In total, much longer than `write`.
             while len(connections.open) + len(connections.handed) > 1:
                 await asyncio.sleep(0.05)
             deaf.resume_reading()
@@ -273,7 +273,7 @@ def test_who_takes_nothing_of_an_answer_is_cut_off_and_who_takes_little_is_not(p
     uvloop.run(scene())
 
 
-async def test_connections_beyond_the_limit_hear_why_and_far_beyond_it_nothing() -> None:
+async def test_excess_connections_get_429_and_far_more_are_just_closed() -> None:
     async with serving() as (_, connections, connect):
         connections.clients.limit = 3
         held = [await connect() for _ in range(3)]
@@ -285,7 +285,7 @@ async def test_connections_beyond_the_limit_hear_why_and_far_beyond_it_nothing()
         said = await asyncio.gather(*(reader.read() for reader, _ in refused), return_exceptions=True)
         assert [isinstance(one, bytes) and one.startswith(b"HTTP/1.1 429 ") for one in said] == [True] * 3 + [False]
         held[0][1].write(b"PUT /c HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n")
-        assert await answer(held[0][0]) == b"aiohttp /c "  # It counts for its client also once aiohttp has it.
+        assert await answer(held[0][0]) == b"aiohttp /c "  # It still counts after aiohttp takes it over.
         for _, writer in refused:
             writer.close()
         while connections.clients.count("127.0.0.1") > 3:
@@ -326,7 +326,7 @@ def told(text: bytes) -> tuple[bytes, bytes]:
 
 
 class Taker:
-    """Answers `/fast` and `/large` without a task, lets `/hold` wait, leaves all else."""
+    """Answers `/fast` and `/large` without a task, holds `/hold`, and declines everything else."""
 
     def __init__(self, connections: Connections) -> None:
         self.held: list[Waiting] = []
@@ -370,7 +370,7 @@ async def test_requests_with_and_without_a_task_are_answered_in_their_order() ->
         assert taker.taken == 1 + 3 * 41 + 2
 
 
-async def test_what_comes_while_a_request_waits_is_answered_after_it() -> None:
+async def test_requests_behind_a_waiting_request_are_answered_after_it() -> None:
     async with serving() as (_, connections, connect):
         taker = Taker(connections)
         reader, writer = await connect()
@@ -385,7 +385,7 @@ async def test_what_comes_while_a_request_waits_is_answered_after_it() -> None:
         assert not taker.held[0].cancelled
 
 
-async def test_a_client_that_leaves_while_its_request_waits_is_told_of() -> None:
+async def test_a_waiting_request_is_notified_when_its_client_disconnects() -> None:
     async with serving() as (_, connections, connect):
         taker = Taker(connections)
         _, writer = await connect()
@@ -399,7 +399,7 @@ async def test_a_client_that_leaves_while_its_request_waits_is_told_of() -> None
 
 
 @pytest.mark.parametrize("runner", [asyncio.run, uvloop.run])
-def test_a_client_that_does_not_read_is_not_answered_ahead(runner: Callable[..., None]) -> None:
+def test_responses_are_not_queued_for_a_client_that_does_not_read(runner: Callable[..., None]) -> None:
     async def scenario() -> None:
         async with serving() as (_, connections, connect):
             taker = Taker(connections)
@@ -417,7 +417,7 @@ def test_a_client_that_does_not_read_is_not_answered_ahead(runner: Callable[...,
     runner(scenario())
 
 
-async def test_closing_ends_requests_that_wait_at_once() -> None:
+async def test_closing_ends_waiting_requests_immediately() -> None:
     async with serving() as (_, connections, connect):
         taker = Taker(connections)
         reader, writer = await connect()

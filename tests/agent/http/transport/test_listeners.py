@@ -69,7 +69,7 @@ def ports(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ports]:
 
 
 @pytest.mark.parametrize("port", DOORS)
-def test_http_config_holds_at_every_door(ports: Ports, port: str) -> None:
+def test_http_config_applies_to_every_listener(ports: Ports, port: str) -> None:
     status, body, headers = ports.ask(port, "GET", "/v1/catalog/nodes")
     assert status == 200 and headers["X-Mine"] == "yes" and headers["Access-Control-Allow-Origin"] == "*"
     for path in ("/v1/event/list", "/v1/kv/shut/x"):
@@ -78,7 +78,7 @@ def test_http_config_holds_at_every_door(ports: Ports, port: str) -> None:
     _, _, headers = ports.ask(port, "GET", "/v1/health/service/consul?cached")
     assert "X-Cache" not in headers and "Age" not in headers
     status, body, _ = ports.ask(port, "PUT", f"/v1/kv/{port}", b"1")
-    if port == "unix":  # Whoever may open the socket's file may write.
+    if port == "unix":  # Any process that can open the socket file may write.
         assert (status, body) == (200, b"true")
         assert ports.ask(port, "PUT", f"/v1/kv/{port}", b"1" * 101)[0] == 413
     else:
@@ -87,12 +87,12 @@ def test_http_config_holds_at_every_door(ports: Ports, port: str) -> None:
     assert ports.ask(port, "GET", "/ui/")[2]["X-Mine"] == "yes"
 
 
-def test_limits_of_the_servers_port_hold_and_change_with_a_reload(ports: Ports) -> None:
+def test_rpc_port_limits_apply_and_change_with_a_reload(ports: Ports) -> None:
     agent = ports.agent
     address = ("127.0.0.1", agent.ports["server"])
 
     def is_served() -> bool:
-        """Whether a new connection is taken: one that is not ends before its time for the first byte is over."""
+        """Whether a new connection is accepted; a rejected one closes before the first-byte timeout."""
         with socket.create_connection(address, timeout=60) as one:
             one.sendall(b"\x04" + bytes((0, 2, 0, 1, 0, 0, 0, 0, 0, 0, 0, 7)))  # A yamux session, and a ping.
             try:
@@ -114,4 +114,4 @@ def test_limits_of_the_servers_port_hold_and_change_with_a_reload(ports: Ports) 
     for one in held:
         one.close()
     with socket.create_connection(address, timeout=60) as silent, contextlib.suppress(ConnectionError):
-        assert silent.recv(1) == b""  # Not a word in three seconds.
+        assert silent.recv(1) == b""  # It sent nothing for three seconds.

@@ -1,4 +1,4 @@
-"""Kept answers: never other than fresh ones, whatever is written; and blocking reads that wait on them."""
+"""Cached responses always equal fresh ones, after any writes; and blocking reads that wait on them."""
 
 import asyncio
 import gzip
@@ -51,7 +51,7 @@ class Line:
 
 
 class Delegate:
-    """The face of a server that handlers see, around the fake one."""
+    """The server interface that handlers see, wrapping the fake server."""
 
     def __init__(self, server: FakeServer) -> None:
         self.server = server
@@ -63,7 +63,7 @@ class Delegate:
 
 
 class World:
-    """A server of one with an HTTP server over it that opens no port."""
+    """A single server with an HTTP layer that opens no port."""
 
     def __init__(self, max_bytes: int = MAX_BYTES) -> None:
         self.server = FakeServer()
@@ -79,7 +79,7 @@ class World:
         return "\r\n".join(lines).encode() + b"\r\n\r\n"
 
     def ask(self, target: str, headers: dict[str, str] | None = None) -> Line | None:
-        """Ask until the head is known; None when the answer is not one that is kept."""
+        """Repeat the request until its head is cached; return None if the response is not cacheable."""
         line, head = Line(), self.head(target, headers)
         return line if self.responses.respond(line, head) or self.responses.respond(line, head) else None
 
@@ -118,13 +118,13 @@ TARGETS = (
 
 
 def responses(world: World) -> int:
-    """How many responses are kept."""
+    """The number of cached responses."""
     return sum(len(reply.encoded) for reply in world.replies.kept.entries.values())
 
 
 @settings(max_examples=60, deadline=None)
 @given(st.lists(WRITE, min_size=1, max_size=25))
-def test_a_kept_answer_is_the_fresh_one_after_any_writes(writes: list[tuple[Any, ...]]) -> None:
+def test_a_cached_response_equals_a_fresh_one_after_any_writes(writes: list[tuple[Any, ...]]) -> None:
     async def run() -> None:
         world = World()
         for target in TARGETS:
@@ -146,7 +146,7 @@ def refuse(question: Callable[[], Any]) -> Any:
 
 @settings(max_examples=8, deadline=None)
 @given(st.lists(WRITE, min_size=1, max_size=12))
-def test_so_is_one_that_takes_too_long_for_the_loop(writes: list[tuple[Any, ...]]) -> None:
+def test_a_response_computed_off_the_loop_equals_a_fresh_one(writes: list[tuple[Any, ...]]) -> None:
     async def run() -> None:
         world = World()
         for one in writes:
@@ -163,7 +163,7 @@ def test_so_is_one_that_takes_too_long_for_the_loop(writes: list[tuple[Any, ...]
 
 @settings(max_examples=40, deadline=None)
 @given(st.lists(WRITE, min_size=1, max_size=12))
-def test_who_waits_is_woken_when_the_index_passes_and_only_then(writes: list[tuple[Any, ...]]) -> None:
+def test_a_waiter_wakes_exactly_when_the_index_advances(writes: list[tuple[Any, ...]]) -> None:
     async def run() -> None:
         world = World()
         for one in writes[: len(writes) // 2]:
@@ -185,7 +185,7 @@ def test_who_waits_is_woken_when_the_index_passes_and_only_then(writes: list[tup
             if line.answers:
                 assert index_of(line.answers[0]) > index, target
             elif "near=" not in target and "/1111" not in target:
-                # Coordinates that change the order wake nobody, nor does a node that loses its ID: no index tells.
+                # Reordering by coordinates, or a node losing its ID, changes no index and so wakes no waiter.
                 assert body_of(await world.fresh(target)) == body, target
             if line.task is not None:
                 line.task.cancel()
@@ -212,7 +212,7 @@ async def until(world: World, condition: Callable[[], bool]) -> None:
             await asyncio.sleep(0.001)
 
 
-async def test_many_who_wait_for_one_key_share_one_answer() -> None:
+async def test_waiters_on_one_key_share_one_response() -> None:
     world = World()
     await put(world, "a", b"1")
     index = index_of(await world.fresh("/v1/kv/a"))
@@ -228,7 +228,7 @@ async def test_many_who_wait_for_one_key_share_one_answer() -> None:
     assert all(line is not None and line.task is None for line in lines)
 
 
-async def test_a_wait_ends_in_time_with_the_present_answer_and_never_early() -> None:
+async def test_a_wait_times_out_with_the_current_response_and_never_early() -> None:
     world = World()
     await put(world, "a", b"1")
     index = index_of(await world.fresh("/v1/kv/a"))
@@ -241,7 +241,7 @@ async def test_a_wait_ends_in_time_with_the_present_answer_and_never_early() -> 
     assert line.answers == [await world.fresh("/v1/kv/a")] and world.server.store.watches.waiting_reads == 0
 
 
-async def test_an_index_of_the_past_is_answered_at_once_and_one_of_the_future_after_a_moment(
+async def test_a_past_index_returns_at_once_and_a_future_one_after_a_delay(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(state_cache, "FOREIGN_WAIT", 50_000_000)
@@ -275,7 +275,7 @@ async def long_response(monkeypatch: pytest.MonkeyPatch) -> tuple[World, list[in
     return world, children
 
 
-async def test_a_response_that_has_grown_too_long_for_the_loop_still_comes(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_response_that_outgrows_the_loop_budget_is_still_sent(monkeypatch: pytest.MonkeyPatch) -> None:
     world, _ = await long_response(monkeypatch)
     await put(world, "a", b"1")
     index = index_of(await world.fresh("/v1/kv/a"))
@@ -286,7 +286,7 @@ async def test_a_response_that_has_grown_too_long_for_the_loop_still_comes(monke
     assert line.answers == [await world.fresh("/v1/kv/a", PACKED)] and line.task is None
 
 
-async def test_a_long_response_is_made_once_for_all_who_ask_until_something_changes(
+async def test_a_long_response_is_computed_once_until_something_changes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     world, children = await long_response(monkeypatch)
@@ -302,7 +302,7 @@ async def test_a_long_response_is_made_once_for_all_who_ask_until_something_chan
     assert changed.answers == [await world.fresh("/v1/kv/a", PACKED)] != after.answers and len(children) == 2
 
 
-async def test_who_asks_after_a_write_sees_it_while_an_older_response_is_being_made(
+async def test_a_read_sees_a_write_while_an_older_response_is_being_computed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     world, children = await long_response(monkeypatch)
@@ -317,7 +317,7 @@ async def test_who_asks_after_a_write_sees_it_while_an_older_response_is_being_m
     assert [line.answers for line in late if line is not None] == [[new]] * 5 and len(children) == 2
 
 
-async def test_a_restored_state_answers_who_waits_with_whatever_index_it_has() -> None:
+async def test_a_restore_wakes_waiters_whatever_its_index() -> None:
     world = World()
     target = io.BytesIO()
     world.server.fsm.snapshot()(target)
@@ -331,7 +331,7 @@ async def test_a_restored_state_answers_who_waits_with_whatever_index_it_has() -
     assert line.answers[0].startswith(b"HTTP/1.1 404") and world.server.store.watches.waiting_reads == 0
 
 
-async def test_who_has_an_index_from_before_a_restore_is_answered_at_once() -> None:
+async def test_an_index_from_before_a_restore_returns_at_once() -> None:
     world = World()
     target = io.BytesIO()
     await put(world, "a", b"1")
@@ -345,7 +345,7 @@ async def test_who_has_an_index_from_before_a_restore_is_answered_at_once() -> N
     assert line.answers and index_of(line.answers[0]) < index
 
 
-async def test_without_leadership_nothing_that_is_kept_is_used() -> None:
+async def test_the_cache_is_not_used_without_leadership() -> None:
     world = World()
     await put(world, "a", b"1")
     assert world.ask("/v1/kv/a") is not None
@@ -387,7 +387,7 @@ async def test_consistent_reads_share_a_proof_of_leadership_that_began_after_the
     assert late.answers == early.answers
 
 
-async def test_who_waits_through_a_loss_of_leadership_is_told_so() -> None:
+async def test_waiters_see_a_loss_of_leadership_in_the_headers() -> None:
     world = World()
     await put(world, "a", b"1")
     index = index_of(await world.fresh("/v1/kv/a"))
@@ -424,7 +424,7 @@ async def test_who_waits_through_a_loss_of_leadership_is_told_so() -> None:
         "/ui/",
     ],
 )
-async def test_what_must_be_asked_anew_or_refused_is_left_alone(target: str) -> None:
+async def test_uncacheable_and_invalid_requests_bypass_the_cache(target: str) -> None:
     world = World()
     await put(world, "a", b"1")
     assert world.ask(target) is None
@@ -458,7 +458,7 @@ async def test_answers_are_shared_only_by_requests_that_are_the_same_to_a_handle
     assert gzip.decompress(body_of(packed.answers[0])) == body_of(plain.answers[0])
 
 
-async def test_a_change_of_who_may_read_drops_every_answer() -> None:
+async def test_a_permission_change_clears_the_cache() -> None:
     world = World()
     await put(world, "a", b"1")
     world.ask("/v1/kv/a")
@@ -468,7 +468,7 @@ async def test_a_change_of_who_may_read_drops_every_answer() -> None:
     assert world.replies.reads == made + 1
 
 
-async def test_a_reloaded_configuration_drops_every_answer() -> None:
+async def test_a_configuration_reload_clears_the_cache() -> None:
     world = World()
     await put(world, "a", b"1")
     assert world.ask("/v1/kv/a") is not None
@@ -477,7 +477,7 @@ async def test_a_reloaded_configuration_drops_every_answer() -> None:
     assert world.ask("/v1/kv/a") is not None
 
 
-async def test_kept_answers_are_bounded_and_the_ones_in_use_stay() -> None:
+async def test_the_cache_is_bounded_and_keeps_entries_in_use() -> None:
     world = World(max_bytes=50_000)
     for number in range(40):
         await put(world, f"k{number}", b"x" * 3000)
@@ -494,7 +494,7 @@ async def test_kept_answers_are_bounded_and_the_ones_in_use_stay() -> None:
     assert len(world.server.store.watches._by_topic) < 60
 
 
-async def test_what_is_known_of_heads_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_cache_of_request_heads_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "MAX_HEADS", 20_000)
     world = World()
     for number in range(200):
@@ -518,7 +518,7 @@ async def test_a_client_that_leaves_is_forgotten() -> None:
     gone = world.ask(f"/v1/kv/a?index={index}&wait=60s")
     assert gone is not None
     await put(world, "a", b"2")
-    gone.task.cancel()  # Between the change and its turn to be woken.
+    gone.task.cancel()  # After the change, but before it is woken.
     while world.replies.is_waking:
         await asyncio.sleep(0)
     assert not gone.answers and world.server.store.watches.waiting_reads == 0
@@ -539,7 +539,7 @@ async def test_every_read_is_counted_and_timed_however_it_is_answered() -> None:
     assert (QUERIES.count, times.count) == (queries + 4, timed + 4)
 
 
-async def test_tens_of_thousands_wait_without_tasks_or_timers_and_others_get_turns_while_they_wake() -> None:
+async def test_many_waiters_need_no_tasks_or_timers_and_wake_without_stalling() -> None:
     world = World()
     await put(world, "a", b"1")
     index = index_of(await world.fresh("/v1/kv/a"))

@@ -33,7 +33,7 @@ spec:
 SERVICE = '{group: "", kind: Service, name: web}'
 
 
-def test_a_route_of_a_gateway():
+def test_a_gateway_and_its_route_become_entries():
     rules = """
   - matches: [{path: {type: PathPrefix, value: /shop}, method: GET}]
     filters: [{type: RequestHeaderModifier, requestHeaderModifier: {set: [{name: x-a, value: b}], remove: [x-c]}}]
@@ -63,7 +63,7 @@ def test_a_path_that_is_rewritten_for_one_of_several_services_is_refused():
         assert [one.field for one in found.problems] == ["spec.rules[0].backendRefs"] * (len(refused) - 1)
 
 
-def test_requests_of_gateways_are_answered_as_the_api_wants_it():
+def test_gateway_routes_follow_the_gateway_api_semantics():
     rules = """
   - matches: [{path: {type: Exact, value: /old}}]
     filters: [{type: RequestRedirect, requestRedirect: {scheme: https, statusCode: 301}}]
@@ -108,7 +108,7 @@ spec:
     assert entries(grant + foreign)["service-splitter/web"]["Splits"] == [{"Service": "db", "Weight": 100}]
 
 
-def test_the_most_particular_route_of_a_service_comes_first():
+def test_the_most_specific_route_of_a_service_comes_first():
     rules = """
   - {backendRefs: [{name: web}]}
   - {matches: [{path: {value: /a}}], backendRefs: [{name: short}]}
@@ -181,7 +181,7 @@ class _Canary(Names):
         return {"web-v2": Part("web", {"version": "v2"}), "web-all": Part("web", {})}.get(name)
 
 
-def test_services_may_stand_for_others_and_for_their_parts():
+def test_alias_and_subset_services_become_redirects():
     services = "".join(
         f"apiVersion: v1\nkind: Service\nmetadata: {{name: {one}}}\n---\n" for one in ("web-v2", "web-all")
     )
@@ -213,7 +213,7 @@ spec: {gatewayClassName: lictor, listeners: [{name: tls, port: 443, protocol: TL
     assert [one.code for one in found.problems] == ["InvalidKind"]
 
 
-def test_a_route_at_a_gateway_lets_other_sites_call_its_services():
+def test_a_gateway_route_can_allow_cross_origin_requests():
     rules = """
   - filters: [{type: CORS, cors: {allowOrigins: ["https://*.b"], allowMethods: [GET], allowCredentials: true}}]
     backendRefs: [{name: web, port: 80}]
@@ -226,7 +226,7 @@ def test_a_route_at_a_gateway_lets_other_sites_call_its_services():
     assert second.services[0].refuse and "whole rules only" in found.problems[0].reason
 
 
-def test_a_policy_without_effect_is_named():
+def test_a_policy_without_effect_is_reported():
     (problem,) = translated("""
 apiVersion: gateway.networking.k8s.io/v1
 kind: BackendTLSPolicy
@@ -236,7 +236,7 @@ spec: {targetRefs: [{group: "", kind: Service, name: web}], validation: {hostnam
     assert "in Kubernetes only" in problem.reason and not problem.refused
 
 
-def test_retries_and_sessions_at_gateways_and_between_services():
+def test_retries_and_sessions_are_translated_for_gateways_and_services():
     rules = """
   - retry: {codes: [503], attempts: 3, backoff: 100ms}
     timeouts: {request: 5s, backendRequest: 1s}

@@ -1,7 +1,7 @@
 """AuthorizationPolicy, PeerAuthentication and RequestAuthentication as configuration entries.
 
-What intentions say is judged as proxies judge it, request by request, so that it matters what they mean and not how
-they say it.
+Intentions are evaluated as proxies evaluate them, request by request, so the tests check their meaning and not their
+form.
 """
 
 import re
@@ -54,8 +54,10 @@ def may(documents: str, source: str, request: str, service: str = "web", **heade
 
 
 def allowed_by(intention: SourceIntention | Intention, request: str, default: bool, **headers: str) -> bool:
-    """Whether an intention allows a request such as `GET /`; the default does where no permission is about it. The only
-    valid token is "valid"."""
+    """Whether an intention allows a request such as `GET /`.
+
+    The default applies where no permission matches. The only valid token is "valid".
+    """
     method, path = request.split()
     known = {":method": method, ":path": path, **{name.replace("_", "-"): value for name, value in headers.items()}}
     for permission in intention.permissions or ():
@@ -94,7 +96,7 @@ def test_only_what_a_policy_allows_is_allowed(source: str, request_: str, allowe
     assert may(ALLOW, source, request_) is allowed
 
 
-def test_what_one_policy_denies_no_other_allows():
+def test_a_denial_overrides_other_policies():
     deny = policy(f'{{{WEB}, action: DENY, rules: [{{to: [{{operation: {{paths: ["/info/secret*"]}}}}]}}]}}', "deny")
     both = f"{ALLOW}---\n{deny}"
     assert not may(both, "shop", "GET /info/secret/1")
@@ -104,7 +106,7 @@ def test_what_one_policy_denies_no_other_allows():
     assert may(deny, "anybody", "GET /") and not may(deny, "anybody", "GET /info/secret")
 
 
-def test_everybody_but_one_may_be_denied():
+def test_all_callers_but_one_may_be_denied():
     deny = policy(f"{{{WEB}, action: DENY, rules: [{{from: [{{source: {{notPrincipals: [td/ns/a/sa/edge]}}}}]}}]}}")
     assert may(deny, "edge", "GET /")
     assert not may(deny, "shop", "GET /")
@@ -116,7 +118,7 @@ def test_a_policy_that_denies_nothing_changes_nothing():
     assert may(f"{nothing}---\n{ALLOW}", "shop", "GET /info")
 
 
-def test_what_is_for_callers_without_an_identity_allows_no_service_anything():
+def test_rules_for_callers_without_an_identity_grant_services_nothing():
     one = policy(f"""
   {WEB}
   rules:
@@ -129,13 +131,13 @@ def test_what_is_for_callers_without_an_identity_allows_no_service_anything():
     assert not may(one, "stranger", "GET /")
 
 
-def test_an_empty_policy_denies_everything_beside_what_others_allow():
+def test_an_empty_policy_denies_everything_that_others_do_not_allow():
     nothing = policy("{}", "nothing", "istio-system")
     assert not may(f"{nothing}---\n{ALLOW}", "shop", "GET /", "db")
     assert may(f"{nothing}---\n{ALLOW}", "shop", "GET /info")
 
 
-def test_headers_hosts_and_excluded_methods():
+def test_header_host_and_excluded_method_conditions_apply():
     one = policy(f"""
   {WEB}
   rules:
@@ -152,13 +154,13 @@ def test_headers_hosts_and_excluded_methods():
     assert not may(one, "a", "GET /", **{":authority": "example.org"}, x_team="blue")
 
 
-def test_callers_from_the_namespace_of_rules_for_all_are_not_all_callers():
+def test_the_root_namespace_as_a_source_does_not_match_all_callers():
     found = translated(policy(f"{{{WEB}, rules: [{{from: [{{source: {{namespaces: [istio-system]}}}}]}}]}}"))
     (entry,) = (one.entry for one in found.entries)
     assert [(one.name, one.action) for one in entry.sources] == [("*", "deny")] and found.problems
 
 
-def test_a_condition_without_counterpart_never_widens_what_is_allowed():
+def test_an_unsupported_condition_never_widens_access():
     unknown = "rules: [{from: [{source: {ipBlocks: [10.0.0.0/8]}}]}]"
     found = translated(policy(f"{{{WEB}, {unknown}}}"))
     assert [(one.field, one.refused) for one in found.problems] == [("spec.rules[0].from[0].source.ipBlocks", False)]
@@ -170,7 +172,7 @@ def test_a_condition_without_counterpart_never_widens_what_is_allowed():
     assert found.entries == ()
 
 
-def test_tokens_of_known_issuers_may_be_asked_for():
+def test_tokens_of_known_issuers_can_be_required():
     found = entries(
         """
 apiVersion: security.istio.io/v1
@@ -209,7 +211,7 @@ spec:
 @pytest.mark.parametrize(
     "policies", ["", ALLOW, policy(f"{{{WEB}, action: DENY, rules: [{{to: [{{operation: {{paths: [/x]}}}}]}}]}}")]
 )
-def test_a_token_that_is_not_valid_is_refused_and_none_is_asked_for(policies: str) -> None:
+def test_an_invalid_token_is_rejected_but_none_is_required(policies: str) -> None:
     documents = f"{LOGIN % ''}---\n{policies}" if policies else LOGIN % ""
     for header, allowed in ((None, True), ("Bearer valid", True), ("Basic dTpw", True), ("Bearer forged", False)):
         headers = {} if header is None else {"authorization": header}
@@ -226,7 +228,7 @@ def test_a_token_may_be_in_headers_of_its_own() -> None:
     assert may(documents, "shop", "GET /", x_other="forged")
 
 
-def test_keys_that_no_service_verifies_with_are_named():
+def test_keys_that_no_service_uses_are_reported():
     alone = LOGIN.replace("  selector: {matchLabels: {app: web}}\n", "") % ""
     assert [one.reason for one in translated(alone).problems] == [
         "has no effect on services whose protocol is tcp, as it has no selector"
@@ -234,7 +236,7 @@ def test_keys_that_no_service_verifies_with_are_named():
     assert not may(f"{alone}---\n{ALLOW}", "admin", "GET /", authorization="Bearer forged")
 
 
-def test_plain_connections_during_a_move():
+def test_permissive_mode_allows_plain_connections_during_a_migration():
     found = entries("""
 apiVersion: security.istio.io/v1
 kind: PeerAuthentication
@@ -258,7 +260,7 @@ def peer_authentication(name: str, spec: str) -> str:
     return f"apiVersion: security.istio.io/v1\nkind: PeerAuthentication\nmetadata: {{name: {name}}}\nspec: {spec}\n"
 
 
-def test_documents_that_contradict_each_other_name_both() -> None:
+def test_a_conflict_between_documents_names_both() -> None:
     first = peer_authentication("old", f"{{{WEB}, mtls: {{mode: STRICT}}}}")
     second = peer_authentication("new", f"{{{WEB}, mtls: {{mode: PERMISSIVE}}}}")
     (problem,) = translated(f"{first}---\n{second}").problems

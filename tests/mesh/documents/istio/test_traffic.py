@@ -53,7 +53,7 @@ def virtual_service(http: str) -> str:
     )
 
 
-def test_paths_are_rewritten_whatever_a_condition_is_about():
+def test_paths_are_rewritten_for_every_kind_of_match():
     found = entries(
         virtual_service("""[
         {match: [{headers: {x-beta: {exact: "yes"}}}, {uri: {regex: "/o.*"}}], rewrite: {uri: /v2},
@@ -106,7 +106,7 @@ def test_routes_with_several_destinations_get_a_splitter_each():
     assert "service-splitter/web" not in found
 
 
-def test_what_cannot_be_said_is_named_and_takes_no_other_requests():
+def test_unsupported_routes_are_reported_and_capture_no_other_requests():
     found = translated(
         virtual_service("""[
         {match: [{sourceLabels: {env: test}}], route: [{destination: {host: other}}]},
@@ -188,7 +188,7 @@ def test_a_match_may_be_for_some_gateways_only():
     assert parents == [["edge"], ["inner"]]
 
 
-def test_gateways_redirect_callers_and_bound_their_requests():
+def test_gateways_redirect_callers_and_limit_their_requests():
     head = "apiVersion: networking.istio.io/v1\nkind: VirtualService\nmetadata: {name: web}\n"
     text = (
         head
@@ -207,7 +207,7 @@ def test_gateways_redirect_callers_and_bound_their_requests():
     assert in_the_mesh["Destination"] == {"Redirect": wanted}
 
 
-def test_routes_answer_and_copy_requests():
+def test_routes_can_respond_directly_and_mirror_requests():
     found = entries(
         virtual_service("""[
         {match: [{uri: {exact: /ping}}], directResponse: {status: 200, body: {string: pong}}},
@@ -244,7 +244,7 @@ def test_one_document_routes_several_hosts():
     assert found["service-router/web"] == found["service-router/shop"]
 
 
-def test_credentials_are_not_for_every_site():
+def test_cors_credentials_are_not_allowed_for_every_origin():
     found = translated(
         virtual_service("""[{corsPolicy: {allowOrigins: [{regex: ".*"}], allowCredentials: true},
         route: [{destination: {host: web}}]}]""")
@@ -254,7 +254,7 @@ def test_credentials_are_not_for_every_site():
     assert cors["Arguments"] == {"Origins": ["/.*/"]}
 
 
-def test_a_destination_rule_says_how_instances_are_chosen():
+def test_a_destination_rule_sets_the_load_balancer():
     found = entries("""
 apiVersion: networking.istio.io/v1
 kind: DestinationRule
@@ -327,7 +327,7 @@ spec: {host: db, subsets: [{name: new, labels: {track: new}}]}
     assert found["service-resolver/db"] == {"Redirect": {"Service": "other"}}
 
 
-def test_hosts_outside_need_a_service_entry():
+def test_external_hosts_need_a_service_entry():
     outside = virtual_service("[{route: [{destination: {host: api.example.com}}]}]")
     (problem,) = translated(outside).problems
     assert problem.field == "spec.http[0].route[0].destination.host" and problem.refused
@@ -364,8 +364,8 @@ def test_near_instances_come_first():
     assert problem.field == "spec.trafficPolicy.loadBalancer.localityLbSetting.distribute"
 
 
-def test_copies_go_to_a_subset() -> None:
-    """Others, which respond to the requests themselves, would do everything twice."""
+def test_mirrored_requests_go_to_a_subset() -> None:
+    """Other instances, which also serve the original requests, would do everything twice."""
     found = entries("""
 apiVersion: networking.istio.io/v1
 kind: VirtualService

@@ -1,4 +1,4 @@
-"""What an Envoy is started with, where operators write some of it themselves. Needs no Envoy."""
+"""Envoy's bootstrap configuration, including operators' overrides. Needs no Envoy."""
 
 import json
 from typing import Any
@@ -32,7 +32,7 @@ def made(**settings: Any) -> dict[str, Any]:
     return compose_bootstrap(Bootstrap("web-sidecar-proxy", "web", "dc1", agent, admin, settings))
 
 
-def test_an_operators_own_template() -> None:
+def test_an_operators_own_template_is_rendered() -> None:
     usual = made(envoy_prometheus_bind_addr="0.0.0.0:9102")
     own = made(envoy_prometheus_bind_addr="0.0.0.0:9102", envoy_bootstrap_json_tpl=TEMPLATE)
     assert own["admin"] == {"access_log_path": "/dev/null", **usual["admin"]}
@@ -57,7 +57,7 @@ def test_an_operators_own_template() -> None:
         ("{{ if true }}" * 30, "too deep"),
     ],
 )
-def test_a_template_that_cannot_be_used(template: str, reason: str) -> None:
+def test_an_invalid_template_is_rejected_with_the_reason(template: str, reason: str) -> None:
     with pytest.raises(BootstrapError) as caught:
         made(envoy_bootstrap_json_tpl=template)
     assert "envoy_bootstrap_json_tpl: " in str(caught.value) and reason in str(caught.value)
@@ -94,13 +94,13 @@ async def test_metrics_go_to_a_collector_through_the_mesh() -> None:
     assert not found.problems
 
 
-def test_our_own_envoys_are_told_nothing_that_envoy_is_to_drop() -> None:
+def test_our_own_envoys_get_no_deprecated_fields() -> None:
     agent, admin = Address("127.0.0.1", 8502), Address("127.0.0.1", 19000)
     settings = {"envoy_prometheus_bind_addr": "0.0.0.0:9102", "envoy_telemetry_collector_bind_socket_dir": "/run"}
     wanted = Bootstrap("p", "web", "dc1", agent, admin, settings, metrics_backend=20100)
     old = {"http_protocol_options", "http2_protocol_options"}
     clusters = compose_bootstrap(wanted)["static_resources"]["clusters"]
     assert len(clusters) > 2 and not any(old & cluster.keys() for cluster in clusters)
-    # What is printed is as Consul's, which people compare and change with programs of their own.
+    # The printed form matches Consul's, which users compare and edit with their own programs.
     others = compose_bootstrap(wanted._replace(for_others=True))["static_resources"]["clusters"]
     assert all(old & cluster.keys() for cluster in others)

@@ -59,7 +59,7 @@ def test_a_cluster_is_named_level_by_level(
     assert left == f"cluster.{'passthrough~' * name.startswith('pass')}upstream_cx_total"
 
 
-def test_tags_of_old_dashboards_are_there_beside_the_others() -> None:
+def test_legacy_dashboard_tags_are_present_alongside_the_others() -> None:
     left, found = tags_of(f"cluster.passthrough~web.default.dc1.internal.{END}", old=True)
     old = {name: value for name, value in found.items() if "." not in name}
     assert left == "cluster.upstream_cx_total"
@@ -107,5 +107,5 @@ def test_other_clusters_have_no_tags(name: str) -> None:
         f"cluster.dc2.internal.{END}",
     ],
 )
-def test_the_expressions_that_others_are_shown_find_the_same(name: str, old: bool) -> None:
+def test_the_printed_expressions_extract_the_same_tags(name: str, old: bool) -> None:
     assert tags_of(name, old=old, for_others=True) == tags_of(name, old=old)

@@ -61,7 +61,7 @@ async def test_scripts_know_the_caller(stand: Stand) -> None:
 
 
 @pytest.mark.system
-async def test_another_service_says_who_may_pass(stand: Stand) -> None:
+async def test_an_external_service_authorizes_incoming_requests(stand: Stand) -> None:
     judge = HttpApp("judge")
     stand.apps["judge"] = judge
     target = {"URI": f"127.0.0.1:{judge.port}", "Timeout": "2s"}
@@ -75,7 +75,7 @@ async def test_another_service_says_who_may_pass(stand: Stand) -> None:
 
 
 @pytest.mark.system
-async def test_another_service_says_what_may_be_called(stand: Stand) -> None:
+async def test_an_external_service_authorizes_outgoing_requests(stand: Stand) -> None:
     authorizer = HttpApp("authorizer")
     stand.apps["authorizer"] = authorizer
     config = {"HttpService": {"Target": {"URI": f"127.0.0.1:{authorizer.port}"}}}
@@ -167,7 +167,7 @@ async def test_a_collector_gets_access_logs_of_tcp_connections(stand: Stand) -> 
 
 
 @pytest.mark.system
-async def test_single_fields(stand: Stand) -> None:
+async def test_property_overrides_patch_single_fields(stand: Stand) -> None:
     def patch(kind: str, direction: str, path: str, value: Any) -> dict[str, Any]:
         return {
             "ResourceFilter": {"ResourceType": kind, "TrafficDirection": direction},
@@ -195,7 +195,9 @@ async def test_single_fields(stand: Stand) -> None:
 
 
 @pytest.mark.system
-async def test_what_cannot_be_applied(stand: Stand, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_failing_extension_is_skipped_unless_it_is_required(
+    stand: Stand, monkeypatch: pytest.MonkeyPatch
+) -> None:
     # Written by a server without the extra `envoy`, which does not know its fields.
     monkeypatch.setattr("server.endpoints.mesh.config_entries._find_override_problems", lambda _: [])
     unknown = {
@@ -215,7 +217,7 @@ async def test_what_cannot_be_applied(stand: Stand, monkeypatch: pytest.MonkeyPa
 
 
 def wasm_module() -> bytes:
-    """The least that a plugin needs: its version, memory, and a function that hands it out."""
+    """A minimal plugin: its ABI version, memory, and an allocator."""
 
     def section(number: int, *items: bytes) -> bytes:
         body = bytes((len(items),)) + b"".join(items)
@@ -232,7 +234,7 @@ def wasm_module() -> bytes:
 
 
 @pytest.mark.system
-async def test_plugins(stand: Stand) -> None:
+async def test_wasm_plugins_are_accepted_by_envoy(stand: Stand) -> None:
     file = stand.folder / "plugin.wasm"
     file.write_bytes(wasm_module())
     vm = {"Code": {"Local": {"Filename": str(file)}}, "Configuration": "x"}
@@ -244,7 +246,7 @@ async def test_plugins(stand: Stand) -> None:
 
 
 @pytest.mark.system
-async def test_calls_that_invoke_a_function(stand: Stand) -> None:
+async def test_lambda_upstreams_are_accepted_by_envoy(stand: Stand) -> None:
     function = extension("aws/lambda", ARN="arn:aws:lambda:eu-west-1:111111111111:function:f")
     await stand.write(Kind="service-defaults", Name="f", Protocol="http", EnvoyExtensions=[function])
     (port,) = free_ports(1)
@@ -254,7 +256,7 @@ async def test_calls_that_invoke_a_function(stand: Stand) -> None:
     assert not stand.plane.refused
 
 
-def test_entries_from_before_give_no_credentials_to_every_site() -> None:
+def test_legacy_entries_do_not_allow_credentials_for_every_origin() -> None:
     for origin, credentials in (("*", False), ("https://shop.example", True)):
         table = route_pb2.RouteConfiguration(virtual_hosts=[{"name": "web"}])
         set_cors_policy(table, own.Cors(origins=[origin], credentials=True))
@@ -263,7 +265,7 @@ def test_entries_from_before_give_no_credentials_to_every_site() -> None:
         assert policy.allow_credentials.value is credentials
 
 
-def test_what_is_said_of_a_subset_stands_in_place_of_what_is_said_of_the_service() -> None:
+def test_a_subsets_settings_replace_those_of_the_service() -> None:
     said = [{"MaxConnections": 100, "MaxRequests": 9}, {"Subset": "v2", "MaxConnections": 10}]
     extensions = tuple(Extension("lictor/limits", json.dumps(one), upstream="web") for one in said)
     found = {}
@@ -277,7 +279,7 @@ def test_what_is_said_of_a_subset_stands_in_place_of_what_is_said_of_the_service
 
 
 @pytest.mark.system
-async def test_faults_limits_and_mirrors(stand: Stand) -> None:
+async def test_faults_limits_and_mirrors_take_effect(stand: Stand) -> None:
     await stand.write(Kind="proxy-defaults", Name="global", Config={"protocol": "http"})
     extensions = [
         extension("lictor/fault", Status=418, Header={"Name": "x-fault"}),

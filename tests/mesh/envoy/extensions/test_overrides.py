@@ -48,7 +48,7 @@ def test_durations_and_optional_numbers_are_set_whole_or_by_their_fields(path: s
         ("/health_checks/timeout", "1s", 'cannot lead through "health_checks"'),
     ],
 )
-def test_what_cannot_be_set_is_named(path: str, value: Any, reason: str) -> None:
+def test_unsettable_fields_are_reported(path: str, value: Any, reason: str) -> None:
     (found,) = patch_problems([Patch(op="add", path=path, value=value, resource_filter=CLUSTERS)])
     assert found.startswith("invalid Patches[0]: ") and reason in found
 

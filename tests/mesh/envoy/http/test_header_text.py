@@ -15,12 +15,12 @@ from mesh.envoy.http.header_text import escape_header_value
         "100%%",
     ],
 )
-def test_variables_stay(value: str) -> None:
+def test_envoy_variables_are_preserved(value: str) -> None:
     assert escape_header_value(value) == value
 
 
 @pytest.mark.parametrize(
     "value", ["100%", "%FOO%", "%REQ(a?b?c)%", "%PROTOCOL:10%", "%ENVIRONMENT(CONSUL_HTTP_TOKEN)%"]
 )
-def test_all_else_is_text(value: str) -> None:
+def test_everything_else_is_escaped_as_text(value: str) -> None:
     assert escape_header_value(value) == value.replace("%", "%%"), "an Envoy would refuse it, or tell secrets"

@@ -1,4 +1,4 @@
-"""From where proxies fetch the keys by which tokens are signed."""
+"""Where proxies fetch the keys that verify tokens."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from tests.mesh.snapshot.world import World
         ({"EnvironmentVariable": "CA"}, {"environment_variable": "CA"}),
     ],
 )
-def test_the_server_of_the_keys_is_verified_with_its_own_authority(ca: dict[str, str], trusted: dict[str, Any]) -> None:
+def test_the_jwks_server_is_verified_with_its_own_ca(ca: dict[str, str], trusted: dict[str, Any]) -> None:
     cluster = {"DiscoveryType": "LOGICAL_DNS", "TLSCertificates": {"TrustedCA": ca}}
     keys = {"Remote": {"URI": "https://login.example/keys", "JWKSCluster": cluster}}
     entry = {"Kind": "jwt-provider", "Name": "okta", "JSONWebKeySet": keys}
@@ -56,7 +56,7 @@ async def translate_with_keys_at(uri: str) -> tuple[Resources, list[str]]:
     return translate_snapshot(await world.compose(await world.sidecar("web")), problems.append), problems
 
 
-async def test_the_systems_authorities_are_sent_by_content(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_system_ca_certificates_are_sent_inline(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "bundle").write_text(f"# a comment\n{AUTHORITY}")
     (tmp_path / "more").mkdir()
     (tmp_path / "more" / "custom.pem").write_text(AUTHORITY.replace("AAAA", "BBBB") + "a private key")
@@ -97,8 +97,8 @@ def test_a_server_outside_the_mesh_is_verified_by_name_or_address(host: str, sni
     assert (context.sni, first.SanType.Name(first.san_type), first.matcher.exact) == (sni, kind, name)
 
 
-async def test_an_intention_that_wants_tokens_ends_no_connection() -> None:
-    """Those that have the filter not yet would refuse valid tokens."""
+async def test_an_intention_that_requires_tokens_closes_no_connection() -> None:
+    """Connections that do not have the filter yet would reject valid tokens."""
     world = World()
     await world.write(Kind="service-defaults", Name="web", Protocol="http")
     await world.write(**issuer("okta")[0])

@@ -22,7 +22,7 @@ TYPES = "type.googleapis.com/envoy.extensions.filters."
 
 
 async def start_pair(stand: Stand, **proxy: Any) -> int:
-    """Start web and its caller; returns the port at which that calls."""
+    """Start web and its caller; return the caller's upstream port."""
     await stand.write(Kind="service-defaults", Name="web", Protocol="http")
     (port,) = free_ports(1)
     await stand.add("web", HttpApp("web"), **proxy)

@@ -1,4 +1,4 @@
-"""Servers that auth methods ask: of keys, of discovery, of Kubernetes and of AWS; real ones, with TLS, on loopback."""
+"""Real TLS servers on loopback for auth methods to call: JWKS, discovery, Kubernetes and AWS."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The part of Kubernetes' API that logins ask."""
+"""The part of the Kubernetes API that logins use."""
 
 import json
 from typing import Any
@@ -9,7 +9,7 @@ from tests.server.acl.login.counterparts import Counterpart
 
 
 class KubernetesApi:
-    """Answers on a counterpart for who has the token `reviewer`; `tokens` are the good ones, and whose they are."""
+    """Serves callers with the token `reviewer` on a counterpart; `tokens` maps valid tokens to their owners."""
 
     def __init__(self, here: Counterpart, reviewer: str) -> None:
         self.tokens: dict[str, dict[str, Any]] = {}

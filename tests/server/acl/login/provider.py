@@ -59,7 +59,7 @@ class Provider(ThreadingHTTPServer):
         }
 
     def log_in(self, url: str) -> dict[str, str]:
-        """What the provider sends somebody back with who follows a URL."""
+        """Return what the provider redirects back with for a user who follows a URL."""
         asked = dict(parse_qsl(urlsplit(url).query))
         assert asked["client_id"] == CLIENT and asked["response_type"] == "code"
         assert asked.get("code_challenge_method") == ("S256" if self.takes_pkce else None)
@@ -69,7 +69,7 @@ class Provider(ThreadingHTTPServer):
         return {"state": asked["state"], "code": code, "redirect_uri": asked["redirect_uri"]}
 
     def trade(self, authorization: str, form: dict[str, str]) -> dict[str, Any] | None:
-        """Tokens for a code; None where something does not fit. A code is good once."""
+        """Exchange a code for tokens; None on any mismatch. A code is valid only once."""
         asked = self.codes.pop(form.get("code", ""), None)
         if asked is None or not self._is_client(authorization, form) or form["redirect_uri"] != asked["redirect_uri"]:
             return None
@@ -127,4 +127,4 @@ class _Answers(BaseHTTPRequestHandler):
         self.wfile.write(body)
 
     def log_message(self, *_: object) -> None:
-        """Nobody reads it."""
+        """Suppress request logging."""

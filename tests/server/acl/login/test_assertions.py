@@ -1,4 +1,4 @@
-"""What the claims of an introduction have to say."""
+"""Assertions on the claims of an introduction token."""
 
 import pytest
 
@@ -14,13 +14,13 @@ def request(node: str) -> dict[str, str]:
     return {"node": node, "segment": "", "partition": ""}
 
 
-def test_an_identity_has_to_be_what_is_asserted() -> None:
+def test_an_identity_must_satisfy_the_assertions() -> None:
     require_assertions(MATCHING, WEB, request("web-1"))
     require_assertions([], WEB, request("anything"))
     with pytest.raises(LoginRefused, match="do not fit"):
         require_assertions(MATCHING, WEB, request("web-2"))
 
 
-def test_a_request_cannot_become_a_part_of_the_filter() -> None:
+def test_a_request_cannot_inject_into_the_filter() -> None:
     with pytest.raises(LoginRefused, match="invalid node"):
         require_assertions(MATCHING, WEB, request('x" or value.node_name != "'))

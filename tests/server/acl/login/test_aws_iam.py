@@ -1,4 +1,4 @@
-"""AWS's signed requests: which are passed on, and what AWS's answers prove."""
+"""Signed AWS requests: which are forwarded, and what AWS's responses prove."""
 
 import base64
 import json
@@ -75,7 +75,7 @@ def test_a_signed_request_is_passed_on_as_it_is() -> None:
     assert not question.follow and found.entity is None
 
 
-def test_an_endpoint_of_the_settings_is_asked_in_the_name_of_aws() -> None:
+def test_a_configured_endpoint_is_called_with_the_aws_host_header() -> None:
     found = aws_iam.parse_bearer_token(settings(STSEndpoint="http://127.0.0.1:1/sts/"), bearer())
     assert found.caller.url == "http://127.0.0.1:1/sts/" and dict(found.caller.headers)["Host"] == "sts.amazonaws.com"
 
@@ -99,17 +99,17 @@ def test_an_endpoint_of_the_settings_is_asked_in_the_name_of_aws() -> None:
         "",
     ],
 )
-def test_requests_go_to_aws_alone(url: str) -> None:
+def test_requests_go_only_to_aws(url: str) -> None:
     assert "iam_request_url" in refusal(bearer(url))
 
 
 @pytest.mark.parametrize("region", ["us-east-1", "cn-north-1", "us-gov-west-1", "eusc-de-east-1", "us-iso-east-1"])
-def test_regions_of_aws_are_taken(region: str) -> None:
+def test_aws_regions_are_accepted(region: str) -> None:
     url = f"https://sts.{region}.{region_domain(region)}/"
     assert aws_iam.parse_bearer_token(settings(), bearer(url)).caller.url == url
 
 
-def test_iam_has_an_address_for_those_who_need_certified_ciphers() -> None:
+def test_the_iam_fips_endpoint_is_accepted() -> None:
     url = "https://iam-fips.amazonaws.com/"
     headers = {**HEADERS, **ENTITY, "X-Consul-Iam-Getentity-Url": [url]}
     entity = aws_iam.parse_bearer_token(settings(**DETAILS), bearer(headers=headers)).entity
@@ -130,7 +130,7 @@ def test_iam_has_an_address_for_those_who_need_certified_ciphers() -> None:
         ("&" * 100, "it is not form-encoded"),
     ],
 )
-def test_nothing_but_the_identity_is_asked_for(body: str, text: str) -> None:
+def test_only_get_caller_identity_is_allowed(body: str, text: str) -> None:
     assert f"iam_request_body error: {text}" in refusal(bearer(body=body))
 
 
@@ -149,7 +149,7 @@ def test_nothing_but_the_identity_is_asked_for(body: str, text: str) -> None:
         ([], "is not an object"),
     ],
 )
-def test_headers_are_judged(headers: Any, text: str) -> None:
+def test_headers_are_validated(headers: Any, text: str) -> None:
     assert text in refusal(bearer(headers=headers))
 
 
@@ -160,7 +160,7 @@ def test_more_headers_can_be_allowed() -> None:
     assert dict(found.caller.headers)["x-extra"] == "1"
 
 
-def test_the_servers_id_has_to_be_there_and_signed() -> None:
+def test_the_server_id_must_be_present_and_signed() -> None:
     named = {**HEADERS, "X-Consul-Iam-Serverid": ["consul.example"]}
     assert aws_iam.parse_bearer_token(settings(ServerIDHeaderValue="consul.example"), bearer(headers=named))
     unsigned = {**named, "Authorization": [SIGNATURE.format("host;x-amz-date")]}
@@ -181,19 +181,19 @@ def test_the_servers_id_has_to_be_there_and_signed() -> None:
         "x" * 70_000,
     ],
 )
-def test_what_is_no_token_is_refused(token: str) -> None:
+def test_malformed_tokens_are_rejected(token: str) -> None:
     assert refusal(token).startswith("invalid token: ")
 
 
 @given(st.dictionaries(st.sampled_from(sorted(json.loads(bearer()))), st.text() | st.integers()))
-def test_whatever_comes_is_refused_in_words(fields: dict[str, Any]) -> None:
+def test_arbitrary_input_is_rejected_with_a_message(fields: dict[str, Any]) -> None:
     assert refusal(json.dumps({"iam_http_request_method": "POST", **fields}))
 
 
 DETAILS = {"EnableIAMEntityDetails": True, "IAMEntityTags": ["team"]}
 
 
-def test_the_request_about_the_role_is_passed_on_when_it_is_wanted() -> None:
+def test_the_get_role_request_is_forwarded_if_details_are_enabled() -> None:
     token = bearer(headers={**HEADERS, **ENTITY})
     entity = aws_iam.parse_bearer_token(settings(**DETAILS), token).entity
     assert entity is not None and entity.url == "https://iam.amazonaws.com/"
@@ -216,7 +216,7 @@ def test_the_request_about_the_role_is_passed_on_when_it_is_wanted() -> None:
         ("Headers", '{"Cookie":["x"]}'),
     ],
 )
-def test_bad_requests_about_the_role_are_refused(name: str, value: str) -> None:
+def test_bad_get_role_requests_are_rejected(name: str, value: str) -> None:
     headers = {**HEADERS, **ENTITY, f"X-Consul-Iam-Getentity-{name}": [value]}
     assert refusal(bearer(headers=headers), **DETAILS).startswith("invalid token: ")
 
@@ -277,7 +277,7 @@ def test_answers_that_prove_nothing_are_refused(answer: HttpResponse) -> None:
         aws_iam.parse_caller(answer)
 
 
-def test_the_identity_of_a_trusted_role() -> None:
+def test_a_trusted_role_yields_its_identity() -> None:
     made = aws_iam.to_identity(settings(), aws_iam.parse_caller(caller_answer(SESSION)), None)
     assert made.fields == AwsFields("web", "AROAX", "123456789012", "", {})
     assert made.variables == {"entity_name": "web", "entity_id": "AROAX", "account_id": "123456789012"}
@@ -300,7 +300,7 @@ def test_an_untrusted_role_is_refused() -> None:
         ("arn:aws:iam::123456789012:role/team/we", False),
     ],
 )
-def test_details_bring_paths_tags_and_wildcards(bound: str, trusted: bool) -> None:
+def test_details_enable_paths_tags_and_wildcards(bound: str, trusted: bool) -> None:
     chosen = read_settings({"BoundIAMPrincipalARNs": [bound], **DETAILS})
     caller, entity = aws_iam.parse_caller(caller_answer(SESSION)), aws_iam.parse_entity(role_answer())
     if not trusted:

@@ -47,7 +47,7 @@ def test_claims_become_attributes() -> None:
     }
 
 
-def test_what_is_not_there_is_empty_in_names_and_unseen_by_selectors_and_a_single_value_is_a_list() -> None:
+def test_missing_claims_are_empty_or_unmatched_and_scalars_become_lists() -> None:
     made = identity(name=None, team="x", list=["a"], groups="solo")
     assert made.fields == JwtFields(value={}, list_={"groups": ["solo"]})
     assert made.variables["value.name"] == ""
@@ -67,7 +67,7 @@ def test_what_is_not_there_is_empty_in_names_and_unseen_by_selectors_and_a_singl
         {"groups": ["a"] * 20_000},
     ],
 )
-def test_values_that_are_no_attributes_are_refused(more: dict[str, Any]) -> None:
+def test_unsupported_claim_values_are_rejected(more: dict[str, Any]) -> None:
     with pytest.raises(LoginRefused, match="claim"):
         identity(**more)
 
@@ -133,7 +133,7 @@ def rule(name: str = "web", kind: str = "service", selector: str = "", variable:
         (rule(selector="foo==bar"), 'invalid Binding Rule: Selector is invalid: Selector "foo" is not valid'),
     ],
 )
-def test_bad_rules_are_named(given: ACLBindingRule, text: str) -> None:
+def test_bad_rules_get_descriptive_errors(given: ACLBindingRule, text: str) -> None:
     with pytest.raises(InvalidRule) as caught:
         check_rule(given, SETTINGS.shape)
     assert str(caught.value) == text
@@ -169,7 +169,7 @@ def test_rules_of_kubernetes_see_service_accounts() -> None:
     assert compute_bindings(given, who) == [Binding("service", "k-web")]
 
 
-def test_rules_that_match_give_each_thing_once_in_lower_case() -> None:
+def test_matching_rules_yield_unique_lowercase_bindings() -> None:
     given = [
         rule("${value.team}", selector="value.team==payments"),
         rule("payments"),
@@ -187,7 +187,7 @@ def test_rules_that_match_give_each_thing_once_in_lower_case() -> None:
     ]
 
 
-def test_a_name_that_comes_out_badly_fails_the_login() -> None:
+def test_an_invalid_bind_name_fails_the_login() -> None:
     with pytest.raises(LoginRefused) as caught:
         compute_bindings([rule("role-${value.name}", "role")], identity(name="Carol Smith!"))
     assert str(caught.value) == 'computed "role" bind name for bind target is invalid: "role-carol smith!"'
@@ -198,13 +198,13 @@ def test_a_name_that_comes_out_badly_fails_the_login() -> None:
         compute_bindings([rule("${value.gone}")], identity())
 
 
-def test_a_selector_that_fits_no_more_gives_nothing() -> None:
+def test_a_selector_that_no_longer_applies_binds_nothing() -> None:
     assert compute_bindings([rule(selector="serviceaccount.name==web")], identity()) == []
-    # Nor does it by being negated.
+    # Not even when negated.
     assert compute_bindings([rule(selector="serviceaccount.name!=web")], identity()) == []
 
 
-def test_templates_are_cut_into_pieces() -> None:
+def test_templates_are_split_into_parts() -> None:
     assert hil.parse_template("a-${ x.y-z }-$${b}${f(2)}") == (
         hil.Literal("a-"),
         hil.Expression("x.y-z", False, None, 6),

@@ -1,4 +1,4 @@
-"""Asking servers that auth methods name, over real sockets: whom we trust, how long we wait, how much we read."""
+"""Requests of auth methods to other servers, over real sockets: trust, timeouts and size limits."""
 
 import asyncio
 import gzip
@@ -47,7 +47,7 @@ async def test_a_body_and_headers_arrive(tmp_path: Path) -> None:
     assert seen == [("POST", "sts.amazonaws.com", "1", b"body")]
 
 
-async def test_redirects_are_followed_only_when_they_may_and_never_out_of_tls(tmp_path: Path) -> None:
+async def test_redirects_are_followed_only_if_allowed_and_never_out_of_tls(tmp_path: Path) -> None:
     async with counterpart(tmp_path / "a") as here, counterpart(tmp_path / "b", secure=False) as plain:
         here.says("/from", b"", 302, Location="/to")
         here.says("/to", b"there")
@@ -110,16 +110,16 @@ async def test_bad_urls_are_named(url: str, text: str) -> None:
     assert text in await refusal(HttpRequest("GET", url))
 
 
-async def test_texts_say_where_but_tell_no_secret() -> None:
+async def test_errors_name_the_location_but_no_secret() -> None:
     port = free_ports(1)[0]
     url = f"http://user:secret@127.0.0.1:{port}/keys?token=secret"
     text = await refusal(HttpRequest("POST", url, (("X-Key", "secret"),), b"secret"))
     assert text == f'Post "http://127.0.0.1:{port}/keys": dial tcp 127.0.0.1:{port}: connect: connection refused'
 
 
-async def test_what_is_no_http_is_told(tmp_path: Path) -> None:
+async def test_a_response_that_is_not_http_is_reported(tmp_path: Path) -> None:
     async def nonsense(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        await reader.read(1)  # Closing a connection with something unread resets it.
+        await reader.read(1)  # Closing a connection with unread data resets it.
         writer.write(b"SSH-2.0-nonsense\r\n\r\n")
         await writer.drain()
         writer.close()
@@ -135,7 +135,7 @@ async def test_what_is_no_http_is_told(tmp_path: Path) -> None:
         server.close()
 
 
-async def test_the_environments_proxy_is_used_but_for_the_machine_itself(
+async def test_the_environments_proxy_is_used_except_for_localhost(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with counterpart(tmp_path / "a", secure=False) as proxy, counterpart(tmp_path / "b", secure=False) as here:

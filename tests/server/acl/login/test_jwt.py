@@ -1,4 +1,4 @@
-"""JWTs: which count, and which do not, however they are made up."""
+"""JWTs: which are valid and which are not, however they are crafted."""
 
 import base64
 import hashlib
@@ -78,14 +78,14 @@ def test_unsigned_and_wrongly_signed_tokens_are_refused() -> None:
 
 
 @pytest.mark.parametrize("secret", [pem(rsa_key()), pem(rsa_key()).strip(), ""], ids=["pem", "stripped", "none"])
-def test_a_public_key_is_no_shared_secret(secret: str) -> None:
+def test_a_public_key_is_not_accepted_as_a_shared_secret(secret: str) -> None:
     head, body, _ = raw({"alg": "HS256", "typ": "JWT"}, at()).split(".")
     digest = hmac.new(secret.encode(), f"{head}.{body}".encode(), hashlib.sha256).digest()
     signature = base64.urlsafe_b64encode(digest).rstrip(b"=").decode()
     assert refusal(f"{head}.{body}.{signature}") == UNKNOWN
 
 
-def test_an_algorithm_has_to_fit_the_key_and_the_settings() -> None:
+def test_the_algorithm_must_match_the_key_and_the_settings() -> None:
     assert refusal(sign(at(), ec_key(), "ES256")) == UNKNOWN
     assert refusal(sign(at()), JWTSupportedAlgs=["RS512"]) == UNKNOWN
     assert jwt.verify_by_keys(settings(JWTSupportedAlgs=["RS512"]), sign(at(), algorithm="RS512"), NOW)
@@ -115,7 +115,7 @@ THREE_PARTS = "square/go-jose: compact JWS format must have three parts"
         (raw({"alg": "RS256", "kid": 7}, {}), "Key ID"),
     ],
 )
-def test_what_is_no_token_is_refused(token: str, text: str) -> None:
+def test_malformed_tokens_are_rejected(token: str, text: str) -> None:
     refused = refusal(token)
     assert refused.startswith("error parsing token: ") and text in refused and len(refused) < 300
 
@@ -127,12 +127,12 @@ def test_an_empty_and_a_huge_token_are_refused() -> None:
 
 
 @given(st.text(max_size=300) | st.binary(max_size=200).map(lambda data: raw(data, data, data)))
-def test_whatever_comes_is_refused_in_words(token: str) -> None:
+def test_arbitrary_input_is_rejected_with_a_message(token: str) -> None:
     assert refusal(token)
 
 
 @pytest.mark.parametrize("payload", [b"[" * 5000, b"null", b"[]", b"3", b"{", b'{"exp":1e400}', b"\xff", b""])
-def test_a_signed_payload_that_is_no_claims_is_refused(payload: bytes) -> None:
+def test_a_signed_payload_without_claims_is_rejected(payload: bytes) -> None:
     assert refusal(PyJWS().encode(payload, rsa_key(), "RS256"))
 
 
@@ -158,7 +158,7 @@ def test_a_signed_payload_that_is_no_claims_is_refused(payload: bytes) -> None:
         ({"exp": 1 << 63}, NOW, "expected number value to unmarshal NumericDate"),
         ({"iss": ["corp"]}, NOW, "iss is not a string"),
         ({"exp": None, "iat": None, "nbf": None}, NOW, "no issue time, notbefore, or expiration time"),
-        # Without an end a token ends 150 s after its beginning, and without a beginning it began 150 s before its end.
+        # Without an expiry a token expires 150 s after its start; without a start it began 150 s before its expiry.
         ({"exp": None}, NOW + 150 + 60, ""),
         ({"exp": None}, NOW + 150 + 61, "token is expired (exp)"),
         ({"iat": None, "nbf": None, "exp": NOW + 150 + 60}, NOW, ""),
@@ -166,8 +166,8 @@ def test_a_signed_payload_that_is_no_claims_is_refused(payload: bytes) -> None:
         ({"exp": NOW + 0.5}, NOW, ""),
     ],
 )
-def test_claims_have_to_fit(claims: dict[str, Any], now: float, text: str) -> None:
-    # Put together by hand: the library that signs judges some of these claims itself.
+def test_claims_are_validated(claims: dict[str, Any], now: float, text: str) -> None:
+    # Built by hand, because the signing library validates some of these claims itself.
     token = PyJWS().encode(json.dumps(at(**claims)).encode(), rsa_key(), "RS256")
     if text:
         assert text in refusal(token, now)
@@ -175,7 +175,7 @@ def test_claims_have_to_fit(claims: dict[str, Any], now: float, text: str) -> No
         assert jwt.verify_by_keys(settings(), token, now)
 
 
-def test_leeways_can_be_set_and_taken_away() -> None:
+def test_leeways_can_be_set_and_disabled() -> None:
     late = sign(at(exp=NOW - 100))
     assert jwt.verify_by_keys(settings(ClockSkewLeeway=120_000_000_000), late, NOW)
     assert "expired" in refusal(sign(at(exp=NOW - 1)), ClockSkewLeeway=-1)
@@ -184,14 +184,14 @@ def test_leeways_can_be_set_and_taken_away() -> None:
     assert jwt.verify_by_keys(settings(ClockSkewLeeway=-1, ExpirationLeeway=10_000_000_000), no_end, NOW + 10)
 
 
-def test_an_audience_that_nobody_expects_is_refused() -> None:
+def test_an_unexpected_audience_is_rejected() -> None:
     assert "no audiences are bound" in refusal(sign(at()), BoundAudiences=[])
 
 
 # Key sets
 
 
-def test_key_sets_hold_usable_keys_and_others_are_passed_over() -> None:
+def test_unusable_keys_in_a_key_set_are_skipped() -> None:
     document = json.loads(key_set(a=rsa_key(), b=ec_key(), c=ed_key()))
     document["keys"] += [
         {"kty": "oct", "k": "c2VjcmV0", "kid": "d"},
@@ -209,7 +209,7 @@ def test_key_sets_hold_usable_keys_and_others_are_passed_over() -> None:
 @pytest.mark.parametrize(
     "document", [b"", b"[]", b"{}", b'{"keys":{}}', b'{"keys":[' + b"1," * 300 + b"1]}", b"[" * 100_000, b"\xff"]
 )
-def test_what_is_no_key_set_is_refused(document: bytes) -> None:
+def test_malformed_key_sets_are_rejected(document: bytes) -> None:
     with pytest.raises(ValueError):
         jwt.parse_key_set(document)
 
@@ -243,7 +243,7 @@ def test_a_key_of_a_set_signs_only_with_its_own_algorithm() -> None:
     assert jwt.verify_by_key_set(remote(), token, keys, NOW)
 
 
-def test_an_issuer_found_by_discovery_is_held_to_its_name() -> None:
+def test_a_discovered_issuer_must_match_the_token() -> None:
     keys = jwt.parse_key_set(key_set(a=rsa_key(), e=ec_key()))
     chosen = read_settings({"OIDCDiscoveryURL": "https://issuer/", "BoundAudiences": ["consul"]})
 

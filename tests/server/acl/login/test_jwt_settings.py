@@ -1,4 +1,4 @@
-"""Settings of auth methods: what can be used, and the words for what cannot."""
+"""Settings of auth methods: valid values, and the errors for invalid ones."""
 
 from pathlib import Path
 from typing import Any
@@ -64,7 +64,7 @@ def test_bad_settings_of_jwt_are_named(config: Any, text: str) -> None:
     assert text in problem("jwt", config)
 
 
-def test_settings_of_jwt_are_read_weakly() -> None:
+def test_jwt_settings_are_weakly_decoded() -> None:
     chosen = read_settings({"jwtvalidationpubkeys": KEY, "BOUNDAUDIENCES": "consul", "ClaimMappings": {"n": 7}})
     assert len(chosen.keys) == 1 and chosen.audiences == ("consul",) and chosen.claims == {"n": "7"}
     assert (chosen.expiration_leeway, chosen.not_before_leeway, chosen.clock_skew) == (150, 150, 60)
@@ -85,7 +85,7 @@ def test_free_form_settings_may_be_none() -> None:
         decode_settings(JwtConfig, {"a.b": 1})
 
 
-def test_only_known_types_are_taken() -> None:
+def test_only_known_types_are_accepted() -> None:
     for kind in ("", "oidc", "bogus", "JWT"):
         assert problem(kind, {}) == "Type should be one of: [aws-iam jwt kubernetes]"
 
@@ -153,7 +153,7 @@ def test_bad_settings_of_aws_are_named(config: Any, text: str) -> None:
     assert text in problem("aws-iam", config)
 
 
-def test_settings_of_aws_say_what_can_be_named() -> None:
+def test_aws_settings_determine_the_available_attributes() -> None:
     chosen = aws_settings.read_settings({"BoundIAMPrincipalARNs": ARN, "MaxRetries": "1000"})
     assert chosen.shape.variables == {"entity_name", "entity_id", "account_id"}
     assert chosen.retries == aws_settings.MAX_RETRIES

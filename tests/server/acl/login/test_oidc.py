@@ -1,4 +1,4 @@
-"""Logging in at an OpenID provider: what has to fit together, and that nothing else does."""
+"""Logging in at an OpenID provider: what must match, and that mismatches are rejected."""
 
 import base64
 import re
@@ -38,7 +38,7 @@ async def begun(verifier: Verifier, provider: Provider, **more: Any) -> dict[str
     return provider.log_in(await verifier.authorization_url(method(provider, **more), login))
 
 
-async def test_whoever_comes_back_with_a_code_is_known(provider: Provider) -> None:
+async def test_a_valid_code_yields_the_users_identity(provider: Provider) -> None:
     verifier = Verifier()
     back = await begun(verifier, provider)
     identity, meta, _ = await verifier.verify_code(method(provider), back["state"], back["code"], "mine")
@@ -48,7 +48,7 @@ async def test_whoever_comes_back_with_a_code_is_known(provider: Provider) -> No
 
 
 @pytest.mark.parametrize("wrong", ["nonce", "method", "state", "server", "time"])
-async def test_a_state_is_good_for_its_login_alone(provider: Provider, wrong: str) -> None:
+async def test_a_state_is_valid_only_for_its_login(provider: Provider, wrong: str) -> None:
     now = [1000.0]
     verifier = Verifier(now=lambda: now[0])
     back = await begun(verifier, provider)
@@ -91,14 +91,14 @@ async def test_an_id_token_must_be_for_this_login(provider: Provider, claims: di
         await verifier.verify_code(method(provider), back["state"], back["code"], "mine")
 
 
-async def test_nobody_is_sent_to_a_page_that_is_not_listed(provider: Provider) -> None:
+async def test_unlisted_redirect_uris_are_rejected(provider: Provider) -> None:
     verifier = Verifier()
     for page in ("https://evil.example/", f"{PAGE}/x", PAGE.replace("https", "http"), ""):
         with pytest.raises(LoginRefused, match="unauthorized redirect_uri"):
             await verifier.authorization_url(method(provider), LoginAttempt("corp", page, "mine"))
 
 
-def test_any_port_of_this_machine_is_as_good_as_the_listed_one(provider: Provider) -> None:
+def test_loopback_redirect_uris_may_use_any_port(provider: Provider) -> None:
     settings = read_settings(provider.config("http://localhost:8550/oidc/callback"))
     assert settings.allows("http://localhost:1234/oidc/callback")
     for other in ("http://localhost:1/x", "http://evil@localhost:1/oidc/callback", "http://evil:8550/oidc/callback"):
@@ -119,7 +119,7 @@ def test_any_port_of_this_machine_is_as_good_as_the_listed_one(provider: Provide
         ({"OIDCPostLogoutRedirectURIs": [PAGE, "https:///"]}, "'OIDCPostLogoutRedirectURIs' must be https URLs"),
     ],
 )
-def test_settings_are_judged(provider: Provider, change: dict[str, Any], reason: str) -> None:
+def test_settings_are_validated(provider: Provider, change: dict[str, Any], reason: str) -> None:
     with pytest.raises(InvalidSettings, match=re.escape(reason)):
         read_settings({**provider.config(PAGE), **change})
 
@@ -144,7 +144,7 @@ async def test_pkce_can_be_turned_off(provider: Provider) -> None:
     assert (await log_in(provider, OIDCClientUsePKCE=False)).identity.variables["value.name"] == "alice"
 
 
-def test_the_empty_values_that_the_go_client_sends_mean_nothing(provider: Provider) -> None:
+def test_empty_values_from_the_go_client_are_ignored(provider: Provider) -> None:
     empty = dict.fromkeys(("OIDCClientAssertion", "OIDCClientUsePKCE", "OIDCPostLogoutRedirectURIs"))
     empty |= {"OIDCLogoutURL": "", "JWKSURL": "", "JWTValidationPubKeys": None, "ClockSkewLeeway": 0}
     assert read_settings(provider.config(PAGE, **empty)) == read_settings(provider.config(PAGE))
@@ -167,7 +167,7 @@ def test_an_unusable_key_is_named_but_not_shown(provider: Provider) -> None:
         read_settings(provider.config(PAGE, **with_key(KeyAlgorithm="HS256")))
 
 
-async def test_a_login_says_where_to_log_out_at_the_provider(provider: Provider) -> None:
+async def test_a_login_returns_the_providers_logout_url(provider: Provider) -> None:
     url = (await log_in(provider)).logout_url
     ((name, hint),) = parse_qsl(urlsplit(url).query)
     assert url.startswith(f"{provider.end_session}?") and name == "id_token_hint"

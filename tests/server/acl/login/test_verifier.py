@@ -1,4 +1,4 @@
-"""Auth methods at work, against servers of keys, of discovery, of Kubernetes and of AWS on loopback."""
+"""Auth methods against JWKS, discovery, Kubernetes and AWS servers on loopback."""
 
 import asyncio
 import itertools
@@ -28,7 +28,7 @@ def method(kind: str = "jwt", name: str = "m", **config: Any) -> ACLAuthMethod:
 
 
 class Watched:
-    """Answers from a table, counts questions, and has a clock of its own."""
+    """Responds from a table, counts requests, and has its own clock."""
 
     def __init__(self, **answers: bytes) -> None:
         self.answers = answers
@@ -54,7 +54,7 @@ async def refused(verifier: Verifier, auth_method: ACLAuthMethod, token: str) ->
     return str(caught.value)
 
 
-async def test_keys_come_from_the_url_by_its_authority(tmp_path: Path) -> None:
+async def test_keys_are_fetched_from_the_url_using_its_ca(tmp_path: Path) -> None:
     async with counterpart(tmp_path) as here:
         here.says("/keys", key_set(a=rsa_key()))
         keys = method(JWKSURL=f"{here.url}/keys", JWKSCACert=here.ca)
@@ -107,7 +107,7 @@ async def test_an_issuer_is_found_by_discovery(tmp_path: Path) -> None:
 KEYS = "https://127.0.0.1/keys"
 
 
-async def test_keys_are_kept_and_fetched_anew_for_an_unknown_one() -> None:
+async def test_keys_are_cached_and_refetched_for_an_unknown_key() -> None:
     watched = Watched(keys=key_set(a=rsa_key()))
     keys = method(JWKSURL=KEYS)
     await watched.verifier.verify(keys, sign(usual(), kid="a"))
@@ -120,13 +120,13 @@ async def test_keys_are_kept_and_fetched_anew_for_an_unknown_one() -> None:
     watched.now += 31
     await watched.verifier.verify(keys, sign(usual(), kid="a"))
     assert len(watched.asked) == 3
-    # A key that was taken back counts no more once what is kept has become too old.
+    # A revoked key is no longer accepted once the cache has expired.
     watched.answers["keys"] = key_set(b=rsa_key("b"))
     watched.now += 31
     assert "failed to verify" in await refused(watched.verifier, keys, sign(usual(), kid="a"))
 
 
-async def test_the_server_says_how_long_keys_may_be_kept() -> None:
+async def test_the_server_controls_how_long_keys_are_cached() -> None:
     watched = Watched(keys=key_set(a=rsa_key()))
     keys, token = method(JWKSURL=KEYS), sign(usual(), kid="a")
     watched.headers = {"cache-control": "public, max-age=300"}
@@ -142,7 +142,7 @@ async def test_the_server_says_how_long_keys_may_be_kept() -> None:
     assert len(watched.asked) == 4
 
 
-async def test_many_logins_ask_once() -> None:
+async def test_concurrent_logins_fetch_keys_once() -> None:
     watched = Watched(keys=key_set(a=rsa_key()))
     keys = method(JWKSURL=KEYS)
     watched.gate = asyncio.Event()
@@ -159,7 +159,7 @@ async def test_many_logins_ask_once() -> None:
     assert len(watched.asked) == 1
 
 
-async def test_there_is_time_between_two_questions(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_key_fetches_are_rate_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(key_source, "MIN_FETCH_INTERVAL", 0.2)
     asked: list[float] = []
 
@@ -174,7 +174,7 @@ async def test_there_is_time_between_two_questions(monkeypatch: pytest.MonkeyPat
     assert all(later - earlier > 0.19 for earlier, later in itertools.pairwise(asked))
 
 
-async def test_keys_that_cannot_be_had_fail_the_login_and_are_asked_for_again() -> None:
+async def test_a_failed_key_fetch_fails_the_login_and_is_retried() -> None:
     watched = Watched()
     keys, token = method(JWKSURL=KEYS), sign(usual(), kid="a")
     text = await refused(watched.verifier, keys, token)
@@ -184,7 +184,7 @@ async def test_keys_that_cannot_be_had_fail_the_login_and_are_asked_for_again() 
     assert await watched.verifier.verify(keys, token)
 
 
-async def test_known_keys_count_while_their_issuer_is_away(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_cached_keys_stay_valid_while_the_issuer_is_down(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(key_source, "REFRESH_TIMEOUT", 0.01)
     watched = Watched(keys=key_set(a=rsa_key()))
     keys, token = method(JWKSURL=KEYS), sign(usual(), kid="a")
@@ -206,7 +206,7 @@ async def test_known_keys_count_while_their_issuer_is_away(monkeypatch: pytest.M
     assert await watched.verifier.verify(keys, token)
 
 
-async def test_other_settings_mean_other_keys_and_what_is_kept_is_bounded() -> None:
+async def test_keys_are_cached_per_settings_and_the_cache_is_bounded() -> None:
     watched = Watched(keys=key_set(a=rsa_key()), others=key_set(a=rsa_key("b")))
     assert await watched.verifier.verify(method(JWKSURL=KEYS), sign(usual(), kid="a"))
     changed = method(JWKSURL="https://127.0.0.1/others")
@@ -251,7 +251,7 @@ async def test_kubernetes_vouches_for_service_accounts(tmp_path: Path) -> None:
         assert "failed to parse and validate JWT" in await refused(verifier, kubernetes, "junk")
         other = method("kubernetes", **{**config, "ServiceAccountJWT": sign(usual(sub="other"))})
         assert await refused(verifier, other, web_token) == "lookup failed: Unauthorized"
-        # The account is gone, although the token still counts.
+        # The account is gone, although the token is still valid.
         del here.answers["/api/v1/namespaces/default/serviceaccounts/web"]
         assert "annotation lookup failed" in await refused(verifier, kubernetes, web_token)
     text = await refused(verifier, kubernetes, web_token)
@@ -311,7 +311,7 @@ async def test_aws_vouches_for_roles(tmp_path: Path) -> None:
         assert here.asked == ["/sts/", "/iam/", "/sts/"]
 
 
-async def test_aws_is_asked_again_when_it_cannot_answer(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_aws_requests_are_retried_when_it_cannot_answer(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(verifier, "_RETRY_DELAY", 0.0)
     throttled = HttpResponse(400, {}, b"<ErrorResponse><Error><Code>Throttling</Code></Error></ErrorResponse>")
     answers: list[HttpResponse | None] = [None, throttled, caller_answer(SESSION)]

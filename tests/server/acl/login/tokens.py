@@ -42,7 +42,7 @@ def sign(claims: dict[str, Any], key: PrivateKey | None = None, algorithm: str =
 
 
 def usual(**more: Any) -> dict[str, Any]:
-    """Claims that are good now, unless `more` says otherwise; None leaves one out."""
+    """Claims that are valid now, overridden by `more`; None omits a claim."""
     now = int(time.time())
     claims = {"iss": "corp", "aud": "consul", "sub": "alice", "iat": now, "nbf": now - 10, "exp": now + 3600, **more}
     return {name: value for name, value in claims.items() if value is not None}

@@ -21,7 +21,7 @@ class Authority(NamedTuple):
     key: ec.EllipticCurvePrivateKey
 
     def sign(self, other: "Authority", days: float) -> x509.Certificate:
-        """A certificate for another authority, or for itself, that ends so many days from now."""
+        """A certificate for another authority, or for itself, that expires in `days` days."""
         now = datetime.datetime.fromtimestamp(NOW, datetime.UTC)
         return (
             x509.CertificateBuilder(_name(self), _name(other), other.key.public_key(), x509.random_serial_number())
@@ -60,7 +60,7 @@ def test_a_root_that_a_successor_has_signed_ends_the_chain() -> None:
         assert path_to_root([issuing, *rest], NOW + 2000 * 86400) == [issuing, crossed, new]
 
 
-def test_what_leads_to_no_root() -> None:
+def test_a_chain_without_a_root_is_returned_as_far_as_it_goes() -> None:
     issuing = OLD.sign(ISSUING, 365)
     assert path_to_root([issuing, NEW.sign(NEW, 1)], NOW) == [issuing]
     assert path_to_root([], NOW) == []

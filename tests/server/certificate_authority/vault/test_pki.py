@@ -1,4 +1,4 @@
-"""What is asked of Vault's PKI engines, without a Vault: older versions, engines without rights, and refusals."""
+"""Requests to Vault's PKI engines, without a Vault: older versions, missing permissions, and refusals."""
 
 from typing import Any, TypeVar
 
@@ -25,7 +25,7 @@ def pki(**more: Any) -> Pki:
 
 
 def carry_out(plan: Plan[T], answers: dict[str, VaultResponse | list[VaultResponse]]) -> tuple[T, list[str]]:
-    """Answer a plan's questions; returns what came of it, and what was asked."""
+    """Answer a plan's requests; return its result and the requests that it made."""
     asked = []
     try:
         ask = next(plan)
@@ -38,7 +38,7 @@ def carry_out(plan: Plan[T], answers: dict[str, VaultResponse | list[VaultRespon
         return end.value, asked
 
 
-def test_engine_and_root_are_made_where_there_are_none() -> None:
+def test_missing_engine_and_root_are_created() -> None:
     chain: list[VaultResponse] = [NO_HANDLER, VaultResponse(200, {"ca_chain": PEM})]
     answers: dict[str, VaultResponse | list[VaultResponse]] = {
         "GET r/cert/ca_chain in team": chain,
@@ -66,7 +66,7 @@ def test_an_intermediate_certificate_without_its_root_is_refused() -> None:
         carry_out(pki().ensure_root("tag"), {"GET r/cert/ca_chain": answer})
 
 
-def test_a_missing_right_is_named() -> None:
+def test_a_missing_permission_is_named() -> None:
     answers: dict[str, VaultResponse | list[VaultResponse]] = {
         "GET sys/mounts/i": VaultResponse(403, errors=("1 error occurred:\n\t* permission denied\n\n",))
     }
@@ -98,7 +98,7 @@ def test_an_answer_without_certificates_is_an_error() -> None:
             )
 
 
-def test_a_root_that_an_old_vault_has_made_stands_elsewhere() -> None:
+def test_the_root_of_an_old_vault_is_read_from_cert_ca() -> None:
     answers: dict[str, VaultResponse | list[VaultResponse]] = {
         "GET r/cert/ca_chain": VaultResponse(200, {"certificate": ""}),
         "GET r/cert/ca": VaultResponse(200, {"certificate": PEM}),
@@ -106,7 +106,7 @@ def test_a_root_that_an_old_vault_has_made_stands_elsewhere() -> None:
     assert carry_out(pki().ensure_root("tag"), answers) == ([ROOT], list(answers))
 
 
-def test_a_vault_that_is_busy_has_not_lost_its_issuer() -> None:
+def test_a_busy_vault_is_not_mistaken_for_a_lost_issuer() -> None:
     for status in (412, 429, 503):
         with pytest.raises(RpcError, match=str(status)):
             carry_out(pki().activate_issuer(ROOT), {"GET i/cert/ca": VaultResponse(status)})

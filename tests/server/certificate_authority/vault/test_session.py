@@ -1,4 +1,4 @@
-"""How Vault is asked, beside stand-ins for it."""
+"""Requests to Vault, tested against fake servers."""
 
 import asyncio
 from collections.abc import Iterator
@@ -12,7 +12,7 @@ from server.certificate_authority.vault.settings import VaultSettings
 
 
 def plan() -> Plan[VaultResponse]:
-    """One question."""
+    """A plan with one request."""
     answer = yield VaultRequest("POST", "i/sign/leaf-cert", {})
     return answer
 
@@ -24,7 +24,7 @@ def haste(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 async def asked(statuses: Iterator[bytes]) -> tuple[int, int]:
-    """The status that the plan heard, and how often it was asked."""
+    """The status that the plan received, and the number of attempts."""
     count = 0
 
     async def talk(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -43,7 +43,7 @@ async def asked(statuses: Iterator[bytes]) -> tuple[int, int]:
     return answer.status, count
 
 
-async def test_what_vault_cannot_answer_yet_is_asked_again() -> None:
+async def test_requests_are_retried_while_vault_is_not_ready() -> None:
     assert await asked(iter([b"429 Too Many\r\nRetry-After: 0", b"503 Sealed", b"200 OK"])) == (200, 3)
     assert await asked(iter([b"429 Too Many"] * 9)) == (429, 3)
     assert await asked(iter([b"429 Too Many\r\nRetry-After: 3600"] * 9)) == (429, 1)

@@ -54,13 +54,13 @@ def test_settings_are_read_in_any_spelling() -> None:
         (without(RootPKIPath=[]), "'RootPKIPath' expected type 'string'"),
     ],
 )
-def test_what_is_wrong_is_named(given: dict[str, Any], problem: str) -> None:
+def test_invalid_settings_are_named(given: dict[str, Any], problem: str) -> None:
     with pytest.raises(RpcError, match=problem.replace("(", r"\(")) as caught:
         read_settings(given)
     assert "s3cret" not in str(caught.value)
 
 
-def test_secrets_are_hidden_and_known_again() -> None:
+def test_secrets_are_redacted_and_restored() -> None:
     method = {"Type": "approle", "Params": {"role_id": "r", "secret_id": "s3cret", "unheard_of": "s3cret"}}
     for known in (GIVEN, without("Token", AuthMethod=method)):
         shown = redact(known)
@@ -90,7 +90,7 @@ def settings(kind: str, **params: str) -> VaultSettings:
         ("github", {"token": "t"}, {}, "", {"token": "t"}),
     ],
 )
-def test_what_a_login_asks(
+def test_each_auth_method_builds_its_login_request(
     kind: str, params: dict[str, str], files: dict[str, str], path: str, body: dict[str, str] | None
 ) -> None:
     given = settings(kind, **params)
@@ -100,7 +100,7 @@ def test_what_a_login_asks(
     assert ask.body == (body if body is not None else {"role_id": "r", "secret_id": "a.b.c"})
 
 
-def test_no_file_is_sent_that_is_not_a_credential() -> None:
+def test_only_credential_files_are_sent() -> None:
     for kind, text in (
         ("jwt", "root:x:0:0:root:/root:/bin/sh"),
         ("jwt", "two words"),
@@ -114,7 +114,7 @@ def test_no_file_is_sent_that_is_not_a_credential() -> None:
         login.login_request(settings("userpass", username="u"), {})
 
 
-async def test_a_pipe_is_no_credential_and_not_waited_for(tmp_path: Path) -> None:
+async def test_a_pipe_is_rejected_as_a_credential_without_blocking(tmp_path: Path) -> None:
     pipe = tmp_path / "pipe"
     os.mkfifo(pipe)
     try:
@@ -122,10 +122,10 @@ async def test_a_pipe_is_no_credential_and_not_waited_for(tmp_path: Path) -> Non
             with pytest.raises(RpcError, match="does not hold one word"):
                 await VaultSession(settings("jwt", role="r", path=str(pipe))).renew_access()
     finally:
-        os.close(os.open(pipe, os.O_RDWR | os.O_NONBLOCK))  # Whoever waits for a writer goes on.
+        os.close(os.open(pipe, os.O_RDWR | os.O_NONBLOCK))  # Unblock any reader that waits for a writer.
 
 
-async def test_those_who_wait_for_a_failure_share_it() -> None:
+async def test_concurrent_waiters_share_one_failure() -> None:
     attempts, tried, fails = SingleFlight(), 0, True
 
     async def work() -> None:
@@ -158,5 +158,5 @@ def test_a_token_is_renewed_at_half_its_life_and_replaced_near_its_end() -> None
     )
     last = second.after_renewal(auth | {"lease_duration": 30}, 1100.0)
     assert last.next_action(1101.0) is LeaseAction.KEEP and last.next_action(1115.0) is LeaseAction.REPLACE
-    assert Lease("t", 0.0).next_action(1e9) is LeaseAction.KEEP  # One that does not end.
+    assert Lease("t", 0.0).next_action(1e9) is LeaseAction.KEEP  # One that never expires.
     assert lease.from_login({"client_token": 5}, 0.0) is None

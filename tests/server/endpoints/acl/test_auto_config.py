@@ -16,12 +16,12 @@ METHOD = ACLAuthMethod(name="introductions", type=JWT, config={"JWTValidationPub
 
 
 class Configuring(MeshServer):
-    """A server that lets in who has any token of the issuer."""
+    """A server that admits any agent with a token from the issuer."""
 
     auto_config = AutoConfigOffer(METHOD, (), (), lambda: AutoConfigSettings(acl=AutoConfigAcl(enabled=True)))
 
     async def introduce(self, node: str, known: str = "") -> str:
-        """The agent token that a node is told to use."""
+        """Return the agent token that a node is given."""
         identity = AgentIdentity("any.consul", "dc1", node)
         request = certificates.create_request(certificates.generate_key(), identity)
         jwt = sign(usual(aud=None))
@@ -29,7 +29,7 @@ class Configuring(MeshServer):
         return str(reply.config.acl.tokens.agent)
 
 
-async def test_an_agent_keeps_its_token_until_somebody_deletes_it() -> None:
+async def test_an_agent_keeps_its_token_until_it_is_deleted() -> None:
     server = Configuring()
     await server.ca.initialize()
     first = await server.introduce("web-1")

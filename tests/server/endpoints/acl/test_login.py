@@ -46,7 +46,7 @@ JWKS = {
 
 
 class AclServer(FakeServer):
-    """A server with access control on; `keys` is what the server of keys answers, None that it does not."""
+    """A server with ACLs enabled; `keys` is the JWKS server's response, or None for no response."""
 
     def __init__(self, **settings: Any) -> None:
         super().__init__()
@@ -67,7 +67,7 @@ class AclServer(FakeServer):
         return HttpResponse(200, {}, self.keys)
 
     def token_of(self, **claims: Any) -> str:
-        """A JWT that is good now."""
+        """A JWT that is valid now."""
         now = int(self.now)
         return sign(usual(**{"iat": now, "nbf": now, "exp": now + 3600, "svc": "web", "groups": ["dev"], **claims}))
 
@@ -156,7 +156,7 @@ async def test_a_login_gives_policies_and_templated_policies() -> None:
     assert text.startswith('cannot use the templated policy "builtin/service": BindVars.Name: only')
 
 
-async def test_tokens_can_be_global_and_last_for_ever() -> None:
+async def test_tokens_can_be_global_and_never_expire() -> None:
     server = await started()
     await server.method(token_locality="global")
     await server.rule("web")
@@ -213,7 +213,7 @@ async def test_names_of_methods_ignore_case_at_login() -> None:
 
 
 @pytest.mark.parametrize("change", ["settings", "delete", "recreate", "rules"])
-async def test_what_changes_during_a_login_counts(change: str) -> None:
+async def test_changes_during_a_login_take_effect(change: str) -> None:
     server = await started()
     await server.method(config=JWKS)
     await server.rule("web")
@@ -240,7 +240,7 @@ async def test_what_changes_during_a_login_counts(change: str) -> None:
         assert "has changed during the login" in await refusal(login)
 
 
-async def test_a_follower_passes_a_login_on() -> None:
+async def test_a_follower_forwards_a_login() -> None:
     leader = await started()
     await leader.method()
     await leader.rule()
@@ -254,7 +254,7 @@ async def test_a_follower_passes_a_login_on() -> None:
 # Logout
 
 
-async def test_a_logout_ends_the_token_of_a_login_alone() -> None:
+async def test_logout_deletes_only_login_tokens() -> None:
     server = await started()
     await server.method()
     await server.rule()
@@ -290,14 +290,14 @@ async def test_bad_methods_are_refused(more: dict[str, Any], text: str) -> None:
     assert (await refusal(server.method(**more))).startswith(text)
 
 
-async def test_the_type_of_a_method_stays() -> None:
+async def test_the_type_of_a_method_cannot_change() -> None:
     server = await started()
     await server.method()
     assert await refusal(server.method(type="kubernetes")) == "the Type field of an Auth Method is immutable"
     assert (await server.method(type="", description="changed")).type == "jwt"
 
 
-async def test_keys_have_to_be_there_when_a_method_is_written() -> None:
+async def test_keys_must_be_available_when_a_method_is_written() -> None:
     server = await started()
     server.keys = None
     text = await refusal(server.method(config=JWKS))
@@ -305,7 +305,7 @@ async def test_keys_have_to_be_there_when_a_method_is_written() -> None:
     assert (await server.call("ACL.AuthMethodRead", auth_method_name="jwt1", token=ROOT)).auth_method is None
 
 
-async def test_a_method_that_appears_while_keys_are_asked_for_keeps_its_type() -> None:
+async def test_a_method_created_during_a_key_fetch_keeps_its_type() -> None:
     server = await started()
     server.gate = asyncio.Event()
     writing = asyncio.create_task(server.method(config=JWKS))
@@ -353,7 +353,7 @@ async def test_settings_survive_the_log_and_a_snapshot() -> None:
 # Binding rules
 
 
-async def test_rules_are_judged_by_their_method() -> None:
+async def test_rules_are_validated_against_their_method() -> None:
     server = await started()
     assert await refusal(server.rule(auth_method="")) == "Invalid Binding Rule: no AuthMethod is set"
     assert await refusal(server.rule()) == 'cannot find auth method with name "jwt1"'
@@ -398,7 +398,7 @@ WRITES: list[tuple[str, dict[str, Any]]] = [
 
 
 @pytest.mark.parametrize(("call", "args"), [*READS, *WRITES])
-async def test_rights_to_acls_are_needed(call: str, args: dict[str, Any]) -> None:
+async def test_acl_permissions_are_required(call: str, args: dict[str, Any]) -> None:
     server = await started()
     await server.method()
     needed = "read" if (call, args) in READS else "write"
@@ -425,7 +425,7 @@ async def test_nothing_works_while_access_control_is_off(call: str) -> None:
     assert await refusal(server.call(call)) == "ACL support disabled"
 
 
-async def test_a_private_key_needs_current_servers_and_is_hidden_like_the_secrets_of_tokens() -> None:
+async def test_a_private_key_needs_upgraded_servers_and_is_redacted() -> None:
     server, provider, key = await started(), Provider(), private_pem(rsa_key("client"))
     server.credentials = Verifier()
     page = "https://consul.example/"

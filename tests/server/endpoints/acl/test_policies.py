@@ -10,7 +10,7 @@ from tests.server.endpoints.acl_server import ROOT, acl_server, refusal
 
 
 @pytest.mark.parametrize("name", ["a", "team/web", "trailing/", "a-b_c/D", "x" * 128])
-async def test_names_of_policies(name: str) -> None:
+async def test_valid_policy_names_are_accepted(name: str) -> None:
     server = await acl_server()
     made = await server.call("ACL.PolicySet", policy=ACLPolicy(name=name), token=ROOT)
     assert (await server.call("ACL.PolicyRead", policy_name=name, token=ROOT)).policy == made
@@ -27,14 +27,14 @@ async def test_names_of_policies(name: str) -> None:
         ("x" * 129, "Length must be greater than 0 and less than 128"),
     ],
 )
-async def test_names_that_no_policy_may_have(name: str, problem: str) -> None:
+async def test_invalid_policy_names_are_rejected(name: str, problem: str) -> None:
     server = await acl_server()
     said = await refusal(server.call("ACL.PolicySet", policy=ACLPolicy(name=name), token=ROOT))
     assert said.startswith("Invalid Policy: ") and said.endswith(problem)
 
 
 @pytest.mark.parametrize("policy_id", [GLOBAL_MANAGEMENT_ID, GLOBAL_READ_ONLY_ID])
-async def test_the_rules_of_builtin_policies_stay(policy_id: str) -> None:
+async def test_the_rules_of_builtin_policies_cannot_change(policy_id: str) -> None:
     server = await acl_server()
     builtin = (await server.call("ACL.PolicyRead", policy_id=policy_id, token=ROOT)).policy
     changed = msgspec.structs.replace(builtin, name="mine", rules="")
@@ -53,13 +53,13 @@ async def test_read_only_reads_everything_and_writes_nothing() -> None:
         assert reader.allowed(resource, "read", "x") and not reader.allowed(resource, "write", "x")
 
 
-async def test_who_has_no_token_is_told_which_one_was_used() -> None:
+async def test_a_denial_without_a_token_names_the_token_used() -> None:
     server = await acl_server()
     with pytest.raises(RpcError, match=r"anonymous token lacks permission 'acl:read'\. The anonymous token is used"):
         server.acl.authorizer("").require("acl", "read")
 
 
-async def test_before_the_bootstrap_an_unknown_token_is_told_so() -> None:
+async def test_an_unknown_token_before_bootstrap_gets_a_bootstrap_hint() -> None:
     server = await acl_server()
     unknown = "20000000-0000-4000-8000-0000000000ff"
     with pytest.raises(RpcError) as after:

@@ -1,4 +1,4 @@
-"""Tokens and the bootstrap: what is refused and in which words, what is kept, and who sees secrets."""
+"""Tokens and the bootstrap: errors and their messages, what is stored, and who sees secrets."""
 
 import json
 import logging
@@ -79,14 +79,14 @@ async def set_token(server: AclServer, create: bool = True, **fields: Any) -> An
         ),
     ],
 )
-async def test_what_no_token_may_be(fields: dict[str, Any], text: str) -> None:
+async def test_invalid_tokens_are_rejected(fields: dict[str, Any], text: str) -> None:
     server = await acl_server()
     index = server.raft.index
     assert await refusal(set_token(server, **fields)) == text
     assert len(server.store.acl.all_tokens()[0]) == 2 and server.raft.index - index <= 1
 
 
-async def test_a_new_token_gets_what_it_does_not_bring() -> None:
+async def test_missing_fields_of_a_new_token_are_filled_in() -> None:
     server = await acl_server()
     made = await set_token(server, description="d", expiration_ttl=HOUR)
     assert made.accessor_id != made.secret_id and made.expiration_ttl == 0
@@ -109,7 +109,7 @@ async def test_a_new_token_gets_what_it_does_not_bring() -> None:
         ({"expiration_time": GoTime.from_unix_nanoseconds(10**18)}, "Cannot change expiration time of {accessor}"),
     ],
 )
-async def test_what_an_update_cannot_change(fields: dict[str, Any], text: str) -> None:
+async def test_an_update_cannot_change_immutable_fields(fields: dict[str, Any], text: str) -> None:
     server = await acl_server()
     made = await set_token(server)
     wanted = {"accessor_id": made.accessor_id, **fields}
@@ -128,7 +128,7 @@ async def test_an_update_keeps_the_secret_and_replaces_the_rest() -> None:
     assert changed.hash != made.hash
 
 
-async def test_a_clone_may_do_the_same_under_ids_of_its_own() -> None:
+async def test_a_clone_has_the_same_permissions_and_new_ids() -> None:
     server = await acl_server()
     await server.policy("a", 'key "a" { policy = "read" }')
     made = await server.token("a", description="d")
@@ -145,7 +145,7 @@ async def test_a_clone_may_do_the_same_under_ids_of_its_own() -> None:
     assert refused == "token does not exist: ACL not found"
 
 
-async def test_what_cannot_be_deleted() -> None:
+async def test_protected_tokens_cannot_be_deleted() -> None:
     server = await acl_server()
     root = server.store.acl.token_by_secret(ROOT)
     assert root is not None
@@ -159,7 +159,7 @@ async def test_what_cannot_be_deleted() -> None:
     assert await server.call("ACL.TokenDelete", token_id=FREE, token=ROOT) == ""
 
 
-async def test_tokens_are_found_by_the_service_that_they_speak_for() -> None:
+async def test_tokens_can_be_listed_by_service_identity() -> None:
     server = await acl_server()
     made = await set_token(server, service_identities=[ACLServiceIdentity(service_name="web")])
     await set_token(server, service_identities=[ACLServiceIdentity(service_name="db")])
@@ -170,7 +170,7 @@ async def test_tokens_are_found_by_the_service_that_they_speak_for() -> None:
     assert await refusal(both) == "can only filter by one of policy, role, serviceName, or methodName at a time"
 
 
-async def test_secrets_are_for_those_who_may_write_tokens() -> None:
+async def test_reading_secrets_requires_acl_write() -> None:
     server = await acl_server()
     await server.policy("reader", 'acl = "read"')
     reader = (await server.token("reader")).secret_id
@@ -186,7 +186,7 @@ async def test_secrets_are_for_those_who_may_write_tokens() -> None:
     assert own.token.secret_id == reader
 
 
-async def test_expired_tokens_are_gone_for_everybody_and_then_removed() -> None:
+async def test_expired_tokens_are_hidden_and_then_removed() -> None:
     server = await acl_server()
     made = await set_token(server, expiration_ttl=60 * SECOND)
     server.now += 60
@@ -202,7 +202,9 @@ async def test_expired_tokens_are_gone_for_everybody_and_then_removed() -> None:
     assert server.store.acl.token(made.accessor_id)[0] is None
 
 
-async def test_the_bootstrap_is_repeated_by_the_file_only(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+async def test_repeating_the_bootstrap_requires_the_reset_file(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     file = tmp_path / "acl-bootstrap-reset"
     server = await acl_server(initial_management="", reset_file=file)
     with caplog.at_level(logging.DEBUG):
@@ -223,7 +225,7 @@ async def test_the_bootstrap_is_repeated_by_the_file_only(tmp_path: Path, caplog
     assert first.secret_id not in caplog.text and second.secret_id not in caplog.text
 
 
-async def test_policies_that_every_cluster_has_stay() -> None:
+async def test_builtin_policies_are_protected() -> None:
     server = await acl_server()
     known, _ = server.store.acl.policy_by_name("global-management")
     assert known is not None
@@ -236,7 +238,7 @@ async def test_policies_that_every_cluster_has_stay() -> None:
     assert server.acl.authorizer(ROOT).allows_all
 
 
-async def test_secrets_of_queries_are_for_those_who_manage_tokens() -> None:
+async def test_query_tokens_are_visible_only_to_token_managers() -> None:
     from model.structs.queries import PreparedQuery, ServiceQuery
 
     server = await acl_server(default_allow=True)
@@ -249,7 +251,7 @@ async def test_secrets_of_queries_are_for_those_who_manage_tokens() -> None:
         assert [got.queries[0].token, listed.queries[0].token, explained.query.token] == [shown] * 3
 
 
-async def test_names_in_rules_of_identities_cannot_break_out() -> None:
+async def test_identity_names_cannot_inject_rules() -> None:
     server = await acl_server()
     for name in ('a"', "a\n", "${x}", "a/b", "", "x" * 257):
         fields = {"service_identities": [ACLServiceIdentity(service_name=name)]}
@@ -257,7 +259,7 @@ async def test_names_in_rules_of_identities_cannot_break_out() -> None:
     assert json.dumps([row.description for row in server.store.acl.all_tokens()[0]]).count("Token") == 2
 
 
-async def test_a_new_token_costs_the_same_among_many(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_cost_of_a_new_token_is_independent_of_the_token_count(monkeypatch: pytest.MonkeyPatch) -> None:
     server, charges = await acl_server(), list[float]()
     for _ in range(50):
         await set_token(server)

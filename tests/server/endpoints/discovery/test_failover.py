@@ -1,4 +1,4 @@
-"""Where prepared queries look when there is nothing here, and calls that belong to another datacenter."""
+"""Failover of prepared queries without local results, and calls for another datacenter."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ async def test_the_first_datacenter_with_instances_answers() -> None:
     assert [address for _, _, address in server.forwarded] == ["dc2:8300", "dc3:8300"]
 
 
-async def test_the_nearest_come_before_the_named() -> None:
+async def test_nearest_datacenters_come_before_named_ones() -> None:
     server = Elsewhere(empty("dc2"), await with_web("dc3"))
     assert await execute(server, QueryFailoverOptions(nearest_n=1, datacenters=["dc2", "dc3"])) == (
         ["node-dc3"],
@@ -75,28 +75,28 @@ async def test_the_nearest_come_before_the_named() -> None:
     )
 
 
-async def test_one_that_cannot_be_reached_is_passed_over() -> None:
+async def test_an_unreachable_datacenter_is_skipped() -> None:
     server = Elsewhere(await with_web("dc3"), unreachable="dc2")
     found = await execute(server, QueryFailoverOptions(datacenters=["dc2", "dc3"]))
     assert found == (["node-dc3"], "dc3", "", 2)
     assert [address for _, _, address in server.forwarded] == ["gone:1", "gone:2", "dc3:8300"]
 
 
-async def test_targets_may_be_peers_which_have_nothing() -> None:
+async def test_a_peer_target_without_instances_is_skipped() -> None:
     server = Elsewhere(await with_web("dc2"))
     targets = [QueryFailoverTarget(peer="friend"), QueryFailoverTarget(datacenter="dc2")]
     assert await execute(server, QueryFailoverOptions(targets=targets)) == (["node-dc2"], "dc2", "", 2)
     assert await execute(Elsewhere(), QueryFailoverOptions(targets=targets)) == ([], "", "friend", 1)
 
 
-async def test_nobody_is_asked_while_there_is_something_here() -> None:
+async def test_there_is_no_failover_while_local_instances_exist() -> None:
     server = Elsewhere(await with_web("dc2"))
     await server.call("Catalog.Register", node="here", address="10.0.0.2", service=NodeService(service="web"))
     assert await execute(server, QueryFailoverOptions(nearest_n=3)) == (["here"], "dc1", "", 0)
     assert server.forwarded == []
 
 
-def test_order_of_targets() -> None:
+def test_targets_are_ordered_without_duplicates_or_unknown_datacenters() -> None:
     options = QueryFailoverOptions(nearest_n=2, datacenters=["dc5", "dc3", "dc1", "dc9"])
     names = [target.datacenter for target in failover_targets(options, ["dc1", "dc3", "dc4", "dc5"])]
     assert names == ["dc3", "dc4", "dc5"]
@@ -105,7 +105,7 @@ def test_order_of_targets() -> None:
 # Calls
 
 
-async def test_a_call_for_another_datacenter_is_made_there() -> None:
+async def test_a_call_for_another_datacenter_is_forwarded() -> None:
     far = await with_web("dc2")
     server = Elsewhere(far)
     reply = await server.call("Health.ServiceNodes", datacenter="DC2", service_name="web")

@@ -1,4 +1,4 @@
-"""The filter by health that client agents from Consul 1.19 on leave to the servers."""
+"""The health filter that client agents of Consul 1.19 and later leave to the servers."""
 
 from typing import Any
 
@@ -41,7 +41,7 @@ def names(reply: Any) -> list[str]:
         ({"HealthFilterType": 2}, ["passing", "warning"]),
     ],
 )
-async def test_only_healthy_instances_are_sent_where_the_agent_wishes(
+async def test_only_healthy_instances_are_sent_if_the_agent_requests_it(
     server: FakeServer, sent: dict[str, Any], expected: list[str]
 ) -> None:
     reply = await server.call_wire("Health.ServiceNodes", {"ServiceName": "web", **sent})

@@ -75,7 +75,9 @@ async def explain(server: FakeServer, name: str) -> PreparedQuery:
         ),
     ],
 )
-async def test_a_wrong_definition_is_refused_in_words(server: FakeServer, fields: dict[str, Any], text: str) -> None:
+async def test_an_invalid_definition_is_rejected_with_a_reason(
+    server: FakeServer, fields: dict[str, Any], text: str
+) -> None:
     with pytest.raises(RpcError) as failure:
         await create(server, **fields)
     assert text in failure.value.text
@@ -93,7 +95,7 @@ async def test_names_and_ids_do_not_clash(server: FakeServer) -> None:
         await create(server, template=TEMPLATE)
 
 
-async def test_update_delete_and_lookup_by_id(server: FakeServer) -> None:
+async def test_queries_are_updated_deleted_and_found_by_id(server: FakeServer) -> None:
     made = await create(server, "first")
     query = PreparedQuery(id=made, name="second", service=ServiceQuery(service="db"))
     await server.call("PreparedQuery.Apply", op="update", query=query)
@@ -109,7 +111,7 @@ async def test_update_delete_and_lookup_by_id(server: FakeServer) -> None:
         await server.call("PreparedQuery.Get", query_id="second")
 
 
-async def test_a_session_takes_its_queries_along(server: FakeServer) -> None:
+async def test_destroying_a_session_deletes_its_queries(server: FakeServer) -> None:
     await server.call("Catalog.Register", node="n1", address="10.0.0.1")
     session = await server.call("Session.Apply", op="create", session=Session(node="n1"))
     await create(server, session=session)
@@ -117,7 +119,7 @@ async def test_a_session_takes_its_queries_along(server: FakeServer) -> None:
     assert (await server.call("PreparedQuery.List")).queries == []
 
 
-async def test_templates_answer_for_what_begins_with_their_name(server: FakeServer) -> None:
+async def test_templates_match_by_name_prefix(server: FakeServer) -> None:
     made = await create(
         server,
         "geo-db",
@@ -152,7 +154,7 @@ async def found_by(server: FakeServer, name: str, **fields: Any) -> list[str]:
     return sorted(row.node.node for row in reply.nodes)
 
 
-async def test_execute_finds_the_healthy_that_fit(server: FakeServer) -> None:
+async def test_execute_returns_healthy_matching_instances(server: FakeServer) -> None:
     for node, status, tags, meta in (
         ("a", "passing", ["primary"], {"rack": "1"}),
         ("b", "warning", ["primary", "old"], {"rack": "1"}),

@@ -1,4 +1,4 @@
-"""The gRPC services for clients without an agent: floods, callers that do not read, and what followers know late."""
+"""The gRPC services for agentless clients: floods, callers that do not read, and lagging followers."""
 
 import asyncio
 from collections.abc import Callable
@@ -22,7 +22,7 @@ from server.request_limits import RequestLimits
 
 
 class FakeCall:
-    """A caller that reads when it is told to."""
+    """A caller that reads only on demand."""
 
     def __init__(self, client: str = "10.0.0.1:999") -> None:
         self.metadata = {"x-consul-token": "secret"}
@@ -115,7 +115,7 @@ async def test_caller_that_does_not_read_is_sent_the_newest_answer_only() -> Non
     await until(lambda: not watches.waiting_reads)
 
 
-async def test_follower_looks_again_for_what_it_does_not_know_yet() -> None:
+async def test_follower_retries_reads_of_rows_that_it_does_not_have_yet() -> None:
     context = fake_context()
     context.raft.is_leader = False
     looks = 0
@@ -134,14 +134,14 @@ async def test_follower_looks_again_for_what_it_does_not_know_yet() -> None:
     assert looks == 1
 
 
-def test_errors_of_the_leader_have_their_code_without_what_a_follower_put_before() -> None:
+def test_forwarded_errors_keep_their_code_and_lose_their_prefix() -> None:
     error = call_error(RpcError(f"rpc error making call: rpc error making call: {ACL_NOT_FOUND}"))
     assert (error.code, error.text) == (Code.UNAUTHENTICATED, ACL_NOT_FOUND)
     assert call_error(RpcError(NO_LEADER)).code is Code.UNAVAILABLE
     assert call_error(RpcError("raft apply failed")).code is Code.UNKNOWN
 
 
-async def test_credential_that_is_too_long_reaches_nobody() -> None:
+async def test_overlong_credential_is_rejected() -> None:
     login = login_calls(cast(Context, fake_context()))[f"{SERVICE}Login"]
     caller = FakeCall()
     caller.ask(login, string_field(1, "pods") + string_field(2, "x" * (65 << 10)))

@@ -1,4 +1,4 @@
-"""A service's instances as Consul's client agents hear of them: gRPC's own client after byte 8 on the servers' port."""
+"""Instance subscriptions as Consul's client agents make them: gRPC's own client, after byte 8 on the server port."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -109,12 +109,14 @@ async def test_one_connection_has_all_subscriptions_of_an_agent(server_port: int
         (PEERING + "PeeringList", b"\xff\xff", grpc.StatusCode.INVALID_ARGUMENT),
     ],
 )
-async def test_what_is_refused(server_port: int, method: str, message: bytes, code: grpc.StatusCode) -> None:
+async def test_invalid_subscriptions_are_rejected(
+    server_port: int, method: str, message: bytes, code: grpc.StatusCode
+) -> None:
     async with channel(server_port) as made, asyncio.timeout(120):
         assert await made.unary_stream(method)(message).code() is code
 
 
-async def test_client_agents_hear_of_peers_and_wait_for_changes(tmp_path: Path) -> None:
+async def test_client_agents_read_peerings_and_wait_for_changes(tmp_path: Path) -> None:
     with dev_agent(tmp_path, ports={"grpc_tls": free_ports(1)[0]}) as agent:
         async with channel(agent.ports["server"]) as made, asyncio.timeout(120):
 

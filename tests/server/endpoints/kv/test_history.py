@@ -62,7 +62,7 @@ OPERATIONS = st.tuples(
 
 @settings(max_examples=150)
 @given(st.lists(st.lists(OPERATIONS, min_size=1, max_size=3), max_size=25), st.integers(500, 8000))
-def test_each_index_that_the_history_reaches_reads_as_it_was(steps: list[list[Any]], size: int) -> None:
+def test_reads_at_any_retained_index_return_that_state(steps: list[list[Any]], size: int) -> None:
     async def play() -> None:
         server = FakeServer()
         await write(server, "a/1", b"from before")
@@ -98,7 +98,7 @@ def test_each_index_that_the_history_reaches_reads_as_it_was(steps: list[list[An
     asyncio.run(play())
 
 
-async def test_changes_are_listed_with_what_they_left_behind() -> None:
+async def test_changes_are_listed_with_their_resulting_values() -> None:
     server = await with_history()
     await write(server, "a", b"1")
     await write(server, "a", b"1")
@@ -115,7 +115,7 @@ async def test_changes_are_listed_with_what_they_left_behind() -> None:
     assert len((await server.call("KVS.History", key="a", limit=1)).changes) == 1
 
 
-async def test_only_a_higher_bound_keeps_the_history() -> None:
+async def test_history_survives_a_raised_size_limit_but_not_a_lowered_one() -> None:
     server = await with_history(3 * ROW_BYTES, "a/")
     await write(server, "a/1")
     await write(server, "b")
@@ -158,7 +158,7 @@ async def test_a_write_replaces_the_time_to_live(monkeypatch: pytest.MonkeyPatch
     assert server.store.kv.next_expiry is None
 
 
-async def test_nothing_new_enters_the_log_beside_an_older_server() -> None:
+async def test_history_and_ttls_are_rejected_while_an_older_server_is_present() -> None:
     server = FakeServer()
     server.members[0] = server.members[0]._replace(log_format=4)
     for call in (configure(server, 1000), write(server, "a", ttl=SECOND)):
@@ -171,7 +171,7 @@ async def test_nothing_new_enters_the_log_beside_an_older_server() -> None:
     assert server.raft.commands == []
 
 
-async def test_the_history_knows_nothing_of_the_time_between_a_snapshot_and_its_restore() -> None:
+async def test_the_history_omits_the_time_between_a_snapshot_and_its_restore() -> None:
     server = await with_history()
     await write(server, "a", b"saved")
     archive = io.BytesIO()

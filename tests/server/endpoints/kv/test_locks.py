@@ -42,7 +42,7 @@ async def lock_in_transaction(server: FakeServer, session: str) -> bool:
 
 @pytest.mark.parametrize("behavior", ["release", "delete"])
 @pytest.mark.parametrize("acquire", [lock, lock_in_transaction])
-async def test_a_lock_delay_holds_back_what_was_on_its_way(server: FakeServer, acquire: Any, behavior: str) -> None:
+async def test_a_lock_delay_blocks_an_acquire_in_flight(server: FakeServer, acquire: Any, behavior: str) -> None:
     holder, other = await create(server, lock_delay=15 * SECOND, behavior=behavior), await create(server)
     assert await lock(server, holder)
     assert await asyncio.gather(destroy(server, holder), acquire(server, other)) == [None, False]
@@ -51,7 +51,7 @@ async def test_a_lock_delay_holds_back_what_was_on_its_way(server: FakeServer, a
 
 
 @pytest.mark.parametrize("acquire", [lock, lock_in_transaction])
-async def test_a_lock_that_is_released_meanwhile_is_taken(server: FakeServer, acquire: Any) -> None:
+async def test_a_lock_released_concurrently_is_acquired(server: FakeServer, acquire: Any) -> None:
     holder, other = await create(server, lock_delay=15 * SECOND), await create(server)
     assert await lock(server, holder)
     assert await asyncio.gather(lock(server, holder, "unlock"), acquire(server, other)) == [True, True]
@@ -64,7 +64,7 @@ async def test_servers_of_earlier_releases_get_no_condition_that_they_would_igno
     assert await lock(server, session) and b"JudgedAt" not in server.raft.commands[-1][1]
 
 
-async def test_a_server_that_gets_its_state_from_a_snapshot_knows_of_lock_delays(server: FakeServer) -> None:
+async def test_lock_delays_survive_a_snapshot(server: FakeServer) -> None:
     holder, other = await create(server, lock_delay=15 * SECOND), await create(server)
     assert await lock(server, holder)
     await destroy(server, holder)
@@ -79,7 +79,7 @@ async def test_a_server_that_gets_its_state_from_a_snapshot_knows_of_lock_delays
     assert await lock(successor, other)
 
 
-async def test_a_session_whose_end_is_on_its_way_is_not_renewed(server: FakeServer) -> None:
+async def test_a_session_being_destroyed_is_not_renewed(server: FakeServer) -> None:
     session = await create(server, ttl="10s")
     server.now += 21
     renewal = server.call("Session.Renew", session_id=session)

@@ -163,7 +163,7 @@ async def test_the_gate_is_enabled_by_default_only_in_a_new_datacenter(is_new: b
     server = await acl_server()
     if not is_new:
         await server.call("Catalog.Register", node="n", address="10.0.0.1", token=ROOT)
-    for _ in range(2):  # The second leader finds a state.
+    for _ in range(2):  # The second leader finds existing state.
         await Housekeeping(server).set_markers()
         (gate,) = (await server.call("Operator.FeatureGates", name=RESTRICT_PROXY_CODE, token=ROOT)).features
         assert (gate.effective_enabled, gate.policy_index) == (is_new, 0)

@@ -1,4 +1,4 @@
-"""Documents are kept with the state, and whoever writes them needs the rights to what they change."""
+"""Documents are stored in the state, and writing one needs the permissions for the entries that it changes."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ async def test_entries_need_their_own_rights() -> None:
     assert not dry["Written"] and dry["Unchanged"] == [{"Kind": "service-intentions", "Name": "web"}]
 
 
-async def test_who_may_change_nothing_is_refused_before_anything_is_read() -> None:
+async def test_a_token_without_write_access_is_denied_before_parsing() -> None:
     server = await acl_server()
     await server.policy("see", 'service_prefix "" { policy = "read" }')
     seeing = (await server.token("see")).secret_id
@@ -98,7 +98,7 @@ async def test_a_document_that_others_refer_to_needs_the_rights_to_what_it_chang
     assert entry.sources[0].permissions[0].http.path_regex == "/info", "nor does it wait for somebody with rights"
 
 
-async def test_documents_are_part_of_snapshots_and_of_what_earlier_releases_know() -> None:
+async def test_documents_survive_snapshots_and_use_only_old_command_types() -> None:
     server = FakeServer()
     await submit(server, policy("a"), policy("b"))
     kinds = {command[0] for _, command in server.raft.commands}
@@ -114,7 +114,7 @@ async def test_documents_are_part_of_snapshots_and_of_what_earlier_releases_know
     assert names(restored) == [] and not restored.store.metadata.rows.rows()
 
 
-async def test_who_sets_an_entry_back_is_not_taken_for_a_server_that_died() -> None:
+async def test_a_manual_rollback_is_not_mistaken_for_an_interrupted_write() -> None:
     server, shop = FakeServer(), {"from": [{"source": {"principals": ["td/ns/default/sa/shop"]}}]}
     await submit(server, policy("a"))
     closed, _ = server.store.config_entries.get("service-intentions", "web")
@@ -125,7 +125,7 @@ async def test_who_sets_an_entry_back_is_not_taken_for_a_server_that_died() -> N
     assert {one.action for one in entry.sources} == {"deny"}
 
 
-async def test_an_entry_that_envoy_would_not_take_is_refused_before_its_document_is_kept() -> None:
+async def test_a_document_is_not_stored_if_envoy_would_reject_its_entry() -> None:
     pytest.importorskip("envoy.config.cluster.v3.cluster_pb2")
     patch = {"ResourceFilter": {"ResourceType": "cluster", "TrafficDirection": "outbound"}, "Op": "add", "Value": 5}
     arguments = {"ProxyType": "connect-proxy", "Patches": [{**patch, "Path": "/no_such_field"}]}
@@ -144,7 +144,7 @@ async def test_an_entry_that_envoy_would_not_take_is_refused_before_its_document
     assert [one["Refused"] for one in reply["Problems"]] == [True]
 
 
-async def test_what_others_left_undone_stops_no_submission(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_unfinished_work_of_other_documents_blocks_no_submission(monkeypatch: pytest.MonkeyPatch) -> None:
     server = FakeServer()
     apply = WRITES["ConfigEntry.Apply"]
 
@@ -163,7 +163,7 @@ async def test_what_others_left_undone_stops_no_submission(monkeypatch: pytest.M
     assert names(server) == ["db", "web"]
 
 
-async def test_who_writes_an_entry_meanwhile_loses_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_concurrent_entry_write_is_not_lost(monkeypatch: pytest.MonkeyPatch) -> None:
     server = FakeServer()
     await submit(server, {"Kind": "service-defaults", "Name": "web", "Protocol": "http"})
     route = {
@@ -190,7 +190,7 @@ async def test_who_writes_an_entry_meanwhile_loses_nothing(monkeypatch: pytest.M
     assert (entry.max_inbound_connections, [one.name for one in entry.envoy_extensions]) == (5, ["lictor/cors"])
 
 
-async def test_what_was_written_before_others_came_between_is_told_too(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_changes_written_before_a_conflict_are_reported_too(monkeypatch: pytest.MonkeyPatch) -> None:
     server, apply, others = FakeServer(), WRITES["ConfigEntry.Apply"], ["web"]
 
     async def overtaken(context: Any, args: Any) -> Any:
@@ -212,7 +212,7 @@ async def test_what_was_written_before_others_came_between_is_told_too(monkeypat
         (b'{"Delete": [{"a": 1]]}', "Request decode failed"),
     ],
 )
-async def test_nonsense_is_refused(body: bytes, reason: str) -> None:
+async def test_malformed_documents_are_rejected(body: bytes, reason: str) -> None:
     assert reason in await refusal(FakeServer().call("ConfigEntry.ApplyDocuments", body=body))
 
 
@@ -228,8 +228,8 @@ async def test_a_document_may_not_be_too_large_or_too_deep() -> None:
     assert not server.store.metadata.rows.rows()
 
 
-async def test_the_default_for_calls_counts() -> None:
-    """A document that only denies lets nobody in where nobody may call without an intention."""
+async def test_the_default_intention_policy_is_respected() -> None:
+    """Under default deny, a document that only denies allows no caller."""
     server: AclServer = await acl_server()
     await submit(server, policy("a", action="DENY", rules=[{"to": [{"operation": {"paths": ["/x"]}}]}]), token=ROOT)
     entry, _ = server.store.config_entries.get("service-intentions", "web")
@@ -269,7 +269,7 @@ async def test_a_denial_that_an_older_leader_would_weaken_waits_for_the_upgrade(
     assert (await submit(server, negated))["Written"]
 
 
-async def test_a_policy_for_a_dry_run_makes_no_entry() -> None:
+async def test_a_dry_run_policy_creates_no_entry() -> None:
     server, trial = FakeServer(), policy("a", action="DENY", rules=[{}])
     trial["metadata"]["annotations"] = {"istio.io/dry-run": "true"}
     assert (await submit(server, trial))["Written"] and names(server) == []

@@ -1,4 +1,4 @@
-"""Writing configuration entries: refused when they contradict what is there."""
+"""Writing configuration entries: those that conflict with existing ones are rejected."""
 
 import asyncio
 from typing import Any
@@ -89,7 +89,7 @@ async def test_a_chain_that_others_need_cannot_be_broken(server: FakeServer) -> 
     assert (await delete(server, "service-defaults", "a")).deleted
 
 
-async def test_named_ports_speak_alike_wherever_a_service_leads(server: FakeServer) -> None:
+async def test_named_ports_need_the_same_protocol_along_a_chain(server: FakeServer) -> None:
     grpc = [{"Name": "admin", "Protocol": "GRPC"}]
     await put(server, Kind="service-defaults", Name="web", Protocol="http", Ports=grpc)
     await put(server, Kind="service-defaults", Name="canary", Protocol="http")
@@ -107,7 +107,7 @@ async def test_named_ports_speak_alike_wherever_a_service_leads(server: FakeServ
     assert "inconsistent" in await refused(put(server, Kind="service-defaults", Name="canary", Protocol="http"))
 
 
-async def test_permissions_need_a_port_whose_requests_are_read(server: FakeServer) -> None:
+async def test_permissions_need_a_port_with_an_l7_protocol(server: FakeServer) -> None:
     permissions = [{"Action": "allow", "HTTP": {"PathPrefix": "/"}}]
     intentions = {"Kind": "service-intentions", "Name": "web", "Sources": [{"Name": "a", "Permissions": permissions}]}
     assert "incompatible with L7 intentions" in await refused(put(server, **intentions))
@@ -116,7 +116,7 @@ async def test_permissions_need_a_port_whose_requests_are_read(server: FakeServe
     assert "incompatible with L7" in await refused(put(server, Kind="service-defaults", Name="web"))
 
 
-async def test_circles_are_refused(server: FakeServer) -> None:
+async def test_cycles_are_rejected(server: FakeServer) -> None:
     await put(server, Kind="service-resolver", Name="a", Redirect={"Service": "b"})
     text = await refused(put(server, Kind="service-resolver", Name="b", Redirect={"Service": "a"}))
     assert text.startswith("detected circular resolver redirect: [b.default.default.dc1 -> a.default")
@@ -145,7 +145,7 @@ async def test_overrides_name_fields_that_envoy_has(server: FakeServer) -> None:
     await put(server, **entry("/name", "x"))
 
 
-async def test_names(server: FakeServer) -> None:
+async def test_entry_names_are_validated(server: FakeServer) -> None:
     assert await refused(put(server, Kind="service-defaults")) == "Name is required"
     wrong = 'invalid name ("other"), only "global" is supported'
     assert await refused(put(server, Kind="proxy-defaults", Name="other")) == wrong
@@ -154,7 +154,7 @@ async def test_names(server: FakeServer) -> None:
     assert (await server.call("ConfigEntry.Get", kind="proxy-defaults", name="global")).entry is not None
 
 
-async def test_one_destination_may_get_requests_that_are_marked_differently(server: FakeServer) -> None:
+async def test_splits_may_share_a_destination_with_different_headers(server: FakeServer) -> None:
     await put(server, Kind="service-defaults", Name="web", Protocol="http")
     marked = {"Weight": 10, "RequestHeaders": {"Set": {"x-canary": "yes"}}}
     await put(server, Kind="service-splitter", Name="web", Splits=[{"Weight": 90}, marked])
@@ -337,7 +337,7 @@ def route_to(**destination: Any) -> dict[str, Any]:
         ),
     ],
 )
-async def test_an_entry_by_itself(server: FakeServer, raw: dict[str, Any], text: str) -> None:
+async def test_invalid_entries_are_rejected(server: FakeServer, raw: dict[str, Any], text: str) -> None:
     name = {"mesh": {}, "exported-services": {"Name": "default"}}.get(raw["Kind"], {"Name": "x"})
     assert (await refused(put(server, **name | raw))).startswith(text)
 
@@ -357,13 +357,13 @@ async def test_an_entry_by_itself(server: FakeServer, raw: dict[str, Any], text:
         ingress({"Name": "x", "MaxConnections": -1, "TLS": {"SDS": {"ClusterName": "c"}}}),
     ],
 )
-async def test_odd_entries_that_consul_takes(server: FakeServer, raw: dict[str, Any]) -> None:
-    """A server does not start with entries in its files that are refused."""
+async def test_odd_entries_that_consul_accepts_are_accepted(server: FakeServer, raw: dict[str, Any]) -> None:
+    """A server does not start if an entry in its configuration files is rejected."""
     await put(server, Kind="proxy-defaults", Name="global", Config={"protocol": "http"})
     await put(server, **{"Name": "x", **raw})
 
 
-async def test_stored_forms(server: FakeServer) -> None:
+async def test_entries_are_stored_normalized(server: FakeServer) -> None:
     await put(server, Kind="service-defaults", Name="web", Protocol="http")
     await put(server, Kind="service-router", Name="web", Routes=[{"Match": {"HTTP": {"Methods": ["get"]}}}])
     router = (await server.call("ConfigEntry.Get", kind="service-router", name="web")).entry
@@ -371,7 +371,7 @@ async def test_stored_forms(server: FakeServer) -> None:
 
 
 @pytest.mark.parametrize("row", [{"Kind": "service-defaults", "Name": "a"}, {"Kind": "mesh"}])
-async def test_cleaning_up_again_is_no_failure(server: FakeServer, row: dict[str, Any]) -> None:
+async def test_repeating_a_cas_delete_is_not_an_error(server: FakeServer, row: dict[str, Any]) -> None:
     await put(server, **row)
     stored = server.store.config_entries.get(row["Kind"], row.get("Name", "mesh"))[0]
 
@@ -393,14 +393,14 @@ async def test_writing_the_same_again_changes_no_index(server: FakeServer) -> No
     assert found.modify_index > found.create_index
 
 
-async def test_to_become_permissive_needs_the_permission_of_the_mesh(server: FakeServer) -> None:
+async def test_permissive_mode_must_be_allowed_by_the_mesh_entry(server: FakeServer) -> None:
     permissive = {"Kind": "service-defaults", "Name": "web", "MutualTLSMode": "permissive"}
     text = "cannot set MutualTLSMode=permissive because AllowEnablingPermissiveMutualTLS=false in the mesh config entry"
     assert await refused(put(server, **permissive)) == text
     await put(server, Kind="mesh", AllowEnablingPermissiveMutualTLS=True)
     await put(server, **permissive)
     await put(server, Kind="mesh")
-    await put(server, **permissive, Protocol="http")  # It was so before.
+    await put(server, **permissive, Protocol="http")  # It was already permissive.
     assert await refused(put(server, Kind="proxy-defaults", Name="global", MutualTLSMode="permissive")) == text
     assert await refused(put(server, Kind="service-defaults", Name="a", MutualTLSMode="x")) == (
         'Invalid MutualTLSMode "x". Must be one of "", "strict", or "permissive".'
@@ -417,7 +417,7 @@ async def test_entries_of_services_are_filtered(server: FakeServer) -> None:
         assert text == f"filtering not supported for config entry kind={kind.get('kind', '')}"
 
 
-async def test_proxy_defaults_touch_the_chains_only_with_another_protocol(
+async def test_proxy_defaults_affect_chains_only_if_the_protocol_changes(
     server: FakeServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for number in range(3):
@@ -435,7 +435,7 @@ async def test_proxy_defaults_touch_the_chains_only_with_another_protocol(
     assert len(compiled) == 6
 
 
-async def test_proxy_defaults_are_judged_as_by_older_servers_where_an_intention_is_wrong_already(
+async def test_an_invalid_intention_blocks_proxy_defaults_as_on_older_servers(
     server: FakeServer,
 ) -> None:
     await put(server, Kind="service-defaults", Name="new", Protocol="http")
@@ -448,7 +448,7 @@ async def test_proxy_defaults_are_judged_as_by_older_servers_where_an_intention_
         assert "incompatible with L7 intentions permissions" in text
 
 
-async def test_entries_that_are_written_at_the_same_time_do_not_contradict_each_other(server: FakeServer) -> None:
+async def test_concurrently_written_entries_do_not_conflict(server: FakeServer) -> None:
     await put(server, Kind="service-defaults", Name="web", Protocol="http")
     router = {"Kind": "service-router", "Name": "web", "Routes": [{"Destination": {"Service": "web"}}]}
     for _ in range(10):
@@ -459,7 +459,7 @@ async def test_entries_that_are_written_at_the_same_time_do_not_contradict_each_
         await put(server, Kind="service-defaults", Name="web", Protocol="http")
 
 
-async def test_an_entry_is_judged_once_more_when_others_came_before_it(
+async def test_an_entry_is_revalidated_if_other_writes_came_first(
     server: FakeServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As when another server led for a moment, whose writes are applied only now."""
@@ -477,7 +477,7 @@ async def test_an_entry_is_judged_once_more_when_others_came_before_it(
     assert "does not permit advanced routing" in text
 
 
-async def test_what_a_server_of_the_first_release_would_refuse_waits_until_it_has_gone(server: FakeServer) -> None:
+async def test_entries_that_the_first_release_rejects_wait_for_its_upgrade(server: FakeServer) -> None:
     old = NodeService(id="consul", service="consul", meta={"version": "1.14.0"})
     await server.call("Catalog.Register", node="old", address="10.0.0.1", service=old)
     await put(server, Kind="service-defaults", Name="api", Protocol="grpc")
@@ -513,9 +513,7 @@ async def test_a_denial_holds_for_a_service_whose_name_has_capitals(server: Fake
         {"Kind": "http-route", "Name": "x", "Rules": [{"Filters": {"CORS": {"AllowOrigins": ["*"]}}}]},
     ],
 )
-async def test_what_an_earlier_release_lacks_waits_for_the_upgrade_of_all_servers(
-    server: FakeServer, newer: dict[str, Any]
-) -> None:
+async def test_new_features_wait_for_the_upgrade_of_all_servers(server: FakeServer, newer: dict[str, Any]) -> None:
     """Such a server stops at a command that it cannot read, and drops fields that it does not have."""
     old = ServerMember("id-2", "old", "127.0.0.2:8300", "alive", log_format=1)
     server.members.append(old)
@@ -524,7 +522,7 @@ async def test_what_an_earlier_release_lacks_waits_for_the_upgrade_of_all_server
     assert await put(server, **newer)
 
 
-async def test_a_server_of_the_last_release_holds_up_only_what_it_lacks(server: FakeServer) -> None:
+async def test_a_server_of_the_last_release_blocks_only_what_it_lacks(server: FakeServer) -> None:
     server.members.append(ServerMember("id-2", "old", "127.0.0.2:8300", "alive", log_format=2))
     files = {"Kind": "file-system-certificate", "Name": "shop", "Certificate": "/c.pem", "PrivateKey": "/k.pem"}
     assert await put(server, **files)

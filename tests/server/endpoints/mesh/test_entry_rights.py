@@ -23,7 +23,7 @@ from tests.server.endpoints.acl_server import acl_server
         ('operator = "read"', ("exported-services", "http-route", "jwt-provider", "mesh", "proxy-defaults")),
     ],
 )
-async def test_what_rules_let_somebody_see(rules: str, seen: tuple[str, ...]) -> None:
+async def test_rules_determine_which_kinds_are_readable(rules: str, seen: tuple[str, ...]) -> None:
     server = await acl_server()
     await server.policy("one", rules)
     authorizer = server.acl.authorizer((await server.token("one")).secret_id)

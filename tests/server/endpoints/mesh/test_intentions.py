@@ -1,4 +1,4 @@
-"""Reading and changing the intentions to one service costs the same, however many other services have."""
+"""Reading and changing one service's intentions costs the same, however many intentions other services have."""
 
 from typing import Any
 
@@ -44,7 +44,7 @@ def match(kind: str, name: str) -> IntentionQueryRequest:
     return IntentionQueryRequest(match=IntentionQueryMatch(type=kind, entries=[IntentionMatchEntry(name=name)]))
 
 
-async def test_reads_for_one_service_do_not_go_through_the_others(server: FakeServer) -> None:
+async def test_reads_for_one_service_do_not_scan_the_others(server: FakeServer) -> None:
     def read(method: str, args: IntentionQueryRequest) -> Any:
         return run_within_budget(lambda: READS[f"Intention.{method}"](server, args, Watch()), OTHERS / 2)
 
@@ -58,7 +58,7 @@ async def test_reads_for_one_service_do_not_go_through_the_others(server: FakeSe
 
 
 @pytest.mark.parametrize(("destination", "wakes"), [("db", True), ("DB", True), ("*", True), ("s1", False)])
-async def test_a_proxy_is_woken_by_the_intentions_to_its_service_alone(
+async def test_a_proxy_is_woken_only_by_intentions_to_its_service(
     server: FakeServer, destination: str, wakes: bool
 ) -> None:
     watch, touched = Watch(), set[Any]()
@@ -68,7 +68,7 @@ async def test_a_proxy_is_woken_by_the_intentions_to_its_service_alone(
     assert bool(watch.topics & touched) == wakes
 
 
-async def test_changes_do_not_go_through_the_others(server: FakeServer, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_changes_do_not_scan_other_services(server: FakeServer, monkeypatch: pytest.MonkeyPatch) -> None:
     charges: list[float] = []
     monkeypatch.setattr("model.store.tables.charge", charges.append)
     monkeypatch.setattr(entry_changes._Entries, "__iter__", None)

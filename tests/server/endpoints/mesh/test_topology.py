@@ -24,7 +24,7 @@ async def proxy(server: FakeServer, name: str, *upstreams: str) -> None:
 
 
 @pytest.mark.parametrize("routed", [False, True])
-async def test_who_calls_a_service_that_routes_here_is_shown(routed: bool) -> None:
+async def test_callers_of_a_service_that_routes_here_are_shown(routed: bool) -> None:
     server = FakeServer()
     for name, upstreams in (("web", ("shop",)), ("shop", ()), ("cart", ())):
         await proxy(server, name, *upstreams)
@@ -39,7 +39,7 @@ async def test_who_calls_a_service_that_routes_here_is_shown(routed: bool) -> No
     assert set(reply.service_topology.downstream_sources) == ({"web"} if routed else set())
 
 
-async def test_what_intentions_decide_stands_at_every_call() -> None:
+async def test_every_call_shows_the_intention_decision() -> None:
     server = FakeServer()
     for name, upstreams in (("web", ("shop", "cart", "db", "web")), ("shop", ("db",)), ("cart", ()), ("db", ())):
         await proxy(server, name, *upstreams)
@@ -57,7 +57,7 @@ async def test_what_intentions_decide_stands_at_every_call() -> None:
     ]
 
 
-async def test_of_the_services_of_peers_a_token_sees_those_that_it_may_read() -> None:
+async def test_a_token_sees_only_the_peer_services_that_it_may_read() -> None:
     server = await acl_server()
     for name in ("web", "secret"):
         server.store.virtual_ips.assign(1, name, "east")
@@ -65,4 +65,4 @@ async def test_of_the_services_of_peers_a_token_sees_those_that_it_may_read() ->
     for token, seen in ((ROOT, ["secret", "web"]), ((await server.token("some")).secret_id, ["web"]), ("", [])):
         reply = await server.call("Internal.PeeredUpstreams", token=token)
         assert [one.service_name.name for one in reply.services or ()] == seen
-        assert reply.results_filtered_by_acls == (seen == ["web"])  # Who has no token is not told.
+        assert reply.results_filtered_by_acls == (seen == ["web"])  # Not disclosed to anonymous callers.

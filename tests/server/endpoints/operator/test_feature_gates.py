@@ -17,7 +17,7 @@ async def gate(server: FakeServer, name: str = PEERED_PORTS) -> FeatureGate:
     return found
 
 
-async def test_features_have_defaults_until_somebody_decides() -> None:
+async def test_features_have_defaults_until_they_are_set() -> None:
     server = FakeServer()
     gates = (await server.call("Operator.FeatureGates")).features
     assert [row.name for row in gates] == sorted(FEATURES)
@@ -29,7 +29,7 @@ async def test_features_have_defaults_until_somebody_decides() -> None:
     assert not is_enabled(server.store, PEERED_PORTS) and is_enabled(server.store, FIXED)
 
 
-async def test_a_change_waits_for_the_policy_that_it_was_made_for() -> None:
+async def test_a_change_applies_only_at_the_given_policy_index() -> None:
     server = FakeServer()
     index = (await server.call("Operator.FeatureGateSet", name=PEERED_PORTS, enabled=False)).feature.policy_index
     repeated = await server.call("Operator.FeatureGateSet", name=PEERED_PORTS, enabled=False)
@@ -40,7 +40,7 @@ async def test_a_change_waits_for_the_policy_that_it_was_made_for() -> None:
     assert applied.applied and applied.feature.policy_index > index
 
 
-async def test_what_is_refused() -> None:
+async def test_invalid_requests_are_rejected() -> None:
     server = FakeServer()
     with pytest.raises(RpcError, match='unknown feature gate "consul-ai"'):
         await gate(server, "consul-ai")
@@ -55,7 +55,7 @@ async def test_what_is_refused() -> None:
     assert is_enabled(server.store, PEERED_PORTS)
 
 
-async def test_an_experimental_feature_waits_for_an_operator() -> None:
+async def test_an_experimental_feature_is_off_until_an_operator_enables_it() -> None:
     server = FakeServer()
     found = await gate(server, LOCALIZED_DNS)
     assert (found.stage, found.reason, found.default_enabled) == ("experimental", "default-disabled", False)

@@ -1,4 +1,4 @@
-"""`rate-limit` entries: what is refused, what reaches a server's limits, and their end. And who sees the load."""
+"""`rate-limit` entries: validation, their effect on a server's limits, and expiry; also who may see the load."""
 
 import asyncio
 import io
@@ -36,7 +36,7 @@ def limit(name: str = "slow", config: dict[str, Any] | None = None, **match: str
     return {"Kind": "rate-limit", "Name": name, "config": config or RATES, "Match": match}
 
 
-async def test_an_entry_reaches_the_limits_and_leaves_them_also_after_a_restore() -> None:
+async def test_limits_follow_their_entry_even_after_a_restore() -> None:
     server = FakeServer()
     watch = EntryWatch(server.fsm, server.request_limits)
     await put(server, **FROM_CONSUL)
@@ -73,14 +73,14 @@ async def test_an_entry_reaches_the_limits_and_leaves_them_also_after_a_restore(
         (limit(Caller="10.0.0.9"), "would lock you out"),
     ],
 )
-async def test_what_is_refused(raw: dict[str, Any], text: str) -> None:
+async def test_invalid_entries_are_rejected(raw: dict[str, Any], text: str) -> None:
     server = FakeServer()
     USAGE.set(Usage("10.0.0.9"))
     assert text in await refused(put(server, **raw))
     assert not server.store.config_entries.list_kind("rate-limit")[0]
 
 
-async def test_an_operator_may_limit_a_part_of_the_own_calls_and_all_of_others() -> None:
+async def test_an_operator_may_limit_other_callers_fully_and_itself_partly() -> None:
     server = FakeServer()
     USAGE.set(Usage("10.0.0.9"))
     await put(server, **limit(Caller="10.0.0.9", Key="app/"))
@@ -91,7 +91,7 @@ async def test_an_operator_may_limit_a_part_of_the_own_calls_and_all_of_others()
     await put(server, **limit("other", Caller="10.0.0.7"))
 
 
-async def test_requests_are_counted_where_they_enter_the_cluster_and_an_agents_own_calls_never() -> None:
+async def test_requests_are_counted_on_entry_except_an_agents_own_calls() -> None:
     server = FakeServer()
     EntryWatch(server.fsm, server.request_limits)
     await put(server, **limit("host", {"ReadRate": 0.0}, Caller="10.0.0.8"))
@@ -113,7 +113,7 @@ async def test_servers_of_an_earlier_release_must_be_upgraded_first() -> None:
     assert "need newer servers: upgrade old first" in await refused(put(server, **FROM_CONSUL))
 
 
-async def test_a_limit_is_removed_at_its_end() -> None:
+async def test_a_limit_is_removed_when_it_expires() -> None:
     server = FakeServer()
     await put(server, **{**limit(Key="a"), "ExpirationTime": "2999-01-01T00:00:00Z"})
     await remove_expired_limits(server)

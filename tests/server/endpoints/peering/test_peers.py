@@ -1,4 +1,4 @@
-"""Peering tokens: who may make and use them, and what is refused before anybody is dialled."""
+"""Peering tokens: who may create and use them, and what is rejected before any connection is made."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ async def token(server: MeshServer, name: str = "east", **fields: Any) -> Peerin
     return parse_token(made.peering_token)
 
 
-async def test_a_token_says_where_the_servers_are_and_how_to_know_them() -> None:
+async def test_a_token_has_the_servers_addresses_and_how_to_verify_them() -> None:
     server = await cluster()
     said = await token(server, server_external_addresses=["peer.example.com:443"])
     assert said.server_addresses == ["peer.example.com:443"]
@@ -48,7 +48,7 @@ async def test_a_token_says_where_the_servers_are_and_how_to_know_them() -> None
     assert (await server.call("Peering.Read", name="east")).peerings[0].id == said.peer_id
 
 
-async def test_peers_connect_to_mesh_gateways_where_the_mesh_says_so() -> None:
+async def test_peers_connect_to_mesh_gateways_if_the_mesh_entry_says_so() -> None:
     server = await cluster()
     mesh = MeshConfigEntry(peering=PeeringMeshConfig(peer_through_mesh_gateways=True))
     await server.call("ConfigEntry.Apply", op="upsert", entry=mesh)
@@ -61,7 +61,7 @@ async def test_peers_connect_to_mesh_gateways_where_the_mesh_says_so() -> None:
     assert mesh_gateway_addresses(cast(Context, server), wan=False) == ["10.0.0.9:8443"]
 
 
-async def test_a_peer_is_reached_through_our_gateway_which_may_choose_another_server_than_its_leader(
+async def test_peering_through_our_gateway_retries_until_it_reaches_the_leader(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     asked: list[str] = []
@@ -88,7 +88,7 @@ async def test_a_peer_is_reached_through_our_gateway_which_may_choose_another_se
     assert (await server.call("Peering.List")).peerings[0].state == "ESTABLISHING"
 
 
-async def test_the_secret_of_a_token_opens_streams_and_only_the_last_token_counts() -> None:
+async def test_only_the_latest_tokens_secret_is_exchanged_for_a_stream_secret() -> None:
     server = await cluster()
     old, new = await token(server), await token(server)
     for secret in (old.establishment_secret, "", "x"):
@@ -123,7 +123,7 @@ async def test_each_peer_has_the_services_that_are_exported_to_it() -> None:
     }
 
 
-async def test_secrets_are_in_no_answer() -> None:
+async def test_no_response_contains_secrets() -> None:
     server = await cluster()
     said = await token(server)
     assert said.establishment_secret not in repr(await server.call("Peering.List"))
@@ -147,7 +147,7 @@ async def test_without_a_port_for_peers_there_is_no_token() -> None:
         ({"PeerID": 5}, "cannot unmarshal number"),
     ],
 )
-def test_tokens_that_make_no_sense_are_refused(changed: dict[str, Any], reason: str) -> None:
+def test_malformed_tokens_are_rejected(changed: dict[str, Any], reason: str) -> None:
     said = {"CA": None, "ServerAddresses": ["10.0.0.1:8503"], "ServerName": "s", "PeerID": "p", **changed}
     with pytest.raises(RpcError, match=reason):
         parse_token(base64.b64encode(json.dumps(said).encode()).decode())

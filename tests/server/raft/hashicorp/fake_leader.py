@@ -1,4 +1,4 @@
-"""A small Consul leader: it says what it is told to a server's port, in HashiCorp's protocol, and reads the answers."""
+"""A minimal Consul leader: it sends scripted requests to a server in HashiCorp's protocol, and reads the replies."""
 
 from __future__ import annotations
 

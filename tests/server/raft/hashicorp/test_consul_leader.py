@@ -74,7 +74,7 @@ async def test_answers_come_in_the_order_of_the_requests(host: Host, dial: Calla
     assert answers[-1]["LastLog"] == 49
 
 
-async def test_a_snapshot_replaces_the_state_and_the_log_goes_on_behind_it(
+async def test_a_snapshot_replaces_the_state_and_the_log_continues_after_it(
     host: Host, dial: Callable[..., FakeLeader]
 ) -> None:
     leader, state = dial(), b"\x02one\n\x02two"
@@ -89,7 +89,7 @@ async def test_a_snapshot_replaces_the_state_and_the_log_goes_on_behind_it(
     await until(lambda: host.fsm.lines[-1] == b"\x02three")
 
 
-async def test_an_unknown_entry_is_named_and_nothing_of_the_request_is_taken(
+async def test_an_unknown_entry_is_named_and_the_whole_request_is_rejected(
     host: Host, dial: Callable[..., FakeLeader], caplog: pytest.LogCaptureFixture
 ) -> None:
     leader = dial()
@@ -105,7 +105,9 @@ async def test_an_unknown_entry_is_named_and_nothing_of_the_request_is_taken(
     assert host.core.log.last_index == 1
 
 
-async def test_it_votes_once_in_a_term_and_for_nobody_who_has_less(host: Host, dial: Callable[..., FakeLeader]) -> None:
+async def test_it_votes_once_per_term_and_never_for_a_less_complete_log(
+    host: Host, dial: Callable[..., FakeLeader]
+) -> None:
     leader, other = dial(), dial("other")
     leader.append(0, entry(1, members("a", "consul", "other"), 5), entry(2), commit=1)
     await said(leader)
@@ -115,7 +117,7 @@ async def test_it_votes_once_in_a_term_and_for_nobody_who_has_less(host: Host, d
         answer = (await said(candidate))[1]
         return bool(answer["Granted"])
 
-    assert not await vote(other, 3, 2)  # The leader was heard a moment ago.
+    assert not await vote(other, 3, 2)  # It heard from the leader a moment ago.
     assert host.core.term == 2
     assert not await vote(other, 3, 1, LeadershipTransfer=True)
     assert await vote(leader, 3, 2, LeadershipTransfer=True)
@@ -123,7 +125,7 @@ async def test_it_votes_once_in_a_term_and_for_nobody_who_has_less(host: Host, d
     assert host.core.vote == "consul"
 
 
-async def test_strangers_are_told_nothing(host: Host, dial: Callable[..., FakeLeader]) -> None:
+async def test_unknown_senders_are_rejected(host: Host, dial: Callable[..., FakeLeader]) -> None:
     leader, stranger, double = dial(), dial("stranger"), dial("a")
     leader.append(0, MEMBERS, commit=1)
     await said(leader)
@@ -133,7 +135,7 @@ async def test_strangers_are_told_nothing(host: Host, dial: Callable[..., FakeLe
     assert host.core.term == 2
 
 
-async def test_it_stands_for_election_at_an_operators_word_only(host: Host, dial: Callable[..., FakeLeader]) -> None:
+async def test_it_stands_for_election_only_on_an_operators_command(host: Host, dial: Callable[..., FakeLeader]) -> None:
     leader = dial()
     leader.append(0, entry(1, members("a"), 5), entry(2, b"\x02one"), commit=1)
     await said(leader)
@@ -168,7 +170,7 @@ async def test_it_stands_for_election_at_an_operators_word_only(host: Host, dial
         {"ID": 5},
     ],
 )
-async def test_who_says_nonsense_is_disconnected(
+async def test_a_malformed_request_closes_the_connection(
     host: Host, dial: Callable[..., FakeLeader], fields: dict[str, Any], caplog: pytest.LogCaptureFixture
 ) -> None:
     leader = dial()

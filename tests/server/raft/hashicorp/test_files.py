@@ -21,7 +21,7 @@ def opened(data: bytes) -> BoltFile:
 
 @settings(max_examples=50)
 @given(st.dictionaries(st.binary(min_size=1, max_size=20), st.binary(max_size=9000), max_size=40), st.integers(1, 12))
-def test_a_bucket_is_read_in_order_and_backwards(rows: dict[bytes, bytes], per_leaf: int) -> None:
+def test_a_bucket_is_read_forwards_and_backwards(rows: dict[bytes, bytes], per_leaf: int) -> None:
     bolt = opened(bolt_file({b"a": {b"x": b"y"}, b"logs": rows}, per_leaf))
     assert list(bolt.items(b"logs")) == sorted(rows.items())
     assert list(bolt.items(b"logs", backwards=True)) == sorted(rows.items(), reverse=True)
@@ -40,14 +40,14 @@ def damaged(change: Callable[[bytearray], None]) -> str:
     return str(raised.value)
 
 
-def test_the_older_meta_page_counts_when_the_newer_is_damaged() -> None:
+def test_the_older_meta_page_is_used_when_the_newer_is_damaged() -> None:
     def break_newer(data: bytearray) -> None:
         data[40] ^= 1
 
     assert damaged(break_newer) == "the file: damaged in page 99: it lies outside the file"
 
 
-def test_pages_that_refer_to_each_other_in_a_circle_end() -> None:
+def test_a_cycle_of_pages_does_not_loop_forever() -> None:
     def turn(data: bytearray) -> None:
         for page in range(3, len(data) // PAGE):
             if data[page * PAGE + 8] == 1:  # A branch: its first child is itself.
@@ -56,13 +56,13 @@ def test_pages_that_refer_to_each_other_in_a_circle_end() -> None:
     assert "circle" in damaged(turn) or "too deep" in damaged(turn)
 
 
-def test_what_is_no_bolt_file_is_refused() -> None:
+def test_a_file_that_is_not_boltdb_is_rejected() -> None:
     for data in (b"", b"\0" * 5 * PAGE, b"x" * 70_000):
         with pytest.raises(RaftError, match="is not a BoltDB file"):
             opened(data)
 
 
-def test_damage_is_an_error_that_says_so() -> None:
+def test_damage_is_reported_as_an_error() -> None:
     chance, whole = random.Random(4), bolt_file({b"logs": ROWS})
     refused = 0
     for _ in range(400):
@@ -80,7 +80,7 @@ LOG = [LogEntry(index, 2, 0, b"d" * index, b"e" * (index % 3)) for index in rang
 TAIL = Segment(7, 5, 5, 0)
 
 
-def test_a_segment_gives_the_entries_that_count() -> None:
+def test_a_segment_yields_the_entries_in_its_range() -> None:
     data = segment_file(5, 7, [LOG[:3], LOG[3:4], LOG[4:]])
     assert list(read_entries(TAIL, data, "it")) == LOG
     assert list(read_entries(Segment(7, 5, 9, 12), data, "it")) == LOG[4:8]
@@ -88,7 +88,7 @@ def test_a_segment_gives_the_entries_that_count() -> None:
         list(read_entries(Segment(7, 5, 5, 30), data, "it"))
 
 
-def test_a_write_that_was_not_finished_is_left_out() -> None:
+def test_an_unfinished_write_is_skipped() -> None:
     data = segment_file(5, 7, [LOG[:3], LOG[3:9]])
     end = len(data.rstrip(b"\0"))
     torn = data[: end - 20] + b"\0" * 40
@@ -99,14 +99,14 @@ def test_a_write_that_was_not_finished_is_left_out() -> None:
         list(read_entries(Segment(7, 5, 5, 13), flipped, "it"))
 
 
-def test_another_segment_is_refused() -> None:
+def test_the_wrong_segment_is_rejected() -> None:
     with pytest.raises(RaftError, match="another segment"):
         list(read_entries(Segment(8, 5, 5, 0), segment_file(5, 7, [LOG]), "it"))
     with pytest.raises(RaftError, match="not a segment"):
         list(read_entries(TAIL, b"", "it"))
 
 
-def test_a_damaged_segment_is_an_error_or_shorter() -> None:
+def test_a_damaged_segment_raises_or_yields_fewer_entries() -> None:
     chance, whole = random.Random(5), segment_file(5, 7, [[entry] for entry in LOG])
     for _ in range(300):
         try:

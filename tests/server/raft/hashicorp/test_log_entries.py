@@ -1,4 +1,4 @@
-"""Entries of Consul's log: what becomes of each kind, and that nothing unknown is passed over."""
+"""Entries of Consul's log: how each kind is translated, and that nothing unknown is skipped."""
 
 import msgpack
 import pytest
@@ -31,7 +31,7 @@ def test_a_record_on_disk_is_read() -> None:
 
 
 @pytest.mark.parametrize(("kind", "ours"), [(1, m.NOOP), (4, m.BARRIER)])
-def test_entries_without_a_command(kind: int, ours: int) -> None:
+def test_entries_without_a_command_are_translated_by_kind(kind: int, ours: int) -> None:
     assert translate_entry(LogEntry(7, 3, kind, b"")) == m.Entry(7, 3, ours, b"")
 
 
@@ -44,7 +44,7 @@ def test_members_are_marked_as_written_by_consul() -> None:
     assert members.addresses == {"a": "10.0.0.1:8300", "b": "10.0.0.2:8300"}
 
 
-def test_every_command_that_is_passed_on_is_carried_out() -> None:
+def test_every_command_that_is_passed_on_can_be_applied() -> None:
     assert set(Fsm()._commands) | {6} >= COMMANDS
 
 
@@ -59,7 +59,7 @@ def test_every_command_that_is_passed_on_is_carried_out() -> None:
         (5, b"\x90", "the members in Consul's log cannot be read"),
     ],
 )
-def test_what_is_unknown_is_named(kind: int, data: bytes, said: str) -> None:
+def test_unknown_entries_are_named_in_the_error(kind: int, data: bytes, said: str) -> None:
     with pytest.raises(UnknownEntry, match=said):
         translate_entry(LogEntry(7, 3, kind, data))
 
@@ -73,12 +73,12 @@ def test_changes_of_peerings_keep_their_message() -> None:
         translate_entry(LogEntry(7, 3, 0, b"\x28message", int_field(1, 7) + int_field(3, 2)))
 
 
-def test_what_may_be_ignored_changes_nothing() -> None:
+def test_ignorable_commands_change_nothing() -> None:
     for data in (b"\xbf\x80", b"\xa9\xc0"):
         assert translate_entry(LogEntry(7, 3, 0, data)).kind == m.BARRIER
 
 
-def test_parts_of_large_commands_come_together() -> None:
+def test_chunks_of_large_commands_are_reassembled() -> None:
     def part(index: int, operation: int, position: int, data: bytes) -> m.Entry:
         return translate_entry(
             LogEntry(index, 3, 0, data, int_field(1, operation) + int_field(2, position) + int_field(3, 2))
@@ -92,11 +92,11 @@ def test_parts_of_large_commands_come_together() -> None:
 @pytest.mark.parametrize(
     "extension", [b"\xff", int_field(1, 1) + int_field(2, 2) + int_field(3, 2), int_field(3, 2) + bytes_field(4, b"x")]
 )
-def test_extensions_that_are_no_parts_are_refused(extension: bytes) -> None:
+def test_extensions_other_than_chunks_are_rejected(extension: bytes) -> None:
     with pytest.raises(UnknownEntry):
         translate_entry(LogEntry(7, 3, 0, KV, extension))
 
 
-def test_rights_to_vote_that_are_unknown_are_refused() -> None:
+def test_unknown_suffrage_values_are_rejected() -> None:
     with pytest.raises(UnknownEntry, match="rights to vote"):
         decode_configuration(configuration(("a", "10.0.0.1:8300", 3)))

@@ -18,29 +18,29 @@ def recorded(name: str) -> h.Request:
     return h.decode_request(data[0], msgpack.unpackb(data[1:], raw=True, strict_map_key=False))
 
 
-def test_a_heartbeat() -> None:
+def test_a_heartbeat_is_decoded() -> None:
     assert recorded("heartbeat") == h.Append(ONE, "10.77.0.1:8300", 2, 0, 0, [], 0)
 
 
-def test_our_heartbeat_has_the_same_bytes_but_for_their_order() -> None:
+def test_our_heartbeat_has_the_same_bytes_apart_from_their_order() -> None:
     ours = h.encode_heartbeat(ONE, "10.77.0.1:8300", 2)
     theirs = bytes.fromhex(RECORDED["heartbeat"])
     assert ours[0] == theirs[0]
     assert msgpack.unpackb(ours[1:], raw=True) == msgpack.unpackb(theirs[1:], raw=True)
 
 
-def test_a_candidate() -> None:
+def test_a_vote_request_is_decoded() -> None:
     assert recorded("vote") == h.Vote(ONE, "10.77.0.1:8300", 4, 60, 3, transfer=False, pre=False)
 
 
-def test_a_new_leaders_first_entries() -> None:
+def test_a_new_leaders_first_entries_are_decoded() -> None:
     request = recorded("new_leader")
     assert isinstance(request, h.Append)
     assert (request.sender, request.term, request.previous_index, request.previous_term) == (TWO, 3, 58, 2)
     assert [(entry.index, entry.term, entry.kind) for entry in request.entries] == [(59, 3, 1), (60, 3, 4)]
 
 
-def test_a_write() -> None:
+def test_a_write_is_decoded() -> None:
     request = recorded("write")
     assert isinstance(request, h.Append)
     (entry,) = request.entries
@@ -49,7 +49,7 @@ def test_a_write() -> None:
     assert msgpack.unpackb(entry.data[1:])["DirEnt"]["Key"] == "small"
 
 
-def test_members() -> None:
+def test_a_membership_change_is_decoded() -> None:
     request = recorded("members")
     assert isinstance(request, h.Append)
     found = decode_configuration(request.entries[0].data)
@@ -57,7 +57,7 @@ def test_members() -> None:
     assert len(found.members()) == 3
 
 
-def test_a_snapshot() -> None:
+def test_a_snapshot_request_is_decoded() -> None:
     request = recorded("snapshot")
     assert isinstance(request, h.Snapshot)
     assert (request.last_index, request.last_term, request.configuration_index, request.size) == (46, 2, 1, 10250)
@@ -69,7 +69,7 @@ def test_servers_before_1_13_name_themselves_by_their_address() -> None:
     assert h.decode_request(h.APPEND, fields) == h.Append("", "10.0.0.1:8300", 2, 0, 0, [], 0)
 
 
-def test_a_request_of_an_unknown_type() -> None:
+def test_a_request_of_an_unknown_type_is_rejected() -> None:
     with pytest.raises(h.Malformed, match="unknown type 9"):
         h.decode_request(9, {b"Term": 1})
 

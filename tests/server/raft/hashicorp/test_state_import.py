@@ -1,4 +1,4 @@
-"""A Consul server's data directory: never ignored, taken over when that is asked for, and left as it was."""
+"""A Consul server's data directory: never ignored, imported on request, and left unchanged."""
 
 import hashlib
 import os
@@ -28,7 +28,7 @@ def sums(folder: Path) -> dict[str, str]:
 
 
 def taken(data_dir: Path) -> InitialState:
-    """What lictor's engine finds once Consul's state was taken over."""
+    """What lictor's engine finds after Consul's state has been imported."""
     before = sums(data_dir)
     own = prepare_directory(data_dir, NODE, "dc1", use_consul_data=True)
     assert own == raft_directory(data_dir) == data_dir / "raft-lictor"
@@ -41,7 +41,7 @@ def taken(data_dir: Path) -> InitialState:
         opened_log.close()
 
 
-def test_without_a_word_nothing_begins_beside_it(tmp_path: Path) -> None:
+def test_consul_data_without_the_flag_prevents_startup(tmp_path: Path) -> None:
     write_server(tmp_path, LOG)
     with pytest.raises(RaftError) as raised:
         prepare_directory(tmp_path, NODE, "dc1", use_consul_data=False)
@@ -59,7 +59,7 @@ def test_without_a_word_nothing_begins_beside_it(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("wal", [False, True])
-def test_a_log_is_taken_over_entry_by_entry(tmp_path: Path, wal: bool) -> None:
+def test_a_log_is_imported_entry_by_entry(tmp_path: Path, wal: bool) -> None:
     write_server(tmp_path, LOG, term=3, voted_for="10.0.0.1:8300", wal=wal)
     found = taken(tmp_path)
     assert found.hard_state == m.HardState(3, NODE, 0)
@@ -71,17 +71,17 @@ def test_a_log_is_taken_over_entry_by_entry(tmp_path: Path, wal: bool) -> None:
     ]
     assert found.log.entry(4).data == LOG[3].data
     assert found.configuration.voters == {NODE}
-    assert not found.configuration.of_consul  # Nobody is left who could lead but this server.
+    assert not found.configuration.of_consul  # No other server is left that could lead.
 
 
-def test_a_server_of_several_keeps_its_promise_and_waits(tmp_path: Path) -> None:
+def test_a_server_of_a_cluster_keeps_its_vote_and_waits(tmp_path: Path) -> None:
     write_server(tmp_path, CLUSTER, term=7, voted_for="10.0.0.3:8300")
     found = taken(tmp_path)
     assert (found.hard_state.term, found.hard_state.vote) == (7, "aaaaaaaa-0000-0000-0000-000000000003")
     assert found.configuration.of_consul
 
 
-def test_the_log_goes_on_after_the_snapshot(tmp_path: Path) -> None:
+def test_the_log_continues_after_the_snapshot(tmp_path: Path) -> None:
     write_server(tmp_path, [*LOG, put(5, 3, "c", b"3")])
     write_snapshot(tmp_path, 3, 2, ALONE, b"state")
     found = taken(tmp_path)
@@ -109,7 +109,7 @@ def test_entries_that_a_snapshot_has_replaced_are_left_out(tmp_path: Path) -> No
         ),
     ],
 )
-def test_what_cannot_be_taken_over_is_named(tmp_path: Path, entries: list[LogEntry], said: str) -> None:
+def test_data_that_cannot_be_imported_is_named(tmp_path: Path, entries: list[LogEntry], said: str) -> None:
     write_server(tmp_path, entries)
     with pytest.raises(RaftError, match=said):
         prepare_directory(tmp_path, NODE, "dc1", use_consul_data=True)
@@ -130,12 +130,12 @@ def test_another_datacenter_is_refused(tmp_path: Path) -> None:
         prepare_directory(tmp_path, NODE, "dc2", use_consul_data=True)
 
 
-def test_a_consul_server_that_never_was_in_a_cluster_holds_nothing_up(tmp_path: Path) -> None:
+def test_data_of_a_consul_server_that_never_joined_does_not_block_startup(tmp_path: Path) -> None:
     write_server(tmp_path, [])
     assert prepare_directory(tmp_path, NODE, "dc1", use_consul_data=False) == tmp_path / "raft-lictor"
 
 
-def test_a_server_that_had_its_own_state_there_first_goes_on_with_it(tmp_path: Path) -> None:
+def test_a_server_keeps_its_own_state_if_that_was_there_first(tmp_path: Path) -> None:
     claim_directory(tmp_path / "raft", NODE)
     write_server(tmp_path, LOG)
     foreign = write_snapshot(tmp_path, 3, 2, ALONE, b"state")
@@ -147,7 +147,7 @@ def test_a_server_that_had_its_own_state_there_first_goes_on_with_it(tmp_path: P
     assert (foreign / "state.bin").exists()
 
 
-def test_two_histories_are_the_operators_choice(tmp_path: Path) -> None:
+def test_diverged_histories_are_left_to_the_operator(tmp_path: Path) -> None:
     write_server(tmp_path, LOG)
     taken(tmp_path)
     assert prepare_directory(tmp_path, NODE, "dc1", use_consul_data=False) == tmp_path / "raft-lictor"

@@ -1,4 +1,4 @@
-"""Servers of ours under a Consul leader: none stands for election until it is told to take over."""
+"""lictor servers under a Consul leader: none stands for election until it is told to take over."""
 
 import pytest
 
@@ -24,7 +24,7 @@ def server(name: str, last: int = 3) -> Raft:
 
 
 def deliver(servers: dict[str, Raft]) -> None:
-    """Write and exchange messages until there are no more; what is for Consul's server is lost."""
+    """Write and exchange messages until there are no more; those for Consul's server are dropped."""
     while True:
         messages: list[m.CoreMessage] = []
         for raft in servers.values():
@@ -38,7 +38,7 @@ def deliver(servers: dict[str, Raft]) -> None:
                 servers[message.to].step(message)
 
 
-def test_nobody_stands_while_consul_leads_or_is_gone() -> None:
+def test_no_server_campaigns_while_consul_leads_or_is_gone() -> None:
     raft = server("a")
     raft.step(m.Heartbeat("a", "consul", 2, 0, 1))
     assert raft.leader_id == "consul"
@@ -59,7 +59,7 @@ def test_it_votes_for_a_consul_server() -> None:
     assert ready.messages_after == [m.VoteReply("b", "a", 3, granted=True)]
 
 
-def test_whoever_takes_over_leads_members_of_ours() -> None:
+def test_after_a_takeover_the_configuration_is_no_longer_consuls() -> None:
     servers = {name: server(name) for name in "abc"}
     for raft in servers.values():
         raft.step(m.Heartbeat(raft.id, "consul", 2, 0, 1))
@@ -78,7 +78,7 @@ def test_whoever_takes_over_leads_members_of_ours() -> None:
 
 
 @pytest.mark.parametrize("reach", [(3, 4, 4), (3, 5, 4), (3, 4, 5), (3, 4, 3), (4, 3, 3), (3, 3, 4)])
-def test_whose_log_reaches_furthest_takes_over_whoever_is_told_to(reach: tuple[int, int, int]) -> None:
+def test_the_most_complete_log_takes_over_whichever_server_is_asked(reach: tuple[int, int, int]) -> None:
     servers = {name: server(name, last) for name, last in zip("abc", reach, strict=True)}
     servers["a"].take_over(["consul"])
     deliver(servers)
@@ -87,14 +87,14 @@ def test_whose_log_reaches_furthest_takes_over_whoever_is_told_to(reach: tuple[i
     assert all(raft.log.last_index == max(reach) + 2 for raft in servers.values())
 
 
-def test_a_consul_server_that_has_less_does_not_make_ours_stand() -> None:
+def test_a_consul_server_that_is_behind_does_not_make_ours_campaign() -> None:
     raft = server("a")
     raft.step(m.RequestVote("a", "consul", 3, 1, 2, transfer=True))
     assert raft.role is Role.FOLLOWER
 
 
 def test_an_election_is_lost_as_soon_as_ours_cannot_win_it() -> None:
-    """Consul's server is not asked, and nobody waits for it."""
+    """Consul's server is neither asked nor waited for."""
     raft = server("a")
     raft.configuration = Configuration(voters=frozenset(("a", "b", "consul")), of_consul=True)
     raft.take_over(["consul"])
@@ -103,7 +103,7 @@ def test_an_election_is_lost_as_soon_as_ours_cannot_win_it() -> None:
     assert raft.role is Role.FOLLOWER
 
 
-def test_there_must_be_something_to_take_over() -> None:
+def test_a_takeover_needs_a_consul_leader_and_a_vote() -> None:
     raft = server("a")
     raft.configuration = Configuration(voters=frozenset("a"))
     with pytest.raises(ConfigurationError, match="no Consul server leads"):

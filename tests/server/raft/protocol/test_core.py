@@ -1,4 +1,4 @@
-"""Rules of the protocol that random schedules seldom put to the test, one scene each."""
+"""Rules of the protocol that random schedules seldom exercise, one scenario each."""
 
 from server.raft.protocol import messages as m
 from server.raft.protocol.confchange import MembershipChange
@@ -29,7 +29,7 @@ def work(node: Raft) -> list[CoreMessage]:
 
 
 def settle(nodes: dict[str, Raft], messages: list[CoreMessage], lost: str = "") -> None:
-    """Deliver messages until there are none; those of or to a server in `lost` are not."""
+    """Deliver messages until there are none, dropping those from or to a server in `lost`."""
     queue = list(messages)
     while queue:
         message = queue.pop(0)
@@ -48,7 +48,7 @@ def elected(settings: Settings = LEASE) -> dict[str, Raft]:
 
 
 def heartbeat(nodes: dict[str, Raft], now: float, lost: str = "") -> None:
-    """A round of heartbeats of `a` at a time."""
+    """Run a round of heartbeats from `a` at the time `now`."""
     nodes["a"].now = now
     for _ in range(2):
         nodes["a"].tick()
@@ -83,7 +83,7 @@ def test_without_the_setting_there_is_no_lease() -> None:
     assert asks(nodes["a"])
 
 
-def test_a_leader_that_ordered_a_take_over_has_no_lease_any_more() -> None:
+def test_a_leader_that_ordered_a_transfer_loses_its_lease() -> None:
     nodes = elected()
     heartbeat(nodes, 100.0)
     nodes["a"].transfer("b")
@@ -121,7 +121,7 @@ def granted(node: Raft, message: m.RequestVote) -> bool:
     return any(isinstance(answer, m.VoteReply) and answer.granted for answer in work(node))
 
 
-def test_an_echo_binds_for_an_election_time_out_whatever_is_heard_meanwhile() -> None:
+def test_an_echo_blocks_votes_for_an_election_timeout_whatever_arrives() -> None:
     nodes = elected()
     heartbeat(nodes, 100.0)
     follower = nodes["b"]
@@ -134,7 +134,7 @@ def test_an_echo_binds_for_an_election_time_out_whatever_is_heard_meanwhile() ->
     assert granted(follower, request(follower, follower.term + 1))
 
 
-def test_an_echo_binds_over_a_restart() -> None:
+def test_an_echo_blocks_votes_across_a_restart() -> None:
     follower = core("b", term=4, entries=3)
     assert not granted(follower, request(follower, 5))
     for _ in range(9):
@@ -145,7 +145,7 @@ def test_an_echo_binds_over_a_restart() -> None:
     assert granted(free, request(free, 5)), "without leases nobody waits"
 
 
-def test_a_membership_change_that_is_cut_off_is_not_in_force() -> None:
+def test_a_truncated_membership_change_is_reverted() -> None:
     nodes = elected()
     leader = nodes["a"]
     leader.propose_change([MembershipChange("remove", "b"), MembershipChange("remove", "c")])
@@ -164,7 +164,7 @@ def test_a_follower_whose_own_echo_removes_it_does_not_stop_the_leader() -> None
     assert leader.is_leader and set(leader.progress) == {"a"}
 
 
-def test_what_is_proposed_in_one_turn_leaves_as_one_message() -> None:
+def test_proposals_of_one_iteration_are_sent_as_one_message() -> None:
     nodes = elected()
     for number in range(50):
         nodes["a"].propose(b"%d" % number)
@@ -180,12 +180,12 @@ def test_a_server_that_starts_learns_how_far_the_log_is_committed() -> None:
     commit = nodes["a"].commit
     nodes["c"] = core("c")
     assert nodes["c"].leader_commit.index == 0
-    nodes["a"].report_unreachable("c")  # As its connection broke.
+    nodes["a"].report_unreachable("c")  # As if its connection had broken.
     heartbeat(nodes, 1.0)
     assert nodes["c"].leader_commit.index == commit
 
 
-def test_where_nothing_is_missing_heartbeats_tell_it() -> None:
+def test_an_up_to_date_follower_learns_the_commit_index_from_heartbeats() -> None:
     node = core("c", term=1, entries=5)
     for number in range(4):
         assert node.leader_commit.index == 0
@@ -193,7 +193,7 @@ def test_where_nothing_is_missing_heartbeats_tell_it() -> None:
     assert node.leader_commit.index == 5
 
 
-def test_a_leader_of_an_earlier_release_does_not_tell_how_old_the_state_is() -> None:
+def test_a_leader_of_an_earlier_release_leaves_the_states_age_unknown() -> None:
     node = core("c", term=1, entries=5)
     told_at = []
     for number, commit in enumerate((5, 5, None)):

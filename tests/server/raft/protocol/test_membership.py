@@ -74,7 +74,7 @@ def test_any_change_goes_through_both_majorities() -> None:
         assert leave_joint(joint) == Configuration(voters=after)
 
 
-def test_a_voter_becomes_a_learner_once_its_old_majority_is_left() -> None:
+def test_a_demoted_voter_becomes_a_learner_when_joint_consensus_ends() -> None:
     before = Configuration(voters=frozenset("abc"))
     joint = enter_joint(before, [MembershipChange("learner", "c"), MembershipChange("learner", "d")], auto_leave=False)
     assert (joint.learners, joint.learners_next, joint.is_voter("c")) == (frozenset("d"), frozenset("c"), True)

@@ -1,6 +1,6 @@
-"""etcd's own vectors for quorums and membership changes, where a copy of them lies beside the project.
+"""etcd's own vectors for quorums and membership changes, if a copy lies beside the project.
 
-They are not ours, so they are not in it; `test_membership.py` holds the same rules without them.
+They are third-party files and not in the repository; `test_membership.py` checks the same rules without them.
 """
 
 import re
@@ -44,7 +44,7 @@ def values(command: str, name: str) -> list[str]:
 
 
 @pytest.mark.parametrize("name", QUORUM)
-def test_quorum(name: str) -> None:
+def test_quorums_match_etcds_vectors(name: str) -> None:
     checked = 0
     for command, _, expected in cases(FOLDER / "quorum" / name):
         voters = ids(command, "cfg") or []
@@ -81,7 +81,7 @@ def _shown(configuration: Configuration) -> str:
 
 
 @pytest.mark.parametrize("name", CHANGES)
-def test_membership_changes(name: str) -> None:
+def test_membership_changes_match_etcds_vectors(name: str) -> None:
     configuration = Configuration()
     kinds = {"v": "voter", "l": "learner", "r": "remove", "u": "update"}
     checked = 0

@@ -1,4 +1,4 @@
-"""The disk's thread: order, results, errors, calls that nobody waits for any more."""
+"""The disk thread: order, results, errors, and abandoned calls."""
 
 import asyncio
 import threading
@@ -8,7 +8,7 @@ import pytest
 from server.raft.storage.disk_thread import DiskThread
 
 
-async def test_calls_are_made_in_order_and_tell_what_came_of_them() -> None:
+async def test_calls_run_in_order_and_report_their_outcome() -> None:
     thread = DiskThread("disk")
     seen: list[int] = []
     own = threading.get_ident()
@@ -28,7 +28,7 @@ async def test_calls_are_made_in_order_and_tell_what_came_of_them() -> None:
         thread.run(call, 6)
 
 
-async def test_what_was_asked_for_is_done_before_the_end_but_for_what_was_cancelled() -> None:
+async def test_pending_calls_finish_before_closing_unless_cancelled() -> None:
     thread = DiskThread("disk")
     begun, go = threading.Event(), threading.Event()
     seen: list[str] = []
@@ -44,7 +44,7 @@ async def test_what_was_asked_for_is_done_before_the_end_but_for_what_was_cancel
     while not begun.is_set():
         await asyncio.sleep(0.001)
     cancelled.cancel()
-    running.cancel()  # It is under way: it goes on, and nobody hears of it.
+    running.cancel()  # Already running: it finishes, and its result is dropped.
     thread.close()
     go.set()
     await last

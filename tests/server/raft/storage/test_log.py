@@ -1,4 +1,4 @@
-"""The write-ahead log: what was flushed is there again, a torn end is cut off, other damage is refused."""
+"""The write-ahead log: flushed data is recovered, a torn tail is truncated, other damage is rejected."""
 
 import errno
 import os
@@ -28,7 +28,7 @@ def segments(folder: Path) -> list[Path]:
     return sorted(folder.glob("*.wal"))
 
 
-def test_everything_comes_back(tmp_path: Path) -> None:
+def test_everything_written_is_read_back(tmp_path: Path) -> None:
     log = opened(tmp_path)
     log.save(HardState(1, "a", 0), entries(1, 3))
     log.save(None, entries(4, 2))
@@ -40,7 +40,7 @@ def test_everything_comes_back(tmp_path: Path) -> None:
     assert loaded.log.term(4) == 2 and loaded.log.term(3) == 1
 
 
-def test_segments_roll_and_go(tmp_path: Path) -> None:
+def test_segments_are_rotated_and_deleted(tmp_path: Path) -> None:
     log = opened(tmp_path, segment_bytes=400)
     for index in range(1, 40):
         log.save(HardState(1, "a", index - 1), entries(index, 1))
@@ -55,7 +55,7 @@ def test_segments_roll_and_go(tmp_path: Path) -> None:
     assert loaded.hard_state == HardState(1, "a", 38)
 
 
-def test_a_reset_forgets(tmp_path: Path) -> None:
+def test_a_reset_discards_the_log(tmp_path: Path) -> None:
     log = opened(tmp_path)
     log.save(HardState(1, "a", 0), entries(1, 9))
     log.reset(HardState(3, "", 50), 50, 2)
@@ -129,7 +129,7 @@ def test_a_full_disk_loses_nothing_and_recovers(tmp_path: Path) -> None:
     assert WriteAheadLog(tmp_path).load().log.last_index == 4
 
 
-def test_damage_in_the_last_write_is_told_from_a_torn_one(tmp_path: Path) -> None:
+def test_damage_in_the_last_write_is_distinguished_from_a_torn_write(tmp_path: Path) -> None:
     log = opened(tmp_path)
     log.save(HardState(1, "a", 0), entries(1, 3))
     at = log._offset
@@ -188,8 +188,8 @@ def test_a_full_disk_at_the_end_of_a_segment_fails_no_write(tmp_path: Path) -> N
 
 
 @pytest.mark.parametrize("left", [0.0, 0.3, 0.9])
-def test_a_segment_that_was_cut_off_is_refused(tmp_path: Path, left: float) -> None:
-    """Also where a frame ends, which looks like a shorter log: this server's vote could undo what is agreed."""
+def test_a_truncated_segment_is_rejected(tmp_path: Path, left: float) -> None:
+    """Even at a frame boundary, where it looks like a shorter log: this server's vote could undo a commit."""
     log = opened(tmp_path)
     log.save(HardState(1, "a", 0), entries(1, 3))
     at = log._offset

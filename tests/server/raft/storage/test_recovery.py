@@ -1,4 +1,4 @@
-"""Whose state a folder holds, and going on with other members from it."""
+"""Which server a folder belongs to, and recovering from it with other members."""
 
 import json
 from pathlib import Path

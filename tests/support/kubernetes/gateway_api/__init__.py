@@ -27,7 +27,7 @@ def need_gateway_api(part: str = "definitions") -> Path:
 
 
 def define(kubernetes: ControlPlane, folder: Path | None = None) -> None:
-    """Let a cluster know the Gateway API, by default its standard channel, and the class of lictor's gateways."""
+    """Install the Gateway API (by default its standard channel) and lictor's gateway class in a cluster."""
     folder = folder or need_gateway_api() / "definitions"
     kubernetes.kubectl("apply", "--server-side", "-f", str(folder))
     kubernetes.kubectl("wait", "--for=condition=established", "crd", "--all")

@@ -1,4 +1,4 @@
-"""Two datacenters in one WAN pool, of real agents: who sees whom, and calls that go to the other datacenter."""
+"""Two datacenters in one WAN pool, of real agents: membership, and calls that go to the other datacenter."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
 
 
 def test_servers_of_all_datacenters_see_each_other(pair: Pair) -> None:
-    """`three` was never told of dc1, nor dc1 of it: its neighbour brought it in."""
+    """`three` and dc1 were never configured with each other's addresses; its neighbour joined it to the pool."""
     for agent in (pair.server, pair.far, pair.farther):
         rows = agent.json("GET", "/v1/agent/members?wan=1")
         assert {row["Name"] for row in rows} == {"one.dc1", "two.dc2", "three.dc2"}
@@ -95,7 +95,7 @@ def test_datacenters_are_listed_nearest_first_everywhere(pair: Pair) -> None:
     assert shown.startswith("Estimated two.dc2 <-> one.dc1 rtt: ") and shown.endswith("(using WAN coordinates)\n")
 
 
-def test_keys_and_values_of_the_other_datacenter(pair: Pair) -> None:
+def test_kv_requests_reach_the_other_datacenter(pair: Pair) -> None:
     assert pair.client.cli("kv", "put", "-datacenter=dc2", "greeting", "ave").returncode == 0
     assert pair.farther.json("GET", "/v1/kv/greeting")[0]["Value"] == base64.b64encode(b"ave").decode()
     assert pair.client.request("GET", "/v1/kv/greeting")[0] == 404
@@ -117,7 +117,7 @@ def test_a_read_of_the_other_datacenter_waits_for_changes(pair: Pair) -> None:
     assert found == [(200, b"2")]
 
 
-def test_services_and_names_of_the_other_datacenter(pair: Pair) -> None:
+def test_services_and_dns_names_resolve_in_the_other_datacenter(pair: Pair) -> None:
     pair.far.json("PUT", "/v1/agent/service/register", {"Name": "web", "Port": 80, "Address": "10.1.2.3"})
     pair.client.until(lambda: pair.client.json("GET", "/v1/health/service/web?dc=dc2&passing"))
     assert pair.client.json("GET", "/v1/health/service/web") == []
@@ -129,7 +129,7 @@ def test_services_and_names_of_the_other_datacenter(pair: Pair) -> None:
     assert pair.client.cli("catalog", "nodes", "-datacenter=dc2").stdout.count("dc2") == 2
 
 
-def test_one_read_of_both_datacenters(pair: Pair) -> None:
+def test_one_read_can_cover_both_datacenters(pair: Pair) -> None:
     def register(datacenter: str, node: str, tag: str) -> None:
         row = {"Node": node, "Address": "192.0.2.1", "Service": {"Service": "spread", "Tags": [tag]}}
         pair.client.json("PUT", "/v1/catalog/register", {"Datacenter": datacenter, **row})
@@ -142,7 +142,7 @@ def test_one_read_of_both_datacenters(pair: Pair) -> None:
 
     register("dc1", "x", "near")
     register("dc2", "x", "far")
-    for agent in (pair.client, pair.server) * 3:  # Frequent requests take another way.
+    for agent in (pair.client, pair.server) * 3:  # Frequent requests take a different path.
         assert read(agent, "dc=dc2,dc1,DC2")[0] == ["x.dc2", "x.dc1"]
     assert pair.client.json("GET", "/v1/catalog/services?dc=*")["spread"] == ["near", "far"]
     assert "dc2" in pair.client.cli("catalog", "nodes", "-datacenter=*").stdout
@@ -162,7 +162,7 @@ def test_one_read_of_both_datacenters(pair: Pair) -> None:
         assert pair.client.request("GET", f"/v1/{path}")[0] == 400
 
 
-def test_a_query_looks_in_the_other_datacenter(pair: Pair) -> None:
+def test_a_prepared_query_fails_over_to_the_other_datacenter(pair: Pair) -> None:
     pair.far.json("PUT", "/v1/agent/service/register", {"Name": "only-there", "Port": 81, "Address": "10.1.2.4"})
     pair.far.until(lambda: pair.far.json("GET", "/v1/health/service/only-there?passing"))
     body = {"Name": "anywhere", "Service": {"Service": "only-there", "Failover": {"NearestN": 2}}}
@@ -175,7 +175,7 @@ def test_a_query_looks_in_the_other_datacenter(pair: Pair) -> None:
     assert [str(one.rdata) for one in answer.rr] == ["10.1.2.4"]
 
 
-def test_a_snapshot_of_the_other_datacenter(pair: Pair) -> None:
+def test_the_other_datacenters_snapshot_can_be_saved(pair: Pair) -> None:
     archive = pair.folder / "far.snap"
     for agent in (pair.client, pair.server):
         saved = agent.cli("snapshot", "save", "-datacenter=dc2", str(archive))
@@ -186,7 +186,7 @@ def test_a_snapshot_of_the_other_datacenter(pair: Pair) -> None:
     assert refused.returncode == 1 and "No path to datacenter" in refused.stderr
 
 
-def test_a_datacenter_that_nobody_knows(pair: Pair) -> None:
+def test_an_unknown_datacenter_is_an_error(pair: Pair) -> None:
     for agent in (pair.server, pair.client):
         status, text = agent.request("GET", "/v1/kv/greeting?dc=dc9")
         assert status == 500 and b"No path to datacenter" in text
@@ -211,8 +211,8 @@ def test_keys_of_all_pools_are_changed_together(pair: Pair) -> None:
     assert listed == f"==> Gathering installed encryption keys...\n\ndc1 (LAN):\n  {other} [2/2]\n"
 
 
-def test_a_datacenter_that_is_gone_and_returns(pair: Pair) -> None:
-    """The last test: it stops dc2. Its servers find the WAN pool again by what they remember."""
+def test_a_stopped_datacenter_rejoins_when_it_returns(pair: Pair) -> None:
+    """This test must be last, as it stops dc2. Its servers rejoin the WAN pool from their saved state."""
     assert pair.far.json("PUT", "/v1/kv/greeting", b"ave") is True
     for agent in (pair.far, pair.farther):
         agent.stop(9)

@@ -1,4 +1,4 @@
-"""Two clusters of real agents that are peers: what is exported is found, nothing else, and it goes with the peering."""
+"""Two peered clusters of real agents: only exported services are visible, and only while the peering lasts."""
 
 from __future__ import annotations
 
@@ -52,12 +52,12 @@ class Cluster(Agent):
         return dict(self.json("GET", f"/v1/catalog/services?peer={peer}"))
 
     def state(self, peer: str) -> str:
-        """What the peering with a peer is."""
+        """The state of the peering with a peer."""
         return str(self.json("GET", f"/v1/peering/{peer}")["State"])
 
 
 def proves_who_it_is(place: str, token: dict[str, Any]) -> bool:
-    """Whether a server has the certificate by which a token's owner is to know it."""
+    """Whether a server presents the certificate that the token specifies."""
     host, _, port = place.rpartition(":")
     context = ssl.create_default_context(cadata="".join(token["CA"]))
     connection = socket.create_connection((host, int(port)), timeout=60)
@@ -107,7 +107,7 @@ def pair(clusters: tuple[Cluster, Cluster]) -> Iterator[tuple[Cluster, Cluster]]
         one.until(lambda one=one, other=other: one.request("GET", f"/v1/peering/{other}")[0] == 404)
 
 
-def test_who_has_connected_can_end_it_too(pair: tuple[Cluster, Cluster]) -> None:
+def test_the_dialing_side_can_also_end_a_peering(pair: tuple[Cluster, Cluster]) -> None:
     east, west = pair
     for one, other in ((east, "west"), (west, "east")):
         one.json("PUT", "/v1/agent/service/register", {"Name": f"of-{other}s-peer", "Port": 80})
@@ -148,13 +148,13 @@ def test_servers_of_peers_speak_through_a_mesh_gateway(pair: tuple[Cluster, Clus
 
 
 def record(agent: Agent, name: str, kind: str = "A") -> Any:
-    """What an agent's DNS says of a name: the data of the first record."""
+    """The data of the first record that an agent's DNS returns for a name."""
     answer = dnslib.DNSRecord.question(name, kind).send("127.0.0.1", agent.ports["dns"], timeout=60)
     return dnslib.DNSRecord.parse(answer).rr[0].rdata
 
 
 def ask_as(user: int, address: str, port: int = 80) -> tuple[int, str]:
-    """Status and body of one request by a user of this host, on whom it depends where connections are led."""
+    """Status and body of one request made as `user`, which determines how connections are redirected."""
     setfsuid = ctypes.CDLL(None).setfsuid  # For this thread only.
     setfsuid(user)
     try:
@@ -194,7 +194,7 @@ def test_services_of_a_peer_are_reached_by_name_and_through_a_gateway_of_ours(
     need_root()
     need_program("nft")
     for words in ("address replace 10.9.9.1/32 dev lo", "route replace 240.0.0.0/4 dev lo src 10.9.9.1"):
-        subprocess.run(["ip", *words.split()], check=True, timeout=30)  # Hosts have a way to everywhere.
+        subprocess.run(["ip", *words.split()], check=True, timeout=30)  # Real hosts have a default route.
     east, west = pair
     with Mesh(east, tmp_path / "east") as there, Mesh(west, tmp_path / "west") as here:
         east.json("PUT", "/v1/config", {"Kind": "service-defaults", "Name": "web", "Protocol": "http"})
@@ -262,7 +262,7 @@ def test_built_in_proxies_carry_calls_from_peer_to_peer(pair: tuple[Cluster, Clu
         until(lambda: ask(port) == (200, "db"))
 
 
-def test_peers_see_what_is_exported_to_them_for_as_long_as_they_are_peers(pair: tuple[Cluster, Cluster]) -> None:
+def test_peers_see_exported_services_only_while_peered(pair: tuple[Cluster, Cluster]) -> None:
     east, west = pair
     for name in ("web", "secret"):
         east.json("PUT", "/v1/agent/service/register", {"Name": name, "Port": 80, "Tags": ["v1"]})
@@ -333,7 +333,7 @@ def test_a_peering_outlives_the_leaders_of_both_clusters(tmp_path: Path) -> None
                 agent.stop(9)
 
 
-def test_clusters_with_one_trust_domain_are_peers_without_trusting_each_others_certificates(tmp_path: Path) -> None:
+def test_peers_with_one_trust_domain_do_not_trust_each_others_certificates(tmp_path: Path) -> None:
     same = {"connect": {"enabled": True, "ca_config": {"cluster_id": "11111111-2222-3333-4444-555555555555"}}}
     east, west = (Cluster(tmp_path, name, 15 + at, bootstrap=True, **same) for at, name in enumerate(("east", "west")))
     try:

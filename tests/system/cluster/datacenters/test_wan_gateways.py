@@ -67,7 +67,7 @@ def test_servers_work_together_and_survive_the_loss_of_gateways_and_servers(fede
 
     there.until(is_refused)
 
-    # Without one gateway the other one leads there, and without one server the others answer.
+    # If one gateway is lost the other carries the traffic, and if one server is lost the others respond.
     primary.close_gateway(primary.gateways[1])
     primary.servers[2].stop(signal.SIGKILL)
     for number in range(10):
@@ -75,7 +75,7 @@ def test_servers_work_together_and_survive_the_loss_of_gateways_and_servers(fede
     primary.servers[2].start()
     federation.until_whole()
 
-    # A datacenter that starts again finds the other one by what it remembers, and so do both at once.
+    # A restarted datacenter finds the other from its saved state, even if both restart at once.
     for servers in ([there], [*primary.servers, there]):
         for server in servers:
             server.stop(signal.SIGKILL)
@@ -85,7 +85,7 @@ def test_servers_work_together_and_survive_the_loss_of_gateways_and_servers(fede
     assert alive(here) == 4
 
 
-def test_servers_that_reached_each_other_directly_change_over_one_by_one(federation: Federation) -> None:
+def test_directly_connected_servers_switch_to_gateways_one_by_one(federation: Federation) -> None:
     primary, secondary = federation.add(), federation.add()
     wanted = {one.server: one.server.config.read_text() for one in (primary, secondary)}
     for server, text in wanted.items():
@@ -103,7 +103,7 @@ def test_servers_that_reached_each_other_directly_change_over_one_by_one(federat
 
 
 @pytest.mark.parametrize("consul", [(True, False), (False, True)], ids=["primary", "secondary"])
-def test_a_datacenter_of_consul_is_one_like_any_other(federation: Federation, consul: tuple[bool, bool]) -> None:
+def test_a_consul_datacenter_federates_like_any_other(federation: Federation, consul: tuple[bool, bool]) -> None:
     need_consul()
     primary, secondary = (federation.add(consul=one) for one in consul)
     federation.separate()

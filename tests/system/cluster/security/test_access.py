@@ -1,4 +1,4 @@
-"""Access control in a cluster of three real servers: tokens spread, leaders go, snapshots come back."""
+"""Access control in a cluster of three real servers: token replication, leader loss and snapshot restores."""
 
 from __future__ import annotations
 
@@ -50,12 +50,12 @@ def _token(agent: Agent) -> dict[str, str]:
     return made
 
 
-def test_a_token_made_anywhere_holds_everywhere(servers: list[Agent]) -> None:
+def test_a_token_created_on_any_server_works_on_all(servers: list[Agent]) -> None:
     leader = leader_of(servers)
     follower = next(one for one in servers if one is not leader)
     made = _token(follower)
     secret = made["SecretID"]
-    good(leader, "PUT", "/v1/kv/a", b"1", secret)  # What the leader decides holds at once.
+    good(leader, "PUT", "/v1/kv/a", b"1", secret)  # On the leader it takes effect at once.
     for one in servers:
         good(one, "GET", "/v1/kv/a", token=secret)
         assert call(one, "GET", "/v1/kv/b", token=secret)[0] == 403
@@ -68,7 +68,7 @@ def test_a_token_made_anywhere_holds_everywhere(servers: list[Agent]) -> None:
         one.until(lambda one=one: call(one, "GET", "/v1/agent/services", token=secret)[0] == 403)
 
 
-def test_an_archive_brings_tokens_back(servers: list[Agent]) -> None:
+def test_restoring_a_snapshot_restores_tokens(servers: list[Agent]) -> None:
     made = _token(servers[1])
     secret = made["SecretID"]
     assert call(servers[2], "GET", "/v1/snapshot", token=secret)[0] == 403
@@ -86,7 +86,7 @@ def test_an_archive_brings_tokens_back(servers: list[Agent]) -> None:
         assert call(one, "GET", "/v1/kv/a", token=later)[0] == 403
 
 
-def test_without_its_leader_the_cluster_knows_its_tokens(servers: list[Agent]) -> None:
+def test_tokens_still_resolve_after_the_leader_is_lost(servers: list[Agent]) -> None:
     secret = _token(servers[0])["SecretID"]
     leader = leader_of(servers)
     rest = [one for one in servers if one is not leader]
@@ -100,7 +100,7 @@ def test_without_its_leader_the_cluster_knows_its_tokens(servers: list[Agent]) -
     leader.until(lambda: call(leader, "GET", "/v1/kv/a", token=secret)[0] == 200)
 
 
-def test_switched_on_where_there_was_none(tmp_path: Path) -> None:
+def test_acls_can_be_enabled_in_an_existing_cluster(tmp_path: Path) -> None:
     settings: dict[str, Any] = {
         "server": True,
         "bootstrap": True,
@@ -129,7 +129,7 @@ def test_switched_on_where_there_was_none(tmp_path: Path) -> None:
         assert list(good(after, "GET", "/v1/catalog/services", token=root)) == ["consul", "web"]
         good(after, "PUT", "/v1/agent/service/register", {"Name": "api", "Port": 81}, root)
         after.until(lambda: good(after, "GET", "/v1/catalog/service/api", token=root))
-        # The agent itself may do nothing until it is given a token; then what it was refused goes through.
+        # The agent may do nothing until it gets a token; then its denied writes go through.
         assert "blocked by ACLs" in after.log.read_text()
         good(after, "PUT", "/v1/agent/token/agent", {"Token": root}, root)
         good(after, "PUT", "/v1/agent/service/deregister/web", token=root)

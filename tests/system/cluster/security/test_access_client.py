@@ -1,4 +1,4 @@
-"""Access control on a real client agent: which token is used for what, and what holds when the servers are away."""
+"""Access control on a real client agent: which token is used for what, and what applies when the servers are down."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ class Pair:
         self.client.config.write_text(json.dumps(config))
 
     def with_web(self) -> None:
-        """See that there is a service web on the client, registered with its token."""
+        """Ensure that the client has a service web, registered with its token."""
         if call(self.server, "GET", "/v1/acl/token/self", token=WEB)[0] != 200:
             body = {"SecretID": WEB, "ServiceIdentities": [{"ServiceName": "web"}]}
             good(self.server, "PUT", "/v1/acl/token", body)
@@ -136,7 +136,7 @@ def test_each_thing_is_registered_with_its_own_token(pair: Pair) -> None:
     assert call(client, "PUT", "/v1/agent/check/pass/web-ttl", token=API)[0] == 403
     good(client, "PUT", "/v1/agent/check/pass/web-ttl", token=WEB)
     server.until(lambda: len(good(server, "GET", "/v1/health/service/web?passing")) == 1)
-    # What the body names goes before who asks: the catalog does not take it from that token.
+    # The token in the body overrides the caller's, and the catalog denies that token.
     other = {"Name": "other", "Port": 82, "Token": WEB}
     good(client, "PUT", "/v1/agent/service/register", other)
     client.until(lambda: "service=other is blocked by ACLs" in client.log.read_text())
@@ -147,7 +147,7 @@ def test_each_thing_is_registered_with_its_own_token(pair: Pair) -> None:
     server.until(lambda: pair.in_catalog("other") == [])
 
 
-def test_the_default_token_stands_in_and_can_be_changed(pair: Pair) -> None:
+def test_the_default_token_is_the_fallback_and_can_be_changed(pair: Pair) -> None:
     client = pair.client
     pair.with_web()
     assert "web" not in good(client, "GET", "/v1/catalog/services", token="")
@@ -160,7 +160,7 @@ def test_the_default_token_stands_in_and_can_be_changed(pair: Pair) -> None:
         assert "web" not in good(client, "GET", f"/v1/catalog/services{form}", token="")
 
 
-def test_tokens_that_were_set_last_and_are_read_by_their_owner_only(pair: Pair) -> None:
+def test_set_tokens_persist_in_an_owner_only_file(pair: Pair) -> None:
     client = pair.client
     pair.with_web()
     good(client, "PUT", "/v1/agent/token/default", {"Token": WEB}, RECOVERY)
@@ -178,7 +178,7 @@ def test_tokens_that_were_set_last_and_are_read_by_their_owner_only(pair: Pair) 
     pair.configure(agent=NODE, agent_recovery=RECOVERY)
 
 
-def test_a_reload_takes_over_the_tokens_of_the_files(pair: Pair) -> None:
+def test_a_reload_applies_the_tokens_in_the_files(pair: Pair) -> None:
     client = pair.client
     other = RECOVERY.replace("2", "6")
     pair.configure(agent=NODE, agent_recovery=other)
@@ -219,7 +219,7 @@ def test_no_secret_is_shown_or_left_readable(pair: Pair) -> None:
 
 
 def _is_shut(path: Path, top: Path) -> bool:
-    """Whether a folder above keeps everybody else out."""
+    """Whether a parent folder denies access to all other users."""
     above = [folder for folder in path.parents if top in folder.parents]
     return any(stat.S_IMODE(os.stat(folder).st_mode) & 0o077 == 0 for folder in above)
 
@@ -234,14 +234,14 @@ def test_a_token_that_is_revoked_is_refused_by_the_client(pair: Pair) -> None:
     pair.client.until(lambda: call(pair.client, "GET", "/v1/health/service/web?cached", token=WEB)[0] == 403)
 
 
-def test_without_servers_what_was_known_holds_and_the_recovery_token_does(pair: Pair) -> None:
+def test_cached_tokens_and_the_recovery_token_work_without_servers(pair: Pair) -> None:
     client, server = pair.client, pair.server
     pair.with_web()
-    stranger = UNKNOWN.replace("d", "c")  # One that nobody has asked about yet.
+    stranger = UNKNOWN.replace("d", "c")  # A token that is not cached yet.
     good(client, "GET", "/v1/agent/services", token=WEB)
     server.stop(signal.SIGKILL)
     try:
-        for _ in range(2):  # Longer than the TTL: nobody is there who could say otherwise.
+        for _ in range(2):  # Longer than the TTL: no server is up to invalidate it.
             assert "web" in good(client, "GET", "/v1/agent/services", token=WEB)
             seen = good(client, "GET", "/v1/agent/services", token=stranger)
             assert seen == {}, "as down_policy says"

@@ -1,4 +1,4 @@
-"""Access control over datacenters, of real servers: dc1 has authority, dc2 copies its tokens, dc3 asks it for them."""
+"""Access control across datacenters of real servers: dc1 is primary, dc2 replicates its tokens, dc3 queries it."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Three]:
                 agent.stop(signal.SIGKILL)
 
 
-def test_tokens_are_copied_and_hold_here_by_themselves(three: Three) -> None:
+def test_replicated_tokens_resolve_locally(three: Three) -> None:
     here = three.copying
     here.until(lambda: len(here.json("GET", f"/v1/acl/tokens?token={ROOT}")) == 3)
     # Tokens and policies are copied by two tasks, neither of which waits for the other.
@@ -89,7 +89,7 @@ def test_tokens_are_copied_and_hold_here_by_themselves(three: Three) -> None:
     assert status["ReplicationType"] == "tokens" and status["ReplicatedTokenIndex"] > 0
 
 
-def test_what_is_written_anywhere_is_written_in_the_primary_datacenter(three: Three) -> None:
+def test_writes_anywhere_go_to_the_primary_datacenter(three: Three) -> None:
     body = {"Name": "made-in-dc2", "Rules": ""}
     assert three.copying.json("PUT", f"/v1/acl/policy?token={ROOT}", body)["Name"] == "made-in-dc2"
     made = three.copying.json("PUT", f"/v1/acl/token?token={ROOT}", {"Policies": [{"Name": "made-in-dc2"}]})
@@ -111,7 +111,7 @@ def test_a_local_token_is_known_in_its_datacenter_only(three: Three) -> None:
     assert asked(here, "GET", "/v1/kv/ax", made["SecretID"])[0] == 403
 
 
-def test_who_copies_nothing_asks(three: Three) -> None:
+def test_a_datacenter_without_replication_queries_the_primary(three: Three) -> None:
     here = three.asking
     assert asked(here, "PUT", "/v1/kv/a", ROOT, b"3") == (200, b"true")
     for _ in range(3):
@@ -122,7 +122,7 @@ def test_who_copies_nothing_asks(three: Three) -> None:
     assert here.json("GET", "/v1/acl/replication")["ReplicationType"] == "policies"
 
 
-def test_what_was_taken_away_there_is_gone_here(three: Three) -> None:
+def test_deletions_in_the_primary_are_replicated(three: Three) -> None:
     token = {"SecretID": "30000000-0000-4000-8000-000000000003", "Policies": [{"Name": "reader"}]}
     made = three.primary.json("PUT", f"/v1/acl/token?token={ROOT}", token)
     for agent in (three.copying, three.asking):

@@ -1,4 +1,4 @@
-"""A client agent that knows a server, its authority and a token gets all else from the server, and keeps it."""
+"""A client agent with a server's address, its CA and a token gets all other settings from it, and stores them."""
 
 from __future__ import annotations
 
@@ -109,7 +109,7 @@ def test_a_token_is_all_that_a_new_node_needs(pair: Pair) -> None:
     assert (made["NodeIdentities"], made["Local"]) == ([{"NodeName": "c", "Datacenter": "dc1"}], True)
     pair.client.until(lambda: pair.server.json("GET", f"/v1/catalog/node/c?token={ROOT}"))
 
-    pair.introduce("void")  # What was told before is enough for a restart.
+    pair.introduce("void")  # The stored settings are enough for a restart.
     pair.client.stop()
     pair.client.start()
     pair.client.until(lambda: pair.members() == {"c", "s"})

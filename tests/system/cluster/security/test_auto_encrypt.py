@@ -1,4 +1,4 @@
-"""A client agent that has nothing but the servers' authority gets its certificate from them, and keeps it up."""
+"""A client agent that has only the servers' CA gets its certificate from them, and keeps it renewed."""
 
 from __future__ import annotations
 
@@ -91,7 +91,7 @@ class Pair:
 def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
     found = Pair(tmp_path_factory.mktemp("auto"))
     try:
-        found.client.start()  # It asks until there is a server.
+        found.client.start()  # It retries until a server is up.
         found.server.start()
         found.server.ready()
         found.client.ready()
@@ -137,20 +137,20 @@ def test_a_client_works_with_the_certificate_that_it_was_given(pair: Pair) -> No
     assert pair.client.cli("snapshot", "save", str(archive)).returncode == 0
 
 
-def test_it_gets_another_when_the_authority_has_another_root(pair: Pair) -> None:
+def test_the_certificate_is_replaced_when_the_root_changes(pair: Pair) -> None:
     before = shown(pair)["serialNumber"]
     key = certificates.key_pem(certificates.generate_key())
     new = {"Provider": "consul", "Config": {"PrivateKey": key, "LeafCertTTL": "72h", "IntermediateCertTTL": "8760h"}}
     assert pair.server.request("PUT", "/v1/connect/ca/configuration", new)[0] == 200
     pair.client.until(lambda: shown(pair)["serialNumber"] != before, 60)
     assert pair.client.request("PUT", "/v1/kv/b", b"1") == (200, b"true")
-    pair.server.stop()  # New connections now: the server must believe the new root after its restart, too.
+    pair.server.stop()  # Force new connections: the server must still trust the new root after a restart.
     pair.server.start()
     pair.server.ready()
     pair.client.until(lambda: pair.client.request("PUT", "/v1/kv/c", b"1") == (200, b"true"), 60)
 
 
-async def test_strangers_can_ask_for_a_certificate_and_for_nothing_else(pair: Pair) -> None:
+async def test_callers_without_a_certificate_can_only_request_one(pair: Pair) -> None:
     dialer, context = Dialer(), pair.first_context()
     with pytest.raises(RpcError, match="can't find method Status"):
         await call_insecure(dialer, pair.address, context, "Status.Ping", Empty(), 60)
@@ -169,7 +169,7 @@ async def test_strangers_can_ask_for_a_certificate_and_for_nothing_else(pair: Pa
         await Pool(Dialer("", Security(TlsRules(dial=context)))).call(pair.address, "Status.Ping", Empty())
 
 
-async def test_a_service_of_the_mesh_is_no_agent(pair: Pair) -> None:
+async def test_a_mesh_service_certificate_is_not_accepted_as_an_agents(pair: Pair) -> None:
     pair.server.json("PUT", "/v1/agent/service/register", {"Name": "web", "Port": 1})
     leaf = pair.server.json("GET", "/v1/agent/connect/ca/leaf/web")
     files = _as_files(pair, leaf["CertPEM"], leaf["PrivateKeyPEM"])
@@ -181,7 +181,7 @@ async def test_a_service_of_the_mesh_is_no_agent(pair: Pair) -> None:
 
 
 async def _is_kept_from_raft(pair: Pair, dialer: Dialer) -> None:
-    """Raft's door is closed to whoever dials so, and the server says why."""
+    """Check that a connection from `dialer` is denied access to Raft, and that the server logs why."""
     refusal = "its certificate does not belong to a server"
     before = pair.server.log.read_text().count(refusal)
     for dial in (partial(dialer.dial, pair.address, b""), partial(dialer.dial_raft, pair.address)):
@@ -194,7 +194,7 @@ async def _is_kept_from_raft(pair: Pair, dialer: Dialer) -> None:
 
 
 async def test_a_client_agents_certificate_is_never_a_servers(pair: Pair) -> None:
-    """Whoever speaks Raft decides everything, so no certificate that a client agent can get may be enough for it."""
+    """Access to Raft gives full control, so no certificate that a client agent can obtain may grant it."""
     key = certificates.generate_key()
     identity = AgentIdentity("any.consul", "dc1", "evil")
     wanted = ("server.dc1.consul", "*.dc1.consul", "localhost")
@@ -214,7 +214,7 @@ async def test_a_client_agents_certificate_is_never_a_servers(pair: Pair) -> Non
     await _is_kept_from_raft(pair, dialer)
 
 
-async def test_not_even_the_meshs_own_key_makes_a_server(pair: Pair) -> None:
+async def test_a_certificate_forged_with_the_mesh_ca_key_is_not_a_servers(pair: Pair) -> None:
     """`operator = "write"` may give the mesh another key, and with that any certificate can be signed."""
     mesh_key = certificates.generate_key()
     settings = {"PrivateKey": certificates.key_pem(mesh_key), "LeafCertTTL": "72h", "IntermediateCertTTL": "8760h"}
@@ -231,7 +231,7 @@ async def test_not_even_the_meshs_own_key_makes_a_server(pair: Pair) -> None:
     files = _as_files(pair, pem, certificates.key_pem(key))
     dialer = Dialer("", Security(TlsRules(dial=pair.authority.context(files, False))))
     async with asyncio.timeout(60):
-        while True:  # The server has to hear of the new root first.
+        while True:  # The server must learn of the new root first.
             with contextlib.suppress(ConnectionError):
                 pool = Pool(dialer)
                 await pool.call(pair.address, "Status.Ping", Empty())
@@ -241,7 +241,7 @@ async def test_not_even_the_meshs_own_key_makes_a_server(pair: Pair) -> None:
     await _is_kept_from_raft(pair, dialer)
 
 
-def test_settings_that_contradict_each_other_are_named(tmp_path: Path) -> None:
+def test_contradictory_settings_are_named_in_the_error(tmp_path: Path) -> None:
     for number, (settings, problem) in enumerate(
         (
             ({"auto_encrypt": {"tls": True}, "server": True}, "auto_encrypt.tls: a server has certificates"),

@@ -1,4 +1,4 @@
-"""Encrypted gossip between real agents: keys change while clients write; strangers stay out and learn why."""
+"""Encrypted gossip between real agents: keys rotate while clients write; agents without the key get an error."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ class Cluster:
         first.until(lambda: len(alive(first, "?wan=1")) == 3)
 
     def alive(self, agent: Agent) -> set[str]:
-        """Whom an agent sees alive."""
+        """The members that an agent sees as alive."""
         return alive(agent)
 
     def replace(self, number: int, **settings: Any) -> None:
@@ -104,7 +104,7 @@ class Writer:
         self._thread.join(60)
 
     def wait_for(self, rounds: int = 10) -> None:
-        """Wait for that many more rounds. Raises what went wrong."""
+        """Wait for `rounds` more rounds, and re-raise any failure."""
         wanted, deadline = self.rounds + rounds, time.monotonic() + 60
         while self.rounds < wanted:
             if self._problem is not None:
@@ -141,7 +141,7 @@ class Writer:
 
 
 def keys(agent: Agent) -> dict[str, tuple[dict[str, int], dict[str, int], int]]:
-    """Of each pool: on how many members each key is, and each primary key, and how many members there are."""
+    """For each pool: the number of members with each key and with each primary key, and the member count."""
     rows = agent.json("GET", "/v1/operator/keyring")
     return {
         "wan" if row["WAN"] else row["Datacenter"]: (row["Keys"], row["PrimaryKeys"], row["NumNodes"]) for row in rows
@@ -188,7 +188,7 @@ def test_keys_rotate_while_clients_write_and_survive_restarts(tmp_path: Path) ->
             assert NEW not in agent.log.read_text() and OLD not in agent.log.read_text()
 
 
-def test_strangers_cannot_join_and_learn_why(tmp_path: Path) -> None:
+def test_agents_without_the_key_cannot_join_and_get_the_reason(tmp_path: Path) -> None:
     with running(Cluster(tmp_path, 52, encrypt=OLD)) as cluster:
         first = cluster.agents[0]
         at = f"127.0.52.1:{cluster.lan}"

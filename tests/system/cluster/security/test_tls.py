@@ -1,4 +1,4 @@
-"""Three real servers and a client that go from plain to mutual TLS while they run; who has no certificate stays out."""
+"""Three real servers and a client move from plaintext to mutual TLS while running; others then need a certificate."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ class TlsCluster:
                 other.until(lambda other=other, key=key: other.request("GET", f"{key}?raw")[1] == value.encode())
 
     def hears(self, agent: Agent, words: bytes) -> bytes:
-        """What the server port says to words in clear: nothing, in the end."""
+        """The RPC port's reply to plaintext bytes; empty once TLS is enforced."""
         with socket.create_connection((agent.host, self._rpc), timeout=60) as one:
             try:
                 one.sendall(words)
@@ -92,7 +92,7 @@ class TlsCluster:
 OPEN_STREAM = b"\x04" + bytes((0, 1, 0, 1, 0, 0, 0, 1, 0, 0, 0, 0))
 
 
-def test_a_cluster_turns_tls_on_step_by_step_and_keeps_strangers_out(tmp_path: Path) -> None:
+def test_a_cluster_enables_tls_in_stages_and_then_requires_certificates(tmp_path: Path) -> None:
     cluster = TlsCluster(tmp_path)
     try:
         cluster.set_rules(PLAIN)
@@ -136,10 +136,10 @@ def _strangers_stay_out(cluster: TlsCluster) -> None:
     settings["tls"]["internal_rpc"] |= {"ca_file": cluster.authority.ca, "verify_outgoing": True}
     stranger.config.write_text(json.dumps(settings))
     stranger.start()
-    stranger.until(lambda: len(stranger.json("GET", "/v1/agent/members")) == 5)  # Gossip is another matter.
+    stranger.until(lambda: len(stranger.json("GET", "/v1/agent/members")) == 5)  # Gossip does not use TLS.
     status, text = stranger.request("GET", "/v1/catalog/nodes", seconds=60)
     assert status == 500, text
-    # A certificate of a client does not make a server.
+    # A client's certificate is not accepted as a server's.
     pretender = cluster.agent("p", "127.0.43.7", "client")
     cluster.all.append(pretender)
     settings = json.loads(pretender.config.read_text())
@@ -152,5 +152,5 @@ def _strangers_stay_out(cluster: TlsCluster) -> None:
     )
     leader.until(lambda: any(row["Name"] == "p" for row in leader.json("GET", "/v1/agent/members")))
     cluster.works("unimpressed", *cluster.servers, cluster.client)
-    # It may ask the servers, as every agent may, but it gets nothing of the log.
+    # It may call the servers, like any agent, but it receives no log entries.
     assert pretender.json("GET", "/v1/agent/self")["Stats"]["raft"]["last_log_index"] == "0"

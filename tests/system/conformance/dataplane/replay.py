@@ -1,4 +1,4 @@
-"""Asks a server what the recordings asked, and says where it answers otherwise."""
+"""Sends the recorded requests to a server, and reports where its responses differ."""
 
 import base64
 import json
@@ -16,9 +16,9 @@ from tests.system.conformance.dataplane.messages import METHODS, decode, encode
 
 FOLDER = Path(__file__).parent
 QUIET = 1.0
-"""Seconds in which a stream that was recorded as silent is heard."""
+"""Seconds to listen on a stream that was recorded as silent."""
 LONG = 60.0
-"""Seconds after which something that was recorded is not waited for any longer."""
+"""Seconds to wait for a recorded message."""
 _ADS = "envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources"
 _PROTOCOLS = {"PROTOCOL_TCP": 1, "PROTOCOL_UDP": 2}
 _FEATURES = ("", "WATCH_SERVERS", "EDGE_CERTIFICATE_MANAGEMENT", "ENVOY_BOOTSTRAP_CONFIGURATION", "FIPS")
@@ -27,7 +27,7 @@ _SAME = (
     (r"(?<![\w-])(?!11111111|aaaaaaaa|acce5500|5ec2e700|00000000)[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", "UUID"),
     (r"\b(?:[0-9a-f]{2}:){15,}[0-9a-f]{2}\b", "KEY"),
     (r"(hostmaster\.\S+) \d+", r"\1 SERIAL"),
-    (r"\b10\.0\.1\.\d+", "10.0.1.N"),  # Some of many, by chance.
+    (r"\b10\.0\.1\.\d+", "10.0.1.N"),  # A random subset.
 )
 _IGNORED = ("(unknown fields)", "nonce", "serial_number", "system_version_info", "version")
 Case = dict[str, Any]
@@ -40,7 +40,7 @@ def load(name: str) -> Any:
 
 
 def plain(data: Any, key: str = "") -> Any:
-    """Return an answer without what differs between two servers."""
+    """Return a response without the parts that vary between servers."""
     if isinstance(data, dict):
         if key == "responses" and "msg" in data:
             return _plain_dns(data["msg"])
@@ -71,7 +71,7 @@ def _plain_dns(message: str) -> Any:
 
 
 def differences(recorded: Any, now: Any, path: str = "") -> Iterator[str]:
-    """Say where two plain answers are not the same."""
+    """Report where two normalized responses differ."""
     if isinstance(recorded, dict) and isinstance(now, dict):
         for key in sorted({*recorded, *now}):
             yield from differences(recorded.get(key), now.get(key), f"{path}.{key}")
@@ -83,7 +83,7 @@ def differences(recorded: Any, now: Any, path: str = "") -> Iterator[str]:
 
 
 class Replay:
-    """Asks one case after the other, and knows the secret of the last login."""
+    """Replays cases in order, and remembers the secret of the last login."""
 
     def __init__(self, target: str, act: Act) -> None:
         self._channel = grpc.insecure_channel(target)
@@ -95,7 +95,7 @@ class Replay:
         self._channel.close()
 
     def run(self, case: Case) -> list[str]:
-        """Say where a server answers otherwise than was recorded."""
+        """Report where the server's responses differ from the recording."""
         for call in case.get("before", ()):
             self._act(call)
         now = self._ask(json.loads(json.dumps(case).replace('"$login"', json.dumps(self._login))))

@@ -1,4 +1,4 @@
-"""The gRPC services for clients without an agent answer as Consul 1.16.4 did, but for what `differences.md` says."""
+"""The gRPC services for clients without an agent answer as Consul 1.16.4 did, except as listed in `differences.md`."""
 
 import re
 from pathlib import Path
@@ -15,7 +15,7 @@ TRUST = {"enabled": True, "ca_config": {"cluster_id": "11111111-2222-3333-4444-5
 
 
 @pytest.mark.parametrize(("kind", "acl"), [("open", {}), ("acl", ACL)])
-def test_nothing_differs_that_is_not_written_down(tmp_path: Path, kind: str, acl: dict[str, Any]) -> None:
+def test_all_differences_are_documented(tmp_path: Path, kind: str, acl: dict[str, Any]) -> None:
     pytest.importorskip("envoy.service.discovery.v3.discovery_pb2")
     (port,) = free_ports(1)
     agent = Agent(tmp_path, ["-dev"], {"node_name": "s1", "connect": TRUST, "acl": acl, "ports": {"grpc": port}})

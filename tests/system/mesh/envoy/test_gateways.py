@@ -23,7 +23,7 @@ from tests.support.process import free_ports
 pytestmark = [pytest.mark.skipif(envoy_binary() is None, reason="needs the extra `envoy`")]
 
 
-async def test_callers_outside_reach_services_by_host(stand: Stand) -> None:
+async def test_external_callers_reach_services_by_host(stand: Stand) -> None:
     await stand.write(Kind="proxy-defaults", Name="global", Config={"protocol": "http"})
     await stand.write(Kind="service-defaults", Name="db", Protocol="tcp")
     plain, secure, bytes_, public = free_ports(4)
@@ -102,7 +102,7 @@ async def test_an_api_gateway_reads_certificates_from_its_files(stand: Stand, tm
     assert not stand.plane.refused
 
 
-async def test_an_api_gateway_leads_requests_along_its_routes(stand: Stand) -> None:
+async def test_an_api_gateway_routes_requests(stand: Stand) -> None:
     await stand.write(Kind="proxy-defaults", Name="global", Config={"protocol": "http"})
     await stand.write(Kind="service-defaults", Name="db", Protocol="tcp")
     secure, bytes_, public = free_ports(3)
@@ -218,7 +218,7 @@ class GrpcApp:
         self._server.stop(None)
 
 
-async def test_an_api_gateway_leads_to_grpc_services(stand: Stand) -> None:
+async def test_an_api_gateway_routes_to_grpc_services(stand: Stand) -> None:
     await stand.write(Kind="service-defaults", Name="echo", Protocol="grpc")
     port, public = free_ports(2)
     health = {"Consecutive5xx": 3, "ConsecutiveGatewayFailure": 2, "EnforcingConsecutiveGatewayFailure": 100}
@@ -290,7 +290,7 @@ async def test_an_api_gateway_answers_redirects_rewrites_and_reaches_services_ou
     assert not stand.plane.refused
 
 
-async def test_an_api_gateway_answers_browsers_that_ask_for_other_sites(stand: Stand) -> None:
+async def test_an_api_gateway_answers_cors_requests(stand: Stand) -> None:
     """CORS: browsers take `*` literally in responses to requests with credentials, so these get what they ask for."""
     await stand.write(Kind="proxy-defaults", Name="global", Config={"protocol": "http"})
     port, public = free_ports(2)
@@ -334,8 +334,8 @@ async def test_an_api_gateway_answers_browsers_that_ask_for_other_sites(stand: S
     assert not stand.plane.refused
 
 
-async def test_subsets_choose_instances_each_in_its_way(stand: Stand) -> None:
-    """One route leads to both, and has but one way to hash requests."""
+async def test_each_subset_uses_its_own_load_balancer(stand: Stand) -> None:
+    """One route leads to both, and a route has only one hash policy."""
     await stand.write(Kind="proxy-defaults", Name="global", Config={"protocol": "http"})
 
     def subset(name: str, policy: str) -> dict[str, Any]:
@@ -363,7 +363,7 @@ async def test_subsets_choose_instances_each_in_its_way(stand: Stand) -> None:
     assert not stand.plane.refused
 
 
-async def test_services_outside_are_reached_as_if_they_were_in_the_mesh(stand: Stand) -> None:
+async def test_external_services_are_reached_as_if_they_were_in_the_mesh(stand: Stand) -> None:
     defaults = {"Protocol": "http", "Ports": [{"Name": "db", "Protocol": "tcp"}]}
     await stand.write(Kind="service-defaults", Name="legacy", **defaults)
     legacy, db = HttpApp("legacy"), TcpApp("db")
@@ -389,7 +389,7 @@ async def test_services_outside_are_reached_as_if_they_were_in_the_mesh(stand: S
     assert ask(to_legacy, "/y").status == 200
 
 
-async def test_a_mesh_gateway_leads_to_services_by_name(stand: Stand) -> None:
+async def test_a_mesh_gateway_routes_to_services_by_name(stand: Stand) -> None:
     await stand.write(Kind="service-defaults", Name="web", Protocol="http")
     await stand.add("web", HttpApp("web"))
     (public,) = free_ports(1)

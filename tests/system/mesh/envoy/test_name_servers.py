@@ -25,7 +25,7 @@ SCOPE = "virtual.default.ns.default.ap.dc1.dc.consul"
 
 @pytest.fixture
 def stand(tmp_path: Path) -> Iterator[Stand]:
-    with ports_of_its_own():  # Those of these DNS servers are fixed.
+    with ports_of_its_own():  # These DNS servers have fixed ports.
         made = Stand(tmp_path)
         try:
             yield made
@@ -61,7 +61,7 @@ def look_up(name: str, port: int) -> tuple[str, list[str]]:
     return RCODE[answer.header.rcode], [str(record.rdata) for record in answer.rr]
 
 
-async def test_virtual_names_and_others(stand: Stand) -> None:
+async def test_virtual_names_are_answered_and_others_forwarded(stand: Stand) -> None:
     stand.recursors = (Endpoint(HOST, Recursor().port),)
     await stand.server.call("Operator.FeatureGateSet", name=LOCALIZED_DNS, enabled=True)
     await stand.add("Web", TcpApp("web"))

@@ -22,7 +22,7 @@ def route(prefix: str, port: str = "", **destination: Any) -> dict[str, Any]:
     return {"Match": {"Port": port, "HTTP": {"PathPrefix": prefix}}, "Destination": destination}
 
 
-async def test_routes_are_for_a_port_lead_to_ports_and_may_be_a_callers_own(stand: Stand) -> None:
+async def test_routes_can_be_scoped_to_ports_and_callers_and_target_ports(stand: Stand) -> None:
     await stand.write(Kind="proxy-defaults", Name="global", Config={"protocol": "http"})
     main, stand.apps["admin"] = HttpApp("main"), HttpApp("admin")
     ports = [{"Name": "http", "Port": main.port, "Default": True}, {"Name": "admin", "Port": stand.apps["admin"].port}]
@@ -57,7 +57,7 @@ async def test_routes_are_for_a_port_lead_to_ports_and_may_be_a_callers_own(stan
     assert not stand.plane.refused
 
 
-async def test_invalid_tokens_get_401_and_callers_without_tls_are_judged(stand: Stand) -> None:
+async def test_invalid_tokens_get_401_and_plaintext_callers_are_checked(stand: Stand) -> None:
     (okta, sign), (other, sign_other), (_, forge) = issuer("okta"), issuer("other"), issuer("okta")
     await stand.write(**okta)
     await stand.write(**other)
@@ -91,7 +91,7 @@ async def test_invalid_tokens_get_401_and_callers_without_tls_are_judged(stand: 
     assert not stand.plane.refused
 
 
-async def test_a_caller_without_tls_hears_a_server_that_speaks_first_unless_it_is_denied(stand: Stand) -> None:
+async def test_server_first_protocols_work_for_allowed_plaintext_callers(stand: Stand) -> None:
     await stand.write(Kind="mesh", AllowEnablingPermissiveMutualTLS=True)
     await stand.write(Kind="service-defaults", Name="db", MutualTLSMode="permissive", EnvoyExtensions=[PLAIN])
     plain = await stand.add("db", TcpApp("db"))

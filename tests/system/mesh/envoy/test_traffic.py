@@ -20,7 +20,7 @@ from tests.support.process import free_ports
 pytestmark = [pytest.mark.skipif(envoy_binary() is None, reason="needs the extra `envoy`")]
 
 
-async def test_bytes_and_requests(stand: Stand) -> None:
+async def test_tcp_and_http_traffic_flows_through_sidecars(stand: Stand) -> None:
     await stand.write(Kind="service-defaults", Name="web", Protocol="http")
     bounds = {"TLSMaxVersion": "TLSv1_2", "CipherSuites": ["TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256"]}
     await stand.write(Kind="mesh", TLS={"Incoming": bounds})
@@ -42,7 +42,7 @@ async def test_bytes_and_requests(stand: Stand) -> None:
 
 
 @pytest.mark.parametrize("direction", ["Incoming", "Outgoing"])
-async def test_a_mesh_with_tls_1_3_only(direction: str, stand: Stand) -> None:
+async def test_a_mesh_works_with_tls_1_3_only(direction: str, stand: Stand) -> None:
     await stand.write(Kind="service-defaults", Name="web", Protocol="http")
     await stand.write(Kind="mesh", TLS={direction: {"TLSMinVersion": "TLSv1_3"}})
     (to_web,) = free_ports(1)
@@ -77,7 +77,7 @@ async def test_the_key_exchange_resists_quantum_computers(stand: Stand) -> None:
     assert not stand.plane.refused
 
 
-async def test_what_is_registered_of_one_service_keeps_nothing_of_others_from_proxies(stand: Stand) -> None:
+async def test_a_bad_registration_does_not_block_updates_for_other_services(stand: Stand) -> None:
     await stand.add("web", TcpApp("web"))
     (address,) = {stand.server.store.virtual_ips.address("web")}
     directly = {"TransparentProxy": {"DialedDirectly": True}}
@@ -115,7 +115,7 @@ async def test_what_is_registered_of_one_service_keeps_nothing_of_others_from_pr
     assert not stand.plane.refused
 
 
-async def test_intentions_cannot_be_spelled_around(stand: Stand) -> None:
+async def test_intentions_cannot_be_bypassed_by_another_spelling(stand: Stand) -> None:
     await stand.write(Kind="service-defaults", Name="web", Protocol="http")
     (to_web,) = free_ports(1)
     await stand.add("web", HttpApp("web"))
@@ -134,7 +134,7 @@ async def test_intentions_cannot_be_spelled_around(stand: Stand) -> None:
     assert ask(to_web, "/a%20b?q=%61//").path == "/a%20b?q=%61//"
 
 
-async def test_the_mesh_says_what_happens_to_paths(stand: Stand) -> None:
+async def test_the_mesh_entry_controls_path_normalization(stand: Stand) -> None:
     async def set_normalization(**settings: Any) -> None:
         await stand.write(Kind="mesh", HTTP={"Incoming": {"RequestNormalization": settings}})
         await stand.push()
@@ -160,7 +160,7 @@ async def test_the_mesh_says_what_happens_to_paths(stand: Stand) -> None:
     assert not stand.plane.refused
 
 
-async def test_who_may_call(stand: Stand) -> None:
+async def test_intentions_decide_which_calls_are_allowed(stand: Stand) -> None:
     await stand.write(Kind="service-defaults", Name="web", Protocol="http")
     ports = free_ports(4)
     db = TcpApp("db")
@@ -250,7 +250,7 @@ async def test_another_service_takes_over_only_when_none_is_left(stand: Stand) -
     await stand.until(lambda: ask(to_web).sender, lambda one: one == "alt")
 
 
-async def test_far_instances_take_over_when_no_near_one_is_well(stand: Stand) -> None:
+async def test_far_instances_take_over_when_no_near_one_is_healthy(stand: Stand) -> None:
     await stand.write(Kind="proxy-defaults", Name="global", Config={"protocol": "http"})
     await stand.write(Kind="service-resolver", Name="web", PrioritizeByLocality={"Mode": "failover"})
     (to_web,) = free_ports(1)
@@ -269,7 +269,7 @@ async def test_far_instances_take_over_when_no_near_one_is_well(stand: Stand) ->
         assert ask(to_web).status == 500, "when none is well, all are better than none"
 
 
-async def test_routes(stand: Stand) -> None:
+async def test_router_entries_take_effect(stand: Stand) -> None:
     await stand.write(Kind="proxy-defaults", Name="global", Config={"protocol": "http"})
     header = {"HTTP": {"Header": [{"Name": "x-v", "Exact": "2"}], "QueryParam": [{"Name": "q", "Regex": "a+"}]}}
     changes = {"RequestHeaders": {"Add": {"x-a": "1"}, "Set": {"x-s": "new"}, "Remove": ["x-r"]}}
@@ -324,7 +324,7 @@ async def test_routes(stand: Stand) -> None:
     assert not stand.plane.refused
 
 
-async def test_shares_and_subsets(stand: Stand) -> None:
+async def test_traffic_is_split_between_subsets_by_weight(stand: Stand) -> None:
     await stand.write(Kind="proxy-defaults", Name="global", Config={"protocol": "http"})
     subsets = {name: {"Filter": f'Service.ID == "web-{name}-sidecar-proxy"'} for name in ("a", "b")}
     await stand.write(Kind="service-resolver", Name="web", Subsets=subsets)
@@ -346,7 +346,7 @@ MANAGER = "type.googleapis.com/envoy.extensions.filters.network.http_connection_
 ROUTER = "type.googleapis.com/envoy.extensions.filters.http.router.v3.Router"
 
 
-async def test_what_operators_write_themselves(stand: Stand) -> None:
+async def test_operators_raw_envoy_configuration_takes_effect(stand: Stand) -> None:
     await stand.write(Kind="service-defaults", Name="web", Protocol="http")
     to_web, to_broken, public = free_ports(3)
     host = {
@@ -392,7 +392,7 @@ async def test_what_operators_write_themselves(stand: Stand) -> None:
     assert ask(public).status == 0, "the mesh's TLS is put into it"
 
 
-async def test_access_logs(stand: Stand) -> None:
+async def test_access_logs_are_written(stand: Stand) -> None:
     file = stand.folder / "access.txt"
     logs = {"Enabled": True, "Type": "file", "Path": str(file), "TextFormat": "%REQ(:PATH)% %RESPONSE_CODE%"}
     await stand.write(Kind="proxy-defaults", Name="global", Config={"protocol": "http"}, AccessLogs=logs)
@@ -440,7 +440,7 @@ async def test_requests_need_tokens(stand: Stand) -> None:
     assert not stand.plane.refused
 
 
-async def test_named_ports_of_permissive_services_and_transparent_callers(stand: Stand) -> None:
+async def test_named_ports_work_with_permissive_services_and_transparent_callers(stand: Stand) -> None:
     await stand.write(Kind="service-defaults", Name="web", Protocol="http", Ports=[{"Name": "db", "Protocol": "tcp"}])
     (to_db,) = free_ports(1)
     web, db = HttpApp("web"), TcpApp("db")

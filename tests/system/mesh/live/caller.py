@@ -1,4 +1,4 @@
-"""A caller that takes little CPU itself, so that a test can ask for minutes."""
+"""A caller that uses little CPU, so that a test can send requests for minutes."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from tests.mesh.envoy.apps import HOST
 
 
 class Caller:
-    """Asks a port of this host on one connection after another; a context manager."""
+    """Sends requests to a local port, on one connection at a time; a context manager."""
 
     def __init__(self, port: int, token: str = "") -> None:
-        """`token` is shown with each request."""
+        """`token` is sent with each request."""
         self._port = port
         self._authorization = f"Authorization: {token}\r\n" if token else ""
         self._socket: socket.socket | None = None
@@ -28,7 +28,7 @@ class Caller:
         self.close()
 
     def ask(self, path: str = "/") -> str:
-        """Who answers: the name that a service gives in `x-from`, a status, or what kept it from an answer."""
+        """Return who responds: the service's name from `x-from`, a status, or the error."""
         lasts = self._socket is not None
         try:
             return self._ask(path)

@@ -70,7 +70,7 @@ class MeshHost(Mesh):
             super()._start_envoy(name, *words)
 
     def asks(self, name: str, path: str) -> Any:
-        """Return the response of an Envoy's admin interface (JSON)."""
+        """Return the JSON response of an Envoy's admin interface."""
         with self.host.inside():
             return super().asks(name, path)
 

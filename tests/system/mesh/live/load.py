@@ -1,4 +1,4 @@
-"""Callers who ask a service at a steady rate, and remember every request that failed."""
+"""Callers that send requests to a service at a steady rate and record every failure."""
 
 from __future__ import annotations
 
@@ -9,22 +9,22 @@ from collections import Counter
 from typing import NamedTuple
 
 TIMEOUT = 15.0
-"""Seconds after which a request counts as failed: those to whoever starts anew may take a while."""
+"""Seconds after which a request counts as failed; requests to a restarting process may take a while."""
 
 
 class Failure(NamedTuple):
-    """A request that failed: seconds since the load began, and what came of it."""
+    """A failed request: seconds since the load began, and the outcome."""
 
     at: float
     what: str
 
 
 class SteadyLoad:
-    """Asks a port of 127.0.0.1 at `rate` requests in a second; a context manager.
+    """Sends `rate` requests per second to a port of 127.0.0.1; a context manager.
 
-    Half of the callers keep their connection, the others make a new one each time. Nobody tries again, with the one
-    exception that every HTTP client makes: a connection that was kept, and was closed before anything of the answer
-    came, was closed while it was idle.
+    Half of the callers keep their connection; the others open a new one each time. Requests are not retried, with the
+    exception that every HTTP client makes: a reused connection that closes before any of the response arrives is
+    assumed to have been closed while idle.
     """
 
     def __init__(self, port: int, rate: float = 60.0, callers: int = 4, path: str = "/") -> None:
@@ -52,7 +52,7 @@ class SteadyLoad:
             thread.join(TIMEOUT + 5)
 
     def wait_for(self, count: int) -> None:
-        """Return after so many more answers, so that what happened meanwhile was under load."""
+        """Wait for `count` more responses, so that whatever happened meanwhile happened under load."""
         wanted, end = self.answered + count, time.monotonic() + 120
         while self.answered < wanted and time.monotonic() < end:
             time.sleep(0.05)
@@ -101,5 +101,5 @@ class SteadyLoad:
 
 
 def _was_idle(error: Exception) -> bool:
-    """Whether a connection was closed before anything of the answer came."""
+    """Whether a connection was closed before any of the response arrived."""
     return isinstance(error, http.client.RemoteDisconnected | ConnectionResetError | BrokenPipeError)

@@ -20,9 +20,9 @@ from tests.support.process import Agent, free_ports
 
 
 class App(HttpServer):
-    """A service that says who it is in the header `x-from`. `/status/503` gets that status, `/slow` takes its time.
+    """A service that names itself in the header `x-from`. `/status/503` gets that status, `/slow` takes its time.
 
-    It reads no more of a request than it needs: `http.server` takes more CPU than the two Envoys before it.
+    It reads no more of a request than it needs: `http.server` takes more CPU than the two Envoys in front of it.
     """
 
     def __init__(self, name: str) -> None:
@@ -53,7 +53,7 @@ class Mesh:
         self.admin: dict[str, int] = {}
 
     def serve(self, name: str, service: str = "", **more: Any) -> App:
-        """Run the instance `name` with its Envoy, which gets the flags `envoy`; None: it is to have none."""
+        """Run the instance `name` with its Envoy, which gets the flags `envoy`; with None, run no Envoy."""
         app = self.apps[name] = App(name)
         sidecar, words = more.pop("sidecar", {}), more.pop("envoy", ())
         definition = {"ID": name, "Name": service or name, "Port": app.port, "Connect": {"SidecarService": sidecar}}
@@ -67,7 +67,7 @@ class Mesh:
         self._start_envoy(name, "-sidecar-for", name, *words)
 
     def start_host_envoy(self, *words: str) -> None:
-        """Run one for all services, whose name is `host`."""
+        """Run one Envoy, named `host`, for all services."""
         self._start_envoy("host", "-host", *words)
 
     def start_gateway(self, name: str, kind: str, *words: str) -> None:
@@ -86,11 +86,11 @@ class Mesh:
         self.agent.json("PUT", "/v1/config", {"Kind": kind, "Name": name, **more})
 
     def passes(self, service: str, count: int) -> bool:
-        """Whether so many instances of a service are healthy in the mesh."""
+        """Whether `count` instances of a service are healthy in the mesh."""
         return len(self.agent.json("GET", f"/v1/health/connect/{service}?passing")) == count
 
     def asks(self, name: str, path: str) -> Any:
-        """What an Envoy's admin interface says (JSON)."""
+        """Return the JSON response of an Envoy's admin interface."""
         with urllib.request.urlopen(f"http://{HOST}:{self.admin[name]}{path}", timeout=20) as answer:
             return json.load(answer)
 
@@ -109,7 +109,7 @@ class Mesh:
             app.stop()
 
     def logs(self) -> str:
-        """The end of what the agent and the Envoys said."""
+        """The end of the agent's and the Envoys' logs."""
         files = [self.agent.log, *sorted(self.agent.folder.glob("envoy-*.log"))]
         return "\n".join(f"--- {file.name}\n{file.read_text()[-4000:]}" for file in files)
 

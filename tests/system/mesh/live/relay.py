@@ -1,4 +1,4 @@
-"""A cable between an Envoy and its agent that can be pulled out."""
+"""A TCP relay between an Envoy and its agent whose connections can be cut."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ class Relay:
                 one.shutdown(socket.SHUT_RDWR)
 
     def cut(self) -> None:
-        """End all connections that there are."""
+        """Close all open connections."""
         ends, self._ends = self._ends, []
         for one in ends:
             with contextlib.suppress(OSError):
@@ -49,6 +49,6 @@ class Relay:
             one.close()
 
     def close(self) -> None:
-        """Take no more connections, and end those that there are."""
+        """Stop accepting connections, and close the open ones."""
         self._listening.close()
         self.cut()

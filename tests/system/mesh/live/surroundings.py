@@ -1,4 +1,4 @@
-"""What may lie around a mesh: another datacenter, the cluster of a peer, and a service without a proxy.
+"""The surroundings of a mesh: another datacenter, the cluster of a peer, and a service without a proxy.
 
 They take as much CPU to start as the mesh itself, so only long runs have them.
 """
@@ -24,7 +24,7 @@ ACCESS = {
     "tokens": {"initial_management": ROOT},
     **dict.fromkeys(("token_ttl", "policy_ttl", "role_ttl"), "1s"),
 }
-"""An agent goes on for half a minute with the rights that it has heard of, unless it is told otherwise."""
+"""By default an agent caches permissions for half a minute."""
 
 
 class Rights:
@@ -35,10 +35,10 @@ class Rights:
         self._policy = self._agent.json("PUT", f"/v1/acl/policy?token={ROOT}", {"Name": "envoy"})["ID"]
         made = {"Policies": [{"ID": self._policy}]}
         self.token: str = self._agent.json("PUT", f"/v1/acl/token?token={ROOT}", made)["SecretID"]
-        """It may do what everybody may, as long as it is let."""
+        """It has the default permissions, except while they are revoked."""
 
     def forbid_for_a_moment(self) -> None:
-        """Take all rights from the token, and give them back once an Envoy has been refused for that."""
+        """Revoke the token's permissions, and restore them once an Envoy has been denied."""
         refused = self._refusals()
         self._allow('service_prefix "" { policy = "read" }')
         until(lambda: self._refusals() > refused)
@@ -52,14 +52,14 @@ class Rights:
 
 
 def set_health(mesh: Mesh, name: str, health: str) -> None:
-    """Make an instance elsewhere passing or critical."""
+    """Set a remote instance to passing or critical."""
     path = f"/v1/agent/service/maintenance/{name}-sidecar-proxy?enable={str(health == 'critical').lower()}"
     mesh.agent.json("PUT", path)
 
 
 @contextmanager
 def surroundings(folder: Path, mesh: Mesh, network: int, wan: int, *words: str) -> Iterator[dict[str, Mesh]]:
-    """Start them. Gives the mesh of each instance elsewhere, by the name that it answers with.
+    """Start the surroundings. Yields the mesh of each remote instance, by the name that it answers with.
 
     Servers of the mesh's own datacenter meet those of others at the port `wan`.
 

@@ -84,9 +84,9 @@ def lossless(hosts: Hosts, *ports: int, path: str = "/") -> Iterator[list[Steady
     ("name", "port", "other"),
     [("web", ENVOY["web"], "spare"), ("pair-b", ENVOY["pair"], "pair-c"), ("line", BUILTIN["line"], "spare-line")],
 )
-def test_a_program_is_killed(name: str, port: int, other: str, hosts: Hosts) -> None:
+def test_requests_fail_over_when_a_program_is_killed(name: str, port: int, other: str, hosts: Hosts) -> None:
     hosts.b.kill(name)
-    if name != "line":  # A request on a connection that the sidecar takes for open may have arrived.
+    if name != "line":  # A request on a connection that the sidecar thinks is open may have arrived.
         until(lambda: not any(hosts.b.stats(name, "local_app.upstream_cx_active").values()), hosts.logs)
     assert ask(hosts, port, 20, f"/after-{name}") == {other: 20}
     assert hosts.c.output(other).count(f"/after-{name}\n") == 20
@@ -98,12 +98,12 @@ def test_a_program_is_killed(name: str, port: int, other: str, hosts: Hosts) -> 
 
 
 @pytest.mark.parametrize("path", ["/drop", "/forward/pair", "/forward/other"])
-def test_what_has_reached_a_program_is_not_repeated(path: str, hosts: Hosts) -> None:
+def test_requests_that_reached_a_program_are_not_retried(path: str, hosts: Hosts) -> None:
     assert ask(hosts, ENVOY["pair"], 1, path) == {"503": 1}
     assert (hosts.b.output("pair-b") + hosts.c.output("pair-c")).count(f"{path}\n") == 1
 
 
-def test_a_route_changes_to_a_peer_and_back(hosts: Hosts) -> None:
+def test_no_request_is_lost_when_a_route_moves_to_a_peer_and_back(hosts: Hosts) -> None:
     until(lambda: hosts.a.agent.json("GET", "/v1/health/connect/solo?peer=east&passing"), hosts.logs)
     with lossless(hosts, ENVOY["solo"], BUILTIN["solo"]):
         hosts.a.write("service-resolver", "solo", Redirect={"Service": "solo", "Peer": "east"})
@@ -137,7 +137,7 @@ def test_an_instance_that_returns_broken_is_ejected_at_once(hosts: Hosts) -> Non
     wait_for(hosts, ENVOY["pair"], "pair-b", "pair-c")
 
 
-def test_the_called_agent_is_restarted(hosts: Hosts) -> None:
+def test_no_request_is_lost_when_the_upstreams_agent_restarts(hosts: Hosts) -> None:
     a, b = hosts.a, hosts.b
     with lossless(hosts, ENVOY["solo"], BUILTIN["solo"], ENVOY["pair"], ENVOY["line"]):
         assert b.agent.stop(signal.SIGTERM) == 0
@@ -149,7 +149,7 @@ def test_the_called_agent_is_restarted(hosts: Hosts) -> None:
         wait_for(hosts, ENVOY["pair"], "pair-b", "pair-c")
 
 
-def test_a_sidecar_is_drained_and_its_agent_leaves(hosts: Hosts) -> None:
+def test_no_request_is_lost_when_a_sidecar_is_drained(hosts: Hosts) -> None:
     b = hosts.b
     with lossless(hosts, ENVOY["pair"], path="/slow"):
         done = b.cli("connect", "drain", f"-admin-bind=127.0.0.1:{b.admin['pair-b']}")

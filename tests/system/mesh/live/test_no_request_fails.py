@@ -41,11 +41,11 @@ def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Mesh]:
 
 
 def no_failures(load: SteadyLoad, mesh: Mesh) -> None:
-    """Judge a load that has ended."""
+    """Assert that a finished load had no failures."""
     assert not load.failures, f"{len(load.failures)} of {load.answered}: {load.failures[:20]}\n{mesh.logs()}"
 
 
-def test_a_canary(mesh: Mesh) -> None:
+def test_no_request_fails_during_a_canary_rollout(mesh: Mesh) -> None:
     subsets = {f"v{number}": {"Filter": f"Service.Meta.version == {number}"} for number in (1, 2)}
     with SteadyLoad(PORT) as load:
         load.wait_for(30)
@@ -64,7 +64,7 @@ def test_a_canary(mesh: Mesh) -> None:
 
 
 @pytest.mark.parametrize("kind", ["ec", "rsa"])
-def test_another_root(kind: str, mesh: Mesh) -> None:
+def test_no_request_fails_during_a_root_rotation(kind: str, mesh: Mesh) -> None:
     roots = mesh.agent.json("GET", "/v1/connect/ca/roots")
     bits = 2048 if kind == "rsa" else 384
     wanted = {"Provider": "consul", "Config": {"PrivateKeyType": kind, "PrivateKeyBits": bits}}
@@ -81,7 +81,7 @@ def test_another_root(kind: str, mesh: Mesh) -> None:
     no_failures(load, mesh)
 
 
-def test_vault_signs_and_hands_back(mesh: Mesh, tmp_path: Path) -> None:
+def test_no_request_fails_when_the_ca_moves_to_vault_and_back(mesh: Mesh, tmp_path: Path) -> None:
     engines = {"RootPKIPath": "mesh-root", "IntermediatePKIPath": "mesh-dc1"}
     with running_vault(tmp_path) as vault, SteadyLoad(PORT) as load:
         settings = engines | {"Address": vault.address, "CAFile": str(vault.ca_file), "Token": ROOT_TOKEN}
@@ -100,7 +100,7 @@ def test_vault_signs_and_hands_back(mesh: Mesh, tmp_path: Path) -> None:
     assert ROOT_TOKEN not in mesh.agent.log.read_text()
 
 
-def test_the_agent_restarts(mesh: Mesh) -> None:
+def test_no_request_fails_when_the_agent_restarts(mesh: Mesh) -> None:
     with SteadyLoad(PORT) as load:
         for number in (signal.SIGTERM, signal.SIGKILL):
             load.wait_for(30)
@@ -112,7 +112,7 @@ def test_the_agent_restarts(mesh: Mesh) -> None:
     no_failures(load, mesh)
 
 
-def test_all_servers_are_gone_for_a_while(mesh: Mesh) -> None:
+def test_no_request_fails_while_all_servers_are_down(mesh: Mesh) -> None:
     with SteadyLoad(PORT) as load:
         load.wait_for(30)
         for server in mesh.servers:
@@ -127,7 +127,7 @@ def test_all_servers_are_gone_for_a_while(mesh: Mesh) -> None:
 
 
 @pytest.mark.parametrize("name", ["shop", "web1"])
-def test_an_envoy_takes_over_from_another(name: str, mesh: Mesh) -> None:
+def test_no_request_fails_when_one_envoy_replaces_another(name: str, mesh: Mesh) -> None:
     old = mesh.envoys[name]
     with SteadyLoad(PORT) as load:
         load.wait_for(30)
@@ -138,7 +138,7 @@ def test_an_envoy_takes_over_from_another(name: str, mesh: Mesh) -> None:
     no_failures(load, mesh)
 
 
-def test_an_envoy_dies_while_callers_try_again(mesh: Mesh) -> None:
+def test_retries_hide_the_death_of_an_envoy(mesh: Mesh) -> None:
     again = {"NumRetries": 3, "RetryOn": ["connect-failure", "reset"]}
     mesh.write("service-router", "web", Routes=[{"Destination": again}])
     until(lambda: "connect-failure,reset" in str(mesh.asks("shop", "/config_dump")), mesh.logs)

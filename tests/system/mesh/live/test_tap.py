@@ -1,4 +1,4 @@
-"""`connect tap` shows the requests that were asked for, to those who may see them, and no secrets."""
+"""`connect tap` shows the selected requests, only to authorized users, and without secrets."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def watch(mesh: Mesh, *words: str, count: int = 1) -> list[dict[str, Any]]:
         return [json.loads(line) for line in said.splitlines()]
 
 
-def test_it_shows_who_asked_for_what(mesh: Mesh) -> None:
+def test_a_tap_shows_callers_and_their_requests(mesh: Mesh) -> None:
     before = mesh.asks("web", "/stats?format=json&filter=total_listeners_draining|listener_modified")["stats"]
     found = watch(mesh, "-path=/orders", "-source=shop", "-method=get")
     assert [(one["Source"], one["Proxy"], one["Method"], one["Path"], one["Status"]) for one in found] == [
@@ -64,12 +64,12 @@ def test_it_shows_who_asked_for_what(mesh: Mesh) -> None:
     assert after == before, "whoever looks disturbs no connection"
 
 
-def test_a_filter_leaves_out_the_others(mesh: Mesh) -> None:
+def test_a_filter_hides_other_requests(mesh: Mesh) -> None:
     assert {one["Status"] for one in watch(mesh, "-status=5xx", count=3)} == {503}
     assert {one["Path"] for one in watch(mesh, "-slower-than=40ms", count=2)} == {"/slow"}
 
 
-def test_nothing_is_told_while_nobody_looks(mesh: Mesh) -> None:
+def test_nothing_is_logged_while_no_tap_is_open(mesh: Mesh) -> None:
     watch(mesh)
     name = "access_logs.grpc_access_log.logs_written"
 
@@ -85,7 +85,7 @@ def test_nothing_is_told_while_nobody_looks(mesh: Mesh) -> None:
     until(is_still, mesh.logs)
 
 
-def test_others_are_refused(mesh: Mesh) -> None:
+def test_unauthorized_and_invalid_taps_are_rejected(mesh: Mesh) -> None:
     rules = 'service "web" { policy = "read" }'
     policy = mesh.agent.json("PUT", f"/v1/acl/policy?token={ROOT}", {"Name": "reader", "Rules": rules})
     made = mesh.agent.json("PUT", f"/v1/acl/token?token={ROOT}", {"Policies": [{"ID": policy["ID"]}]})

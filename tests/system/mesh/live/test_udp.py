@@ -21,7 +21,7 @@ MAX_SESSIONS = 5
 
 
 class Echo:
-    """A service that keeps what it receives, and returns it behind its name."""
+    """A service that stores what it receives, and echoes it prefixed with its name."""
 
     def __init__(self, host: MeshHost, name: str, port: int) -> None:
         self.received: list[tuple[bytes, int]] = []
@@ -181,7 +181,7 @@ def test_both_proxies_bound_their_sessions(hosts: Hosts) -> None:
     assert sum(hosts.b.stats("host", "few.*rq_blocked").values())
 
 
-def test_a_session_leaves_a_dead_program(hosts: Hosts, services: dict[str, Echo]) -> None:
+def test_a_session_fails_over_from_a_dead_program(hosts: Hosts, services: dict[str, Echo]) -> None:
     with sender(hosts, GAME) as client:
         wait_for(hosts, client, "game")
         until(lambda: explain(hosts, "game")[0] == "yes", hosts.logs)

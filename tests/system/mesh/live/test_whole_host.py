@@ -50,7 +50,7 @@ def test_each_service_has_its_own_identity(mesh: Mesh) -> None:
     until(lambda: (ask(SHOP).status, ask(BLOG).status) == (200, 403), mesh.logs)
 
 
-def test_others_come_and_go_unnoticed(mesh: Mesh) -> None:
+def test_adding_and_removing_services_does_not_disturb_others(mesh: Mesh) -> None:
     with SteadyLoad(SHOP) as load:
         until(lambda: {"web1", "web2"} <= load.senders.keys(), mesh.logs)
         for _ in range(2):

@@ -1,8 +1,8 @@
-"""What a mesh should do, said once more and as simply as possible: the judge of random changes.
+"""A minimal model of what a mesh should do: the oracle for random changes.
 
-A `World` is what was written: instances with their health, and configuration entries. `answers` says who may answer a
-request of its caller then: of `shop`, through its sidecar, or of somebody outside, through the API gateway `gate`. It
-knows nothing of how lictor gets there.
+A `World` holds what was written: instances with their health, and configuration entries. `answers` returns who may
+respond to a request from its caller: `shop`, through its sidecar, or an outside client, through the API gateway `gate`.
+The model is independent of lictor's implementation.
 """
 
 from __future__ import annotations
@@ -14,22 +14,22 @@ from dataclasses import dataclass, field
 from typing import Any
 
 NEAR = {"web1": ("web", "1"), "web2": ("web", "2"), "alt1": ("alt", "1")}
-"""By the name that it answers with, an instance's service and version."""
+"""Each instance's service and version, by the name that it responds with."""
 ELSEWHERE = {"web-dc2": ("web", "1"), "east": ("web", "")}
 """The same in another datacenter, and in the cluster of a peer."""
 INSTANCES = NEAR | ELSEWHERE | {"outside": ("old", "")}
-"""With one that has no proxy, and stands behind a terminating gateway."""
+"""Also includes an instance without a proxy, behind a terminating gateway."""
 CALLERS = ("shop", "gate")
 BEARERS = ("", "forger", "member", "admin")
-"""Whose token a caller shows: nobody's, one that somebody else signed, or one with that role."""
+"""The token that a caller sends: none, a forged one, or one with that role."""
 PATHS = ("/", "/alt", "/new", "/admin")
 NOBODY, DENIED, NO_ROUTE = "503", "403", "404"
 NAMES = {"http-route": "all", "terminating-gateway": "exit"}
-"""What entries are called that are not about `web`."""
+"""The names of entries that are not about `web`."""
 Entry = dict[str, Any]
 GATE = {"Parents": [{"Name": "gate"}]}
 EVERYTHING: Entry = {"Kind": "http-route", "Name": "all", **GATE, "Rules": [{"Services": [{"Name": "web"}]}]}
-"""The gateway's routes at first; it always has some."""
+"""The gateway's initial routes; it always has some."""
 
 
 @dataclass
@@ -42,11 +42,11 @@ class World:
     bearer: str = ""
 
     def copy(self) -> World:
-        """As it is now."""
+        """Return a copy of the current state."""
         return copy.deepcopy(self)
 
     def restore(self, earlier: World) -> None:
-        """Return to what this datacenter knew then. Others go on as they are."""
+        """Restore this datacenter to an earlier state; other clusters are unaffected."""
         far = {name: health for name, health in self.health.items() if name in ELSEWHERE}
         self.health, self.entries = earlier.health | far, copy.deepcopy(earlier.entries)
 
@@ -90,7 +90,7 @@ class World:
         return found or {NOBODY}
 
     def _healthy(self, target: Entry, subset: str) -> set[str]:
-        """The instances of a target; a subset is one of `web`, of which peers know nothing."""
+        """The instances of a target; subsets belong to `web` and do not apply to peers."""
         service = target.get("Service", "web")
         place = "east" if "Peer" in target else "web-dc2" if "Datacenter" in target else ""
         version = subset.removeprefix("v") if service == "web" and place != "east" else ""
@@ -107,7 +107,7 @@ class World:
         return found
 
     def _judged(self, reached: set[str], path: str) -> set[str]:
-        """What the intentions of web make of it; everybody may call others, and a peer has intentions of its own."""
+        """Apply the intentions of web; other services are open to all, and a peer has its own intentions."""
         intentions = self.entries.get("service-intentions")
         if intentions is None or intentions["Sources"][0]["Name"] not in (self.caller, "*"):
             return reached
@@ -121,14 +121,14 @@ class World:
 
 
 def _welcome(needed: Entry) -> tuple[str, ...]:
-    """Whose tokens will do."""
+    """The bearers whose tokens are accepted."""
     return ("admin",) if "VerifyClaims" in needed["Providers"][0] else ("member", "admin")
 
 
 def random_entry(chance: random.Random, far: bool) -> Entry:
-    """An entry, which contradicts others now and then: then it is refused, and must change nothing.
+    """Return an entry; some conflict with others, and must then be rejected without any effect.
 
-    `far`: whether there is more than the instances of `NEAR`.
+    `far`: whether there are instances besides those of `NEAR`.
     """
     subsets = {"v1": {"Filter": "Service.Meta.version == 1"}, "v2": {"Filter": "Service.Meta.version == 2"}}
     either, caller = chance.choice(("v1", "v2")), chance.choice((*CALLERS, "*"))

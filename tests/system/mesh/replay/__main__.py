@@ -39,7 +39,7 @@ SCENARIOS = ROOT / "tests" / "system" / "mesh" / "scenarios"
 
 @dataclass
 class Report:
-    """What came of one scenario: each step with its difference or None, logs if wanted, and seconds taken."""
+    """The result of one scenario: each step with its difference or None, logs if requested, and seconds taken."""
 
     steps: list[tuple[str, str | None]] = field(default_factory=list)
     logs: dict[str, str] = field(default_factory=dict)
@@ -47,7 +47,7 @@ class Report:
 
     @property
     def passed(self) -> int:
-        """How many steps differ in nothing."""
+        """The number of steps without a difference."""
         return sum(difference is None for _, difference in self.steps)
 
 
@@ -58,14 +58,14 @@ class Player:
         self._options = options
 
     def play(self, path: Path, again: bool = True) -> Report:
-        """Play one scenario; once more where another program took one of its ports meanwhile."""
+        """Play one scenario, and retry once if another program took one of its ports."""
         scenario = json.loads(path.read_text())
         if scenario.get("apart") and APART not in os.environ:
             return self._play_apart(path)
         begun = time.monotonic()
         try:
             mesh = Mesh(scenario, self._options.bin, self._options.envoy)
-        except Exception as error:  # It stands for all steps, and other scenarios go on.
+        except Exception as error:  # The error fails all steps; other scenarios continue.
             if again and "in use" in str(error):
                 return self.play(path, again=False)
             steps = [step for step in scenario["steps"] if "seen" in step]
@@ -111,7 +111,7 @@ class Player:
         return report
 
     def _is_enough(self, step: Step, seen: Seen | None) -> bool:
-        """Tell whether a step need not be repeated; when recording, what was there before, or a part, is expected."""
+        """Return whether a step need not be repeated; when recording, the previous (or partial) result is expected."""
         if self._options.record:
             return is_same(step.get("seen"), seen, whole=False)
         return is_good(step, seen, self._options.better)
@@ -125,7 +125,7 @@ class Player:
                 file.write_text(spelled(kinds))
 
     def _play_apart(self, path: Path) -> Report:
-        """Play a scenario that redirects connections in a network namespace of its own, where that can be made."""
+        """Play a scenario that redirects connections in its own network namespace, if one can be created."""
         if os.geteuid() or not all(map(shutil.which, ("unshare", "ip", "iptables"))):
             return Report()
         options, begun = self._options, time.monotonic()

@@ -1,4 +1,4 @@
-"""The applications of a recorded mesh: they answer with what they saw, or in the manner they were told."""
+"""The applications of a recorded mesh: they echo what they received, or respond as configured."""
 
 from __future__ import annotations
 
@@ -24,12 +24,12 @@ _HOST = "0.0.0.0" if APART in os.environ else "127.0.0.1"
 
 
 class App:
-    """Answers HTTP/1, HTTP/2 and gRPC with what it saw (kind http, or https with `files`, its roots and certificate).
+    """Answers HTTP/1, HTTP/2 and gRPC with what it received (kind http, or https with `files`: roots and certificate).
 
-    The kind tcp echoes bytes, greet does so and speaks first, udp keeps the lines that it gets.
+    The kind tcp echoes bytes, greet also sends a greeting first, and udp stores the lines that it receives.
 
-    `told` changes its manner: {"status": 503, "times": 2, "delay": 3, "reset": true, "grpc": 14, "headers": {...}};
-    with times, only for so many requests.
+    `told` changes its behavior: {"status": 503, "times": 2, "delay": 3, "reset": true, "grpc": 14, "headers": {...}};
+    `times` limits the change to that many requests.
     """
 
     def __init__(self, name: str, kind: str, files: tuple[Path, Path] | None = None) -> None:
@@ -50,7 +50,7 @@ class App:
         self.start()
 
     def start(self) -> None:
-        """Listen, after a stop at the same port."""
+        """Start listening; after a stop, on the same port."""
         if self._kind == "udp":
             self._socket = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
             self._socket.bind((_HOST, self.port))
@@ -66,7 +66,7 @@ class App:
             _hang_up(connection)
 
     def expect(self, told: dict[str, Any]) -> None:
-        """Take over a manner, and begin to count and to note requests anew."""
+        """Set the behavior, and reset the request count and log."""
         self.told, self.requests, self.seen = told, 0, []
 
     def _collect(self, receiver: socket.socket) -> None:

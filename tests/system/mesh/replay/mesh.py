@@ -20,12 +20,12 @@ HERE = "127.0.0.1"
 _NAME = re.compile(r"\$\{([^}]+)\}")
 _PEM = re.compile(r"-----BEGIN ([A-Z ]+)-----.*?-----END \1-----(\\n|\n)?", re.DOTALL)
 _UUID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}")
-# Connections made before a listener changed keep its old rules while they drain: 10 minutes by default.
+# Connections opened before a listener changed keep its old rules while they drain: 10 minutes by default.
 _DRAINING = ["--drain-time-s", "1", "--drain-strategy", "immediate"]
 
 
 def _free_port() -> int:
-    """Find a free port that is no round number, so that no time-out looks like one."""
+    """Find a free port that is not a round number, so that it cannot be confused with a timeout."""
     while (port := free_ports(1)[0]) % 100 == 0:
         pass
     return port
@@ -34,7 +34,7 @@ def _free_port() -> int:
 class Mesh:
     """A running mesh. `meshes` are those that know of each other by name, as datacenters or peers; "" is the first.
 
-    Raises OSError or RuntimeError where it cannot be made.
+    Raises OSError or RuntimeError if it cannot be created.
     """
 
     def __init__(
@@ -58,7 +58,7 @@ class Mesh:
     # Names and texts.
 
     def port(self, name: str) -> int:
-        """Find a port by its name, or give the name one; dc2/http is that of another mesh, /http that of the first."""
+        """Look up or allocate a named port; dc2/http belongs to another mesh, /http to the first."""
         mesh, slash, rest = name.rpartition("/")
         if slash:
             return self.meshes[mesh].port(rest)
@@ -74,7 +74,7 @@ class Mesh:
         )
 
     def fill(self, value: Any) -> Any:
-        """Put in ports for ${NAME}, the trust domain for ${trust} and the folder for ${dir}."""
+        """Substitute ports for ${NAME}, the trust domain for ${trust} and the folder for ${dir}."""
         if isinstance(value, dict):
             return {key: self.fill(item) for key, item in value.items()}
         if isinstance(value, list):
@@ -91,7 +91,7 @@ class Mesh:
         return self.root if name == "dir" else self.port(name)
 
     def clean(self, text: str) -> str:
-        """Put kinds or names in the places of a text that change from run to run."""
+        """Replace the parts of a text that change from run to run with placeholders."""
         text = _UUID.sub("<uuid>", _PEM.sub("<pem>", text))
         text = re.sub(r"-----BEGIN%20CERT.*?-----END%20CERTIFICATE-----%0A", "<pem>", text)
         text = re.sub(r"\b[0-9a-f]{64}\b", "<sha256>", re.sub(r"\b[0-9a-f]{16}\b", "<hash>", text))
@@ -137,7 +137,7 @@ class Mesh:
         return roots, pem
 
     def environment(self) -> dict[str, str]:
-        """Return what tells a command of this agent."""
+        """Return the environment variables that point a command at this agent."""
         return {
             "CONSUL_HTTP_ADDR": f"{HERE}:{self.port('http')}",
             "CONSUL_GRPC_ADDR": f"{HERE}:{self.port('grpc')}",
@@ -249,16 +249,16 @@ class Mesh:
             )
 
     def ended(self) -> list[str]:
-        """Name the processes that ended of themselves."""
+        """List the processes that exited on their own."""
         return [name for name, process in self._processes.items() if process.poll() is not None]
 
     def kill(self, name: str) -> None:
-        """End a process and all that it started."""
+        """Kill a process and its descendants."""
         if (process := self._processes.pop(name, None)) is not None:
             processes.end(process)
 
     def end(self) -> None:
-        """End everything of this mesh, and of those that were made with it."""
+        """Stop this mesh and those that were created with it."""
         for mesh in self.meshes.values():
             if mesh not in (self, self.meshes[""]):
                 mesh.end()
@@ -280,7 +280,7 @@ class Mesh:
         """Return the ends of all logs."""
         return {name: self.log(name, size) for name in self._processes}
 
-    # What its Envoys have.
+    # The state of its Envoys.
 
     def _proxies(self) -> list[str]:
         return sorted(self._processes.keys() - {"agent", *self.ended()})
@@ -304,7 +304,7 @@ class Mesh:
             time.sleep(0.1)
 
     def resources(self) -> dict[str, Any]:
-        """Return what each Envoy was sent, as its own dump tells it, without certificates and versions."""
+        """Return what each Envoy was sent, according to its config dump, without certificates and versions."""
         found = {}
         for proxy in self._proxies():
             parts = [

@@ -12,7 +12,7 @@ from typing import Any
 
 _running: set[int] = set()
 _starting = threading.Lock()
-"""Held while a process starts or a folder is made, and for good once all are cleared away."""
+"""Held while a process starts or a folder is created, and permanently once cleanup has begun."""
 
 
 def start(command: list[str], **options: Any) -> subprocess.Popen[bytes]:
@@ -24,7 +24,7 @@ def start(command: list[str], **options: Any) -> subprocess.Popen[bytes]:
 
 
 def end(process: subprocess.Popen[bytes]) -> None:
-    """End a process and all that it started."""
+    """Kill a process and its descendants."""
     _kill(process.pid)
     process.wait()
     _running.discard(process.pid)
@@ -38,17 +38,17 @@ def _kill(group: int) -> None:
 
 
 def new_folder() -> tempfile.TemporaryDirectory[str]:
-    """Make a temporary folder, unless all are being cleared away."""
+    """Create a temporary folder, unless cleanup has begun."""
     with _starting:
         return tempfile.TemporaryDirectory()
 
 
 def clear_on_signals() -> None:
-    """Keep all temporary folders in one, and clear away processes and folders when this program is told to end."""
+    """Keep all temporary folders in one, and clean up processes and folders on SIGINT or SIGTERM."""
     tempfile.tempdir = tempfile.mkdtemp(prefix="mesh-")
 
     def stop(*_: object) -> None:
-        _starting.acquire(timeout=3)  # A second signal finds the first one's lock.
+        _starting.acquire(timeout=3)  # On a second signal, the first handler holds the lock.
         for group in _running:
             _kill(group)
         clear()
@@ -59,7 +59,7 @@ def clear_on_signals() -> None:
 
 
 def clear() -> None:
-    """Remove the folder of all temporary folders; what was just ended may still write into it."""
+    """Remove the parent of all temporary folders; processes that were just killed may still write to it."""
     folder = tempfile.tempdir
     while folder and os.path.exists(folder):
         shutil.rmtree(folder, ignore_errors=True)

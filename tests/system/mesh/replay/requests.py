@@ -29,7 +29,7 @@ Kept = dict[str, http.client.HTTPConnection]
 """The connection that a caller keeps, if it has one, as "connection"."""
 
 _CHANGING = ("date", "x-envoy-upstream-service-time")
-"""Headers whose values nobody can expect."""
+"""Headers with unpredictable values."""
 
 
 def dial(mesh: Mesh, step: Step) -> socket.socket:
@@ -38,7 +38,7 @@ def dial(mesh: Mesh, step: Step) -> socket.socket:
     if "virtual" in step:  # The address that a service has for redirected connections.
         instances = json.loads(mesh.api("GET", f"/v1/catalog/connect/{step['virtual']}")[1])
         host, port = instances[0]["ServiceTaggedAddresses"]["consul-virtual"]["Address"], 80
-    set_user = ctypes.CDLL(None).setfsuid  # Who opens a connection decides whether it is redirected.
+    set_user = ctypes.CDLL(None).setfsuid  # Redirection depends on the user who opens the connection.
     set_user(step.get("user", os.geteuid()))
     try:
         connection = socket.create_connection((host, port), step.get("timeout", 15))
@@ -130,7 +130,7 @@ class _Callers:
         self._kept: list[Kept] = [{} for _ in range(step.get("parallel", 1))]
 
     def ask(self, number: int) -> Response:
-        """Make one request; its status is a word where there was no response."""
+        """Make one request; without a response, the status is a word."""
         kept = self._kept[number % len(self._kept)]
         response: Response
         try:
@@ -158,9 +158,9 @@ class _Callers:
 
 
 def ask(mesh: Mesh, step: Step, change: Callable[[Mesh, Step], object]) -> Seen:
-    """Make one request, or a count of them in turn or in parallel; returns what came of it.
+    """Make one request, or several in sequence or in parallel, and return the outcome.
 
-    With `meanwhile` the change is made in the midst of steady requests, none of which may be lost.
+    With `meanwhile` the change is made during a steady stream of requests, none of which may be lost.
     """
     told = step.get("told", {})
     for app in mesh.apps.values():
@@ -190,7 +190,7 @@ def ask(mesh: Mesh, step: Step, change: Callable[[Mesh, Step], object]) -> Seen:
 
 
 def _describe(mesh: Mesh, step: Step, response: Response) -> Seen:
-    """Tell what the application saw and what its caller got, as far as the step wants to know."""
+    """Describe what the application and its caller received, limited to what the step asks for."""
     status, headers, body = response
     seen: Seen = {"status": status}
     try:
@@ -213,7 +213,7 @@ def _describe(mesh: Mesh, step: Step, response: Response) -> Seen:
 
 
 def greet(mesh: Mesh, step: Step) -> Seen:
-    """Connect and say hello; tells who answered and whether the word came back. With `hold`, so many at once."""
+    """Connect and send hello; return who answered and whether it was echoed. `hold` opens that many at once."""
     tally: Counter[str] = Counter()
     held = [dial(mesh, step | {"timeout": 3}) for _ in range(step.get("hold", 0))]
     name, got, peer = None, b"", None
@@ -240,7 +240,7 @@ def greet(mesh: Mesh, step: Step) -> Seen:
 
 
 def send_bytes(mesh: Mesh, step: Step) -> Seen:
-    """Send bytes as they are; tells the status of each answer, and which requests reached an application."""
+    """Send raw bytes; return the status of each response, and which requests reached an application."""
     for app in mesh.apps.values():
         app.expect(step.get("told", {}).get(app.name, {}))
     got, closed = b"", True

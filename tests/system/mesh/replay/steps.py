@@ -22,7 +22,7 @@ def title(step: Step) -> str:
 
 
 def take(mesh: Mesh, step: Step, enough: Callable[[Seen | None], bool], limit: float) -> Seen | None:
-    """Take a step; one that only looks is repeated until its answer is enough or the time is over."""
+    """Run a step; a read-only one is repeated until its result satisfies `enough` or it times out."""
     mesh = mesh.meshes[step.get("in", "")]
     look = next((look for key, look in _LOOKS.items() if key in step), None)
     if look is None:
@@ -35,7 +35,7 @@ def take(mesh: Mesh, step: Step, enough: Callable[[Seen | None], bool], limit: f
     while True:
         try:
             seen = look(mesh, step)
-        except Exception as error:  # Whatever keeps a request from being made may be over in a moment.
+        except Exception as error:  # The failure may be transient.
             seen = {"error": f"{type(error).__name__}: {error}"}
         if enough(seen) or time.monotonic() - begun > (min(limit, 1.5) if mesh.ended() else limit):
             return seen
@@ -55,7 +55,7 @@ def _metrics(mesh: Mesh, step: Step) -> Seen:
 
 
 def _cli(mesh: Mesh, step: Step) -> Seen:
-    """Run a command; tells of the JSON that it prints the parts that the step names."""
+    """Run a command; return the parts of its JSON output that the step names."""
     done = subprocess.run(
         mesh.command + [str(argument) for argument in mesh.fill(step["cli"])],
         capture_output=True,
@@ -86,7 +86,7 @@ def _parts(mesh: Mesh, value: Any, paths: list[str]) -> Any:
 
 
 def _change(mesh: Mesh, step: Step) -> Seen | None:
-    """Take a step that changes something; it is taken once."""
+    """Run a step that changes something, exactly once."""
     if "write" in step:
         status, text = mesh.api("PUT", "/v1/config", step["write"])
     elif "delete" in step:
@@ -116,18 +116,18 @@ _LOOKS: dict[str, Callable[[Mesh, Step], Seen]] = {
     "metrics": _metrics,
     "cli": _cli,
 }
-"""What takes a step that only looks, by the first of these keys that it has."""
+"""The handler of a read-only step, chosen by the first of these keys that the step has."""
 
 
 def is_good(step: Step, seen: Seen | None, only_better: bool = False) -> bool:
-    """Tell whether an answer is the recorded one, or one that the step calls better."""
+    """Return whether a result is the recorded one, or one that the step marks as better."""
     if "better" in step and is_same(step["better"], seen, whole=False):
         return True
     return is_same(step.get("seen"), seen) and not ("better" in step and only_better)
 
 
 def is_same(want: Seen | None, seen: Seen | None, whole: bool = True) -> bool:
-    """Tell whether two answers agree; texts may differ, and shares by what chance allows."""
+    """Return whether two results agree; texts may differ, and shares may vary by chance."""
     if want is None:
         return True
     if seen is None:
@@ -140,7 +140,7 @@ def is_same(want: Seen | None, seen: Seen | None, whole: bool = True) -> bool:
 
 
 def _is_same_tally(want: dict[str, int], seen: dict[str, int]) -> bool:
-    """Tell whether no share differs by more than four standard errors."""
+    """Return whether all shares agree within four standard errors."""
     if want.keys() != seen.keys():
         return False
     all_wanted, all_seen = sum(want.values()), sum(seen.values())

@@ -1,4 +1,4 @@
-"""`login -aws-auto-bearer-token`: a real agent, and a server that plays AWS and checks every signature."""
+"""`login -aws-auto-bearer-token`: a real agent, and a fake AWS that checks every signature."""
 
 import base64
 import json
@@ -73,7 +73,7 @@ class Aws(BaseHTTPRequestHandler):
         self.wfile.write(text.encode())
 
     def log_message(self, *arguments: object) -> None:
-        """Quiet."""
+        """Suppress logging."""
 
 
 @pytest.fixture(scope="module")
@@ -104,7 +104,7 @@ aws_session_token = s
 """
 
 
-def test_credentials_of_flags_environment_and_files(tmp_path: Path) -> None:
+def test_credentials_come_from_flags_environment_and_files(tmp_path: Path) -> None:
     file = tmp_path / "credentials"
     file.write_text(FILE)
     env = {"AWS_ACCESS_KEY_ID": "AKIAENV", "AWS_SECRET_ACCESS_KEY": "e", "AWS_SHARED_CREDENTIALS_FILE": str(file)}
@@ -124,7 +124,7 @@ def test_credentials_of_flags_environment_and_files(tmp_path: Path) -> None:
 
 
 @pytest.mark.system
-def test_credentials_of_a_container_and_a_machine(aws: str) -> None:
+def test_credentials_come_from_container_and_instance_metadata(aws: str) -> None:
     container = {"AWS_CONTAINER_CREDENTIALS_FULL_URI": f"{aws}/container"}
     answered = select_credentials(given(), {**container, "AWS_CONTAINER_AUTHORIZATION_TOKEN": "let-me"})
     assert answered == Credentials("AKIAROLE", "role-secret", "of-the-session")
@@ -139,7 +139,7 @@ def test_credentials_of_a_container_and_a_machine(aws: str) -> None:
 
 
 @pytest.mark.system
-def test_credentials_for_the_token_of_another_system(aws: str, tmp_path: Path) -> None:
+def test_a_web_identity_token_is_exchanged_for_credentials(aws: str, tmp_path: Path) -> None:
     file = tmp_path / "token"
     env = {"AWS_WEB_IDENTITY_TOKEN_FILE": str(file), "AWS_ROLE_ARN": f"arn:aws:iam::{ACCOUNT}:role/web"}
     flags = given(f"-aws-sts-endpoint={aws}")
@@ -188,7 +188,7 @@ SINK = ("-aws-auto-bearer-token", "-token-sink-file=sink", "-aws-server-id-heade
 
 
 @pytest.mark.system
-def test_a_role_of_aws_becomes_a_service(agent: Agent, aws: str) -> None:
+def test_an_aws_role_is_bound_to_a_service(agent: Agent, aws: str) -> None:
     for words in (("-method=plain",), ("-method=detailed", "-aws-include-entity", "-type=aws", "-meta=a=b")):
         done = login(agent, aws, *SINK, *words)
         assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
@@ -213,7 +213,7 @@ def test_a_role_of_aws_becomes_a_service(agent: Agent, aws: str) -> None:
     ],
 )  # fmt: skip
 @pytest.mark.system
-def test_who_is_not_trusted_gets_no_token(
+def test_an_untrusted_principal_gets_no_token(
     agent: Agent, aws: str, words: tuple[str, ...], key: str, reason: str
 ) -> None:
     done = login(agent, aws, *(word.replace("sink-file=sink", "sink-file=refused") for word in words), key=key)
@@ -222,7 +222,7 @@ def test_who_is_not_trusted_gets_no_token(
     assert "secret" not in done.stderr
 
 
-def test_requests_are_for_the_regions_own_address() -> None:
+def test_requests_target_the_regional_endpoint() -> None:
     env = {"AWS_ACCESS_KEY_ID": "k", "AWS_SECRET_ACCESS_KEY": "s"}
     for region, tld in (("eu-west-1", "com"), ("cn-north-1", "com.cn")):
         token = json.loads(create_bearer_token(given(), {**env, "AWS_REGION": region}))

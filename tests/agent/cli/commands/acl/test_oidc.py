@@ -1,4 +1,4 @@
-"""`login -type=oidc`: the command takes the browser back, and writes the token; and `logout` after it."""
+"""`login -type=oidc`: the command receives the browser's callback and writes the token; then `logout`."""
 
 import re
 import socket
@@ -19,7 +19,7 @@ ROOT = "10000000-0000-4000-8000-000000000001"
 
 
 def _log_out(agent: Agent, sink: Path, page: str) -> None:
-    """Log out in each way, with a program as the browser that notes what it opens."""
+    """Log out in each way, with a fake browser that records the URLs it opens."""
     saved, opened = sink.with_name("token.oidc-logout"), sink.with_name("opened")
     url = saved.read_text()
     assert url.startswith(page) and saved.stat().st_mode & 0o777 == 0o600
@@ -40,7 +40,7 @@ def _log_out(agent: Agent, sink: Path, page: str) -> None:
 
 
 @pytest.mark.system
-def test_somebody_logs_in_in_a_browser_and_out_again(tmp_path: Path) -> None:
+def test_a_user_logs_in_through_a_browser_and_logs_out(tmp_path: Path) -> None:
     acl = {"enabled": True, "default_policy": "deny", "tokens": {"initial_management": ROOT, "agent": ROOT}}
     agent = Agent(tmp_path / "agent", ["-dev"], {"acl": acl})
     provider = Provider()
@@ -73,12 +73,12 @@ def test_somebody_logs_in_in_a_browser_and_out_again(tmp_path: Path) -> None:
         provider.server_close()
 
 
-def test_a_connection_that_says_nothing_keeps_nobody_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_idle_connection_does_not_block_the_callback(monkeypatch: pytest.MonkeyPatch) -> None:
     (port,) = free_ports(1)
 
     class Api:
         def __init__(self, flags: Flags) -> None:
-            """Asks nobody."""
+            """Makes no requests."""
 
         def call(self, method: str, path: str, body: dict[str, Any]) -> dict[str, Any]:
             return {"AuthURL": body["RedirectURI"]} if path.endswith("auth-url") else {"Proof": body}

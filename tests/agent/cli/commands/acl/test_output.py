@@ -1,4 +1,4 @@
-"""How objects of the ACL system look, where a real agent's answers do not show it."""
+"""Formatting of ACL objects, in cases that a real agent's responses do not cover."""
 
 import json
 
@@ -25,11 +25,11 @@ TOKEN = {
         ("", ""),
     ],
 )
-def test_times(text: str, seen: str) -> None:
+def test_times_are_formatted_for_display(text: str, seen: str) -> None:
     assert shown.format_time(text) == seen
 
 
-def test_json_has_the_fields_in_gos_order_and_escapes() -> None:
+def test_json_has_gos_field_order_and_escaping() -> None:
     text = shown.format_json(TOKEN, shown.TOKEN)
     names = [line.split('"')[1] for line in text.splitlines() if line.startswith('    "')]
     assert names == [
@@ -38,13 +38,13 @@ def test_json_has_the_fields_in_gos_order_and_escapes() -> None:
     ]  # fmt: skip
     assert r'"\u003cb\u003e \u0026 \u2028"' in text and json.loads(text)["Description"] == TOKEN["Description"]
     assert shown.format_json([], shown.ROLE) == "[]"
-    # What an agent leaves out is there all the same, as far as Consul shows it.
+    # Fields that the agent omits are still printed if Consul prints them.
     assert json.loads(shown.format_json({"ID": "x"}, shown.POLICY_IN_LIST)) == {
         "ID": "x", "Name": "", "Description": "", "Datacenters": None, "Hash": None, "CreateIndex": 0, "ModifyIndex": 0,
     }  # fmt: skip
 
 
-def test_a_token_for_people() -> None:
+def test_a_token_is_formatted_as_readable_text() -> None:
     row = {**TOKEN, "ExpirationTime": "2026-11-23T21:00:00Z", "NodeIdentities": [{"NodeName": "n", "Datacenter": "d"}]}
     del row["Legacy"]
     assert shown.format_token(row, meta=True) == [
@@ -68,7 +68,7 @@ def test_a_token_for_people() -> None:
     ]
 
 
-def test_an_expanded_token_shows_each_rule_where_it_comes_from() -> None:
+def test_an_expanded_token_shows_each_rule_under_its_source() -> None:
     policy = {"ID": "p" * 36, "Name": "p1", "Description": "first", "Rules": '\nkey "a" {\n  policy = "read"\n}\n'}
     synthetic = {
         "ID": "0a73", "Name": "synthetic-policy-0a73", "Rules": 'service "web" {}',
@@ -88,7 +88,7 @@ def test_an_expanded_token_shows_each_rule_where_it_comes_from() -> None:
     assert "Down Policy: deny\n" in text
 
 
-def test_what_a_change_adds() -> None:
+def test_an_update_merges_links_and_identities() -> None:
     there = [{"ID": "1", "Name": "a"}, {"ID": "2", "Name": "b"}]
     assert merge_links(there, [{"Name": "b"}, {"ID": "1"}, {"Name": "c"}]) == [*there, {"Name": "c"}]
     assert merge_links(None, []) == []

@@ -1,4 +1,4 @@
-"""Log lines as they come: levels, formats, slow readers, clients that go away."""
+"""Log streaming: levels, formats, slow readers, and clients that disconnect."""
 
 import asyncio
 import http.client
@@ -36,7 +36,7 @@ async def test_a_subscription_has_a_level_of_its_own() -> None:
     assert root.level == before or not root.handlers
 
 
-async def test_what_is_not_read_in_time_is_dropped_and_counted() -> None:
+async def test_lines_for_a_slow_reader_are_dropped_and_counted() -> None:
     log = logging.getLogger("lictor.test")
     with subscribe_logs("INFO", False) as subscription:
         await asyncio.to_thread(lambda: [log.warning("line %d", number) for number in range(600)])
@@ -55,7 +55,7 @@ def test_levels_are_checked(agent: Agent) -> None:
 
 
 @pytest.mark.system
-def test_more_is_seen_than_the_agent_logs_itself(agent: Agent) -> None:
+def test_monitor_shows_lines_below_the_agents_log_level(agent: Agent) -> None:
     connection = http.client.HTTPConnection("127.0.0.1", agent.ports["http"], timeout=60)
     connection.request("GET", "/v1/agent/monitor?loglevel=info&logjson")
     response = connection.getresponse()
@@ -74,7 +74,7 @@ def test_the_command_goes_on_until_it_is_stopped(agent: Agent) -> None:
         shown = threading.Event()
 
         def provoke() -> None:
-            while not shown.wait(0.2):  # Until the monitor is there to see one.
+            while not shown.wait(0.2):  # Until the monitor is connected and receives one.
                 agent.request("PUT", "/v1/agent/reload")
 
         provoking = threading.Thread(target=provoke)

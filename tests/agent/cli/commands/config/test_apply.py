@@ -57,7 +57,7 @@ def config(agent: Agent, capsys: pytest.CaptureFixture[str], monkeypatch: pytest
 
 
 def put(folder: Path, **files: str) -> Path:
-    """Files by name; __ stands for the dot."""
+    """Write files by name; __ stands for the dot."""
     folder.mkdir(exist_ok=True)
     for name, text in files.items():
         (folder / name.replace("__", ".")).write_text(text)
@@ -95,7 +95,7 @@ def test_only_what_was_applied_is_pruned(agent: Agent, config: Command, tmp_path
     assert config("apply", "-force", changed).code == 0
 
 
-def test_entries_change_in_an_order_that_always_fits(config: Command, tmp_path: Path) -> None:
+def test_entries_are_applied_in_an_order_that_keeps_them_valid(config: Command, tmp_path: Path) -> None:
     """No service may lose its protocol before its splitter has gone, nor get the splitter first."""
     folder = put(tmp_path, web__yaml=SPLIT % ("web", "web", "web") + "  - {service: web, weight: 5}\n")
     assert config("apply", folder).code == 0
@@ -129,7 +129,7 @@ def test_documents_change_only_their_part_of_an_entry(agent: Agent, config: Comm
     assert {name: found[name] for name in own} == own
 
 
-def test_problems_have_a_file_and_a_line(agent: Agent, config: Command, tmp_path: Path) -> None:
+def test_errors_name_the_file_and_line(agent: Agent, config: Command, tmp_path: Path) -> None:
     folder = put(tmp_path, a__yaml=(SPLIT % ("web", "web", "web")).replace("weight: 5", "weight: many, port: 1"))
     refused = config("apply", folder)
     assert refused.code == 1
@@ -147,7 +147,7 @@ def test_problems_have_a_file_and_a_line(agent: Agent, config: Command, tmp_path
     assert agent.json("GET", "/v1/config/service-defaults") == []
 
 
-def test_what_has_no_counterpart_is_a_warning_or_an_error(config: Command, tmp_path: Path) -> None:
+def test_unsupported_settings_cause_a_warning_or_an_error(config: Command, tmp_path: Path) -> None:
     file = tmp_path / "a.yaml"
     file.write_text((SPLIT % ("web", "web", "web")).replace("weight: 5", "weight: 5, colour: red"))
     told = f"{file}:8: TrafficSplit default/web: spec.backends[0].colour has no counterpart\n"
@@ -157,7 +157,7 @@ def test_what_has_no_counterpart_is_a_warning_or_an_error(config: Command, tmp_p
     assert (done.code, done.err) == (0, told)
 
 
-def test_what_documents_made_can_be_deleted(agent: Agent, config: Command, tmp_path: Path) -> None:
+def test_entries_generated_from_documents_can_be_deleted(agent: Agent, config: Command, tmp_path: Path) -> None:
     file = tmp_path / "a.yaml"
     pod = "---\n{apiVersion: v1, kind: Pod, metadata: {name: web}}\n"
     file.write_text(SPLIT % ("web", "web", "web") + pod)
@@ -176,8 +176,8 @@ def test_what_documents_made_can_be_deleted(agent: Agent, config: Command, tmp_p
     )
 
 
-def test_keys_go_with_the_document_that_has_them(agent: Agent, config: Command, tmp_path: Path) -> None:
-    """Its own intentions refer to them, so that they cannot go alone."""
+def test_keys_are_deleted_with_their_document(agent: Agent, config: Command, tmp_path: Path) -> None:
+    """The document's own intentions refer to the keys, so they cannot be deleted separately."""
     file = tmp_path / "login.yaml"
     file.write_text("""
 apiVersion: security.istio.io/v1
@@ -206,7 +206,7 @@ spec: {selector: {matchLabels: {app: web}}, jwtRules: [{issuer: i, jwksUri: "htt
         agent.json("DELETE", f"/v1/config/{name}")
 
 
-def test_what_a_dry_run_shows_can_be_written(config: Command, tmp_path: Path) -> None:
+def test_the_output_of_a_dry_run_can_be_written(config: Command, tmp_path: Path) -> None:
     folder = put(tmp_path, web__yaml=SPLIT % ("web", "web", "web"))
     shown = config("write", "-dry-run", folder / "web.yaml")
     assert [one["Kind"] for one in json.loads(shown.out)] == [
@@ -246,7 +246,7 @@ def test_private_keys_are_not_shown(config: Command, tmp_path: Path) -> None:
     ],
     ids=["heredoc", "comment", "json", "several", "yaml", "list", "kubectl"],
 )
-def test_a_file_says_by_its_beginning_what_it_is(text: str, kinds: list[str], tmp_path: Path) -> None:
+def test_a_files_format_is_detected_from_its_first_characters(text: str, kinds: list[str], tmp_path: Path) -> None:
     (tmp_path / "entry").write_text(text)
     found = read_documents(str(tmp_path / "entry"))
     assert [one.value.get("Kind") or one.value["kind"] for one in found] == kinds

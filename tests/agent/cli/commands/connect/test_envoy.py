@@ -1,4 +1,4 @@
-"""How `connect envoy` becomes Envoy."""
+"""How `connect envoy` execs Envoy."""
 
 import json
 import subprocess
@@ -23,7 +23,7 @@ except ChildProcessError:
 
 @pytest.mark.parametrize("lack", ["", "import os; vars(os).pop('memfd_create', None); "])
 @pytest.mark.system
-def test_envoy_gets_its_configuration_and_no_process_that_it_does_not_know_of(tmp_path: Path, lack: str) -> None:
+def test_envoy_gets_its_configuration_and_inherits_no_child_process(tmp_path: Path, lack: str) -> None:
     binary = tmp_path / "envoy"
     binary.write_text(_ENVOY.format(python=sys.executable))
     binary.chmod(0o755)

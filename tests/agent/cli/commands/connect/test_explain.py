@@ -16,7 +16,7 @@ ROOT = "11111111-2222-3333-4444-555555555555"
 
 
 @pytest.mark.system
-def test_a_call_in_a_cluster_that_denies_by_default(tmp_path: Path) -> None:
+def test_calls_are_explained_in_a_default_deny_cluster(tmp_path: Path) -> None:
     port, behind, *proxies = free_ports(4)
     services: list[dict[str, Any]] = [
         {"name": name, "port": behind, "token": ROOT, "connect": {"sidecar_service": {"port": own}}}
@@ -54,7 +54,7 @@ def test_a_call_in_a_cluster_that_denies_by_default(tmp_path: Path) -> None:
 
 
 @pytest.mark.system
-def test_the_agents_of_another_datacenter_are_asked(tmp_path: Path) -> None:
+def test_agents_in_another_datacenter_are_queried(tmp_path: Path) -> None:
     """Calls to `db` lead to dc2, where its port is wrong at first."""
     upstream_port, behind, web_port, db_port, *wan = free_ports(6)
     here, there = (
@@ -105,10 +105,10 @@ class WithoutLeader(BaseHTTPRequestHandler):
     do_GET = do_POST = answer
 
     def log_message(self, *arguments: object) -> None:
-        """Quiet."""
+        """Suppress logging."""
 
 
-def test_a_cluster_that_cannot_be_asked_is_no_fault_of_the_mesh(
+def test_an_unavailable_cluster_is_not_reported_as_a_mesh_fault(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with ThreadingHTTPServer(("127.0.0.1", 0), WithoutLeader) as server:
@@ -125,7 +125,7 @@ def write(folder: Path, name: str, **entry: Any) -> None:
 
 
 @pytest.mark.system
-def test_an_agent_without_servers_cannot_see(tmp_path: Path) -> None:
+def test_an_agent_without_servers_gives_no_verdict(tmp_path: Path) -> None:
     agent = Agent(tmp_path, [], {"data_dir": str(tmp_path / "data"), "performance": {"rpc_hold_timeout": "10ms"}})
     agent.start()
     try:
@@ -136,7 +136,7 @@ def test_an_agent_without_servers_cannot_see(tmp_path: Path) -> None:
         agent.stop()
 
 
-def test_entries_of_a_directory(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_calls_are_explained_from_a_directory_of_entries(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     below = tmp_path / "team"
     below.mkdir()
     write(tmp_path, "defaults.json", Kind="service-defaults", Name="db", Protocol="http")
@@ -168,7 +168,7 @@ def test_entries_of_a_directory(tmp_path: Path, capsys: pytest.CaptureFixture[st
         ),
     ],
 )
-def test_wrong_words_and_files_are_named(
+def test_errors_name_the_invalid_argument_or_file(
     words: list[str], reason: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.chdir(tmp_path)

@@ -13,7 +13,7 @@ from tests.support.tools import lacking
 
 
 @pytest.mark.system
-def test_the_envoy_of_a_host(tmp_path: Path) -> None:
+def test_troubleshoot_diagnoses_a_local_envoy(tmp_path: Path) -> None:
     if not Path(sys.executable).with_name("envoy").exists():
         lacking("needs lictor[envoy]")
     grpc, admin, own, public, other = free_ports(5)
@@ -52,7 +52,9 @@ def test_the_envoy_of_a_host(tmp_path: Path) -> None:
 
 
 @pytest.mark.system
-def test_ports(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_open_and_closed_ports_are_reported(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     (closed,) = free_ports(1)
     with dev_agent(tmp_path) as agent:
         http = agent.ports["http"]
@@ -74,7 +76,7 @@ def test_ports(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPat
         (["ports", "-host=127.0.0.1", "-ports=1,x"], "'x' is not a port"),
     ],
 )
-def test_wrong_words(
+def test_invalid_arguments_are_rejected(
     words: list[str], reason: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv("CONSUL_HTTP_ADDR", raising=False)

@@ -1,4 +1,4 @@
-"""What a Pod's proxy waits for before it becomes an Envoy."""
+"""What a Pod's proxy waits for before it execs Envoy."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ POD = PodIdentity("shop", "web-1", "u1", "n1-virtual")
 
 
 class Forgetful:
-    """They forget the first token."""
+    """Servers that lose the first token."""
 
     def __init__(self) -> None:
         self.logins: list[str] = []
@@ -31,7 +31,7 @@ class Forgetful:
 
 
 class Granting:
-    """They let a Pod be its second service only after its first login."""
+    """Servers that grant a Pod its second service only after its first login."""
 
     def __init__(self) -> None:
         self.tokens = {"early": ["web"], "late": ["admin", "web"]}
@@ -48,7 +48,7 @@ class Granting:
         return {"Services": [{"ID": "web-1-admin-sidecar-proxy", "Proxy": {"DestinationServiceName": "admin"}}]}
 
 
-def test_a_token_from_before_the_pod_was_its_service_is_renewed() -> None:
+def test_a_token_that_predates_a_service_grant_is_renewed() -> None:
     servers = Granting()
     login = PodLogin(cast(ServerPool, servers), POD, "kubernetes", lambda: "credential", "admin", 1)
     assert login.attempt() is not None and login.attempt() is not None
@@ -56,7 +56,7 @@ def test_a_token_from_before_the_pod_was_its_service_is_renewed() -> None:
 
 
 class Open:
-    """They have no access control."""
+    """Servers with ACLs disabled."""
 
     def request(self, method: str, path: str, token: str = "", body: Any = None, **query: Any) -> Any:
         """Refuse a login, or find the gateway."""
@@ -65,7 +65,7 @@ class Open:
         return {"Services": [{"ID": "gateway-1", "Kind": "mesh-gateway"}]}
 
 
-def test_a_gateway_needs_no_token_where_there_are_none() -> None:
+def test_a_gateway_needs_no_token_when_acls_are_disabled() -> None:
     login = PodLogin(cast(ServerPool, Open()), POD, "kubernetes", lambda: "credential")
     assert login.attempt() is not None and not login.token
 

@@ -1,4 +1,4 @@
-"""`migrate check`: what it finds in Consul's answers and files, and what its exit code says."""
+"""`migrate check`: findings in Consul's responses and files, and the exit code."""
 
 import json
 from pathlib import Path
@@ -35,11 +35,11 @@ def found(findings: Any) -> list[tuple[str, str]]:
         ({"Config": {"Version": "1.16.4"}}, [(UNKNOWN, "configuration")]),
     ],
 )
-def test_what_an_agent_says_of_itself(answer: dict[str, Any], expected: list[tuple[str, str]]) -> None:
+def test_an_agents_self_description_is_checked(answer: dict[str, Any], expected: list[tuple[str, str]]) -> None:
     assert found(migration_findings.check_agent(answer)) == expected
 
 
-def test_what_the_state_has() -> None:
+def test_the_cluster_state_is_checked() -> None:
     assert found(migration_findings.check_ca({"Provider": "consul"})) == []
     assert found(migration_findings.check_ca({"Provider": "vault", "Config": {"AuthMethod": None}})) == []
     assert found(migration_findings.check_ca({"Provider": "aws-pca"})) == [(MUST, "connect.ca_provider")]
@@ -69,14 +69,14 @@ def test_entries_that_lictor_would_refuse_are_named_with_the_reason() -> None:
     assert "invalid config entry kind" in refused.text
 
 
-def test_the_exit_code_says_whether_the_way_is_free() -> None:
+def test_the_exit_code_shows_whether_migration_is_blocked() -> None:
     assert migration_findings.exit_code([]) == migration_findings.exit_code([Finding(DIFFERS, "", "")]) == 0
     assert migration_findings.exit_code([Finding(UNKNOWN, "", "")]) == 1
     assert migration_findings.exit_code([Finding(UNKNOWN, "", ""), Finding(MUST, "", "")]) == 2
 
 
 @pytest.mark.system
-def test_a_running_agent_and_files_are_looked_at(tmp_path: Path) -> None:
+def test_a_running_agent_and_files_are_checked(tmp_path: Path) -> None:
     data = tmp_path / "consul"
     write_server(data, [LogEntry(1, 1, 5, members({NODE: "10.0.0.1:8300"})), put(2, 1, "a", b"1")])
     file = tmp_path / "aws.hcl"
@@ -115,7 +115,7 @@ def test_policies_that_cannot_be_read_are_named(tmp_path: Path) -> None:
     with dev_agent(tmp_path / "agent", acl=acl) as agent:
         done = agent.cli("migrate", "check", "-token=root")
         assert done.returncode == 0, done.stdout
-        assert "/v1/acl/polic" in agent.cli("migrate", "check", "-token=").stdout  # Nobody may look.
+        assert "/v1/acl/polic" in agent.cli("migrate", "check", "-token=").stdout  # Reading is denied.
 
 
 @pytest.mark.system

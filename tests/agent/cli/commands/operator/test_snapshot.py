@@ -1,4 +1,4 @@
-"""`snapshot …`: a file that is whole or not there, and what is in it."""
+"""`snapshot …`: files are written completely or not at all, and can be inspected."""
 
 import io
 import json
@@ -38,12 +38,12 @@ def saved(agent: Agent, tmp_path: Path) -> Path:
 
 
 @pytest.mark.system
-def test_nobody_else_can_read_it(saved: Path) -> None:
+def test_only_the_owner_can_read_a_snapshot(saved: Path) -> None:
     assert saved.stat().st_mode & 0o777 == 0o600
 
 
 @pytest.mark.system
-def test_what_is_in_it(agent: Agent, saved: Path) -> None:
+def test_inspect_reports_counts_and_sizes_by_record_type(agent: Agent, saved: Path) -> None:
     shown = json.loads(agent.cli("snapshot", "inspect", "-format=json", str(saved)).stdout)
     rows = {row["Name"]: row for row in shown["Stats"]}
     assert rows["KVS"]["Count"] == 4 and rows["KVS"]["Sum"] > 2025
@@ -64,7 +64,9 @@ def test_what_is_in_it(agent: Agent, saved: Path) -> None:
     ],
 )
 @pytest.mark.system
-def test_how_much_room_keys_take(agent: Agent, saved: Path, words: list[str], groups: dict[str, int]) -> None:
+def test_inspect_reports_sizes_by_key_prefix(
+    agent: Agent, saved: Path, words: list[str], groups: dict[str, int]
+) -> None:
     done = agent.cli("snapshot", "inspect", "-kvdetails", *words, "-format=json", str(saved))
     shown = json.loads(done.stdout)
     assert {row["Name"]: row["Count"] for row in shown["StatsKV"]} == groups
@@ -99,7 +101,7 @@ def test_the_file_name_can_describe_the_agent(
 
 
 @pytest.mark.system
-def test_the_raw_state_of_a_data_directory(agent: Agent, saved: Path, tmp_path: Path) -> None:
+def test_inspect_reads_raw_state_from_a_data_directory(agent: Agent, saved: Path, tmp_path: Path) -> None:
     folder = tmp_path / "snapshots" / "2-12-1"
     folder.mkdir(parents=True)
     with tarfile.open(saved) as archive:
@@ -132,7 +134,7 @@ def test_the_raw_state_of_a_data_directory(agent: Agent, saved: Path, tmp_path: 
     ],
 )
 @pytest.mark.system
-def test_refusals(agent: Agent, words: list[str], reason: str) -> None:
+def test_errors_state_the_reason(agent: Agent, words: list[str], reason: str) -> None:
     done = agent.cli("snapshot", *words)
     assert done.returncode == 1 and done.stdout == "" and reason in done.stderr
 
@@ -145,7 +147,7 @@ def test_a_restore_brings_back_what_was_saved(agent: Agent, saved: Path) -> None
     agent.until(lambda: agent.request("GET", "/v1/kv/top?raw") == (200, b"xxxxx"))
 
 
-def test_states_that_are_none() -> None:
+def test_malformed_states_are_rejected() -> None:
     with pytest.raises(ValueError, match="cut short"):
         count_records(io.BytesIO(b"\x80\x00"))
     with pytest.raises(ValueError, match="not a record"):
@@ -154,14 +156,14 @@ def test_states_that_are_none() -> None:
         count_records(io.BytesIO(b"\x80\x02\x80"), KeyCounts(1, ""))
 
 
-def test_sizes_for_people() -> None:
+def test_sizes_are_human_readable() -> None:
     assert [format_size(size) for size in (0, 484, 1024, 3175, 1 << 20, 3 << 40)] == [
         "0B", "484B", "1KB", "3.1KB", "1MB", "3TB",
     ]  # fmt: skip
 
 
 @pytest.mark.system
-def test_what_breaks_off_leaves_nothing(tmp_path: Path) -> None:
+def test_an_interrupted_save_leaves_no_file(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         host, port = listener.getsockname()
 

@@ -1,4 +1,4 @@
-"""Every method of a server's RPC port while access control denies by default: what those without a right get."""
+"""Every RPC method of a server under default-deny ACLs: what callers without permission get."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ NO_RESULT = "is told of each operation that it is refused"
 
 
 class Open(NamedTuple):
-    """Answered for everybody, on purpose."""
+    """Deliberately open to all callers."""
 
     why: str
 
@@ -378,7 +378,7 @@ def test_every_method_is_in_the_table() -> None:
 
 
 def _filled(value: Any, ids: dict[str, str]) -> Any:
-    """Arguments with the IDs that there are."""
+    """Substitute the actual IDs into the arguments."""
     if isinstance(value, str):
         return ids.get(value[1:-1], value) if value.startswith("{") else value
     if isinstance(value, list):
@@ -392,7 +392,7 @@ def _filled(value: Any, ids: dict[str, str]) -> Any:
 
 
 async def _call(veiled: Veiled, pool: Pool, method: str, fields: Mapping[str, Any], token: str) -> str:
-    """What is said to a call: the reply's or the error's text."""
+    """Make a call and return the text of its reply or error."""
     cls = METHODS[method].args
     given = _filled(fields, veiled.ids)
     if "token" in cls.__struct_fields__:
@@ -421,7 +421,7 @@ def _judge(expected: str | Open, said: str, where: str) -> None:
 
 
 @pytest.mark.parametrize("method", sorted(CASES))
-async def test_without_a_right(veiled: Veiled, pool: Pool, method: str) -> None:
+async def test_callers_without_permission_get_nothing_protected(veiled: Veiled, pool: Pool, method: str) -> None:
     before = veiled.state() if method in WRITES else None
     for case in CASES[method]:
         for what, token, expected in (
@@ -447,7 +447,7 @@ _EMPTY = (
 """These show nothing hidden to the management token, either."""
 
 
-async def test_a_delete_by_id_needs_the_right_to_that_intention(veiled: Veiled, pool: Pool) -> None:
+async def test_deleting_by_id_needs_permission_for_that_intention(veiled: Veiled, pool: Pool) -> None:
     rules = 'service "mine" { policy = "write" intentions = "write" }'
     veiled.json("PUT", "/v1/acl/policy", {"Name": "mine", "Rules": rules})
     token = veiled.json("PUT", "/v1/acl/token", {"Policies": [{"Name": "mine"}]})["SecretID"]
@@ -464,7 +464,7 @@ async def test_a_delete_by_id_needs_the_right_to_that_intention(veiled: Veiled, 
     assert veiled.json("GET", f"/v1/connect/intentions/{veiled.ids['intention']}")["DestinationName"] == "veiled"
 
 
-async def test_an_event_cannot_go_under_another_name(veiled: Veiled, pool: Pool) -> None:
+async def test_an_event_cannot_be_fired_under_another_name(veiled: Veiled, pool: Pool) -> None:
     rules = 'event "mine" { policy = "write" }'
     veiled.json("PUT", "/v1/acl/policy", {"Name": "events", "Rules": rules})
     token = veiled.json("PUT", "/v1/acl/token", {"Policies": [{"Name": "events"}]})["SecretID"]
@@ -476,7 +476,7 @@ async def test_an_event_cannot_go_under_another_name(veiled: Veiled, pool: Pool)
     assert len(veiled.json("GET", "/v1/event/list?name=veiled-event")) == 1
 
 
-async def test_snapshots(veiled: Veiled) -> None:
+async def test_snapshots_require_permission(veiled: Veiled) -> None:
     address = f"127.0.0.1:{veiled.agent.ports['server']}"
     for token in ("", veiled.unrelated, UNKNOWN):
         for op, stale in ((SAVE, False), (SAVE, True), (RESTORE, False), (99, False)):

@@ -1,4 +1,4 @@
-"""Bodies that grant or limit something: what cannot be understood is refused by its name, and nothing is made."""
+"""Bodies that grant or restrict access: unknown fields are rejected by name, and nothing is created."""
 
 from collections.abc import Iterator
 from typing import Any
@@ -46,12 +46,12 @@ def test_unknown_fields_are_refused_by_name(agent: Agent, path: str, body: dict[
 
 
 @pytest.mark.parametrize("path", ["login", "logout", "oidc/callback"])
-def test_logins_are_those_of_the_datacenter_that_is_named(agent: Agent, path: str) -> None:
+def test_logins_use_the_requested_datacenter(agent: Agent, path: str) -> None:
     status, text = agent.request("POST", f"/v1/acl/{path}?dc=nope&token={TOKEN}", {"AuthMethod": "m"})
     assert (status, text) == (500, b"No path to datacenter")
 
 
-def test_a_bootstrap_that_is_not_understood_makes_no_token(tmp_path: Any) -> None:
+def test_an_invalid_bootstrap_request_creates_no_token(tmp_path: Any) -> None:
     with denying(tmp_path / "agent", {}) as agent:
         given = {"BootstrapSecret": SECRET}
         agent.until(lambda: agent.request("GET", f"/v1/acl/token/self?token={SECRET}")[0] == 403)

@@ -1,4 +1,4 @@
-"""Every route of the HTTP API while access control denies by default: what those without a right get, and change."""
+"""Every HTTP route under default-deny ACLs: what callers without permission can read and change."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ MISSING = "is told nothing that is hidden, as nothing is there even for who may 
 
 
 class Open(NamedTuple):
-    """Answered for everybody, on purpose."""
+    """Deliberately open to all callers."""
 
     why: str
 
@@ -311,7 +311,7 @@ CASES: dict[tuple[str, str], list[Case]] = {
     ("GET", "/v1/query/"): [
         Case("{query}", REFUSED),
         Case("{query}/explain", REFUSED),
-        # Whoever knows a query's name may ask it; what it finds is for those with rights to that.
+        # Any caller that knows a query's name may execute it; its results are filtered by permission.
         Case("veiled-query/execute", Open("names the service that it asks for, and no instance")),
     ],
     ("PUT", "/v1/query/"): [Case("{query}", REFUSED, QUERY)],
@@ -345,7 +345,7 @@ def veiled(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Veiled]:
     metrics = {"enabled": True, "metrics_proxy": {"base_url": "http://127.0.0.1:9/"}}
     folder = tmp_path_factory.mktemp("veiled")
     key = "pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s="
-    # `check` asks the host's resolver, which must not send the name anywhere.
+    # `check` queries the host's resolver, which must not send the name anywhere.
     with ports_of_its_own(), veiled_agent(folder, ui_config=metrics, encrypt=key) as running:
         yield running
 
@@ -370,7 +370,7 @@ def _judge(expected: str | Open, said: str, status: int, body: bytes) -> None:
 
 @pytest.mark.parametrize("key", sorted(CASES), ids=" ".join)
 @pytest.mark.system
-def test_without_a_right(veiled: Veiled, key: tuple[str, str]) -> None:
+def test_callers_without_permission_get_nothing_protected(veiled: Veiled, key: tuple[str, str]) -> None:
     method, route = key
     for case in CASES[key]:
         path = route + case.rest.format(**veiled.ids)
@@ -402,7 +402,7 @@ def test_an_executed_query_shows_no_instance(veiled: Veiled) -> None:
 
 
 @pytest.mark.system
-def test_all_that_changes_nothing(veiled: Veiled) -> None:
+def test_unauthorized_requests_change_nothing(veiled: Veiled) -> None:
     before = veiled.state()
     for (method, route), cases in CASES.items():
         for case in cases:
@@ -415,7 +415,7 @@ def test_all_that_changes_nothing(veiled: Veiled) -> None:
 
 
 @pytest.mark.system
-def test_heads_and_options_tell_nothing(veiled: Veiled) -> None:
+def test_head_and_options_requests_reveal_nothing(veiled: Veiled) -> None:
     for (method, route), cases in CASES.items():
         if method == "GET":
             path = route + cases[0].rest.format(**veiled.ids)

@@ -1,4 +1,4 @@
-"""`DebugConfig` of /v1/agent/self: what the agent was told, under Go's names, and none of its secrets."""
+"""`DebugConfig` of /v1/agent/self: the agent's configuration under Go's field names, without secrets."""
 
 from pathlib import Path
 
@@ -44,7 +44,7 @@ def test_settings_are_shown_and_secrets_are_not(tmp_path: Path) -> None:
     assert found["Watches"][0]["key"] == "shown"
 
 
-def test_what_is_a_secret_is_told_by_its_name() -> None:
+def test_secrets_are_recognized_by_key_name() -> None:
     settings = {
         "PrivateKey": "x",
         "PrivateKeyType": "ec",

@@ -1,4 +1,4 @@
-"""The machine as gopsutil's readers know it: sample files, and this machine itself."""
+"""Host information in gopsutil's format, from sample files and from this machine."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ Hardware\t: x
 """
 
 
-def test_memory() -> None:
+def test_memory_statistics_are_parsed() -> None:
     found = memory(MEMINFO)
     assert found["total"] == 1000 * 1024
     assert found["cached"] == 230 * 1024
@@ -52,7 +52,7 @@ def test_memory() -> None:
     assert found["swapTotal"] == 0
 
 
-def test_processors() -> None:
+def test_processor_information_is_parsed() -> None:
     intel, arm = processors(CPUINFO)
     assert intel == {
         "cpu": 0,
@@ -72,7 +72,7 @@ def test_processors() -> None:
     assert (arm["cpu"], arm["coreId"], arm["flags"], arm["vendorId"]) == (1, "1", ["fp", "asimd"], "0x41")
 
 
-def test_distributions_and_file_systems() -> None:
+def test_distributions_and_file_systems_are_identified() -> None:
     assert distribution('ID=debian\nVERSION_ID="12"\n', "12.11\n") == ("debian", "debian", "12.11")
     assert distribution('ID="rocky"\nVERSION_ID="9.3"\n') == ("rocky", "rhel", "9.3")
     assert distribution("") == ("", "", "")
@@ -82,7 +82,7 @@ def test_distributions_and_file_systems() -> None:
     assert filesystem(mounts, "/x") == ""
 
 
-def test_this_machine() -> None:
+def test_this_machine_reports_plausible_values() -> None:
     found = host_info()
     assert found["Errors"] is None
     assert 0 < found["Memory"]["available"] <= found["Memory"]["total"]

@@ -29,7 +29,7 @@ def test_a_pool_that_the_agent_is_not_in_has_no_address() -> None:
     assert shown["SerfPortWAN"] == -1 and "SerfAdvertiseAddrWAN" not in shown
 
 
-def test_durations_are_texts() -> None:
+def test_durations_are_strings() -> None:
     config, _ = load_config(["-dev", '-hcl=dns_config { service_ttl { web = "90s" } } leave_on_terminate = true'])
     shown = shown_config(config, "some-id")
     assert shown["DNSServiceTTL"] == {"web": "1m30s"} and shown["DNSMaxStale"] == "87600h0m0s"

@@ -1,4 +1,4 @@
-"""Names of keys: all are taken unless `disable_kv_key_validation` is false; what exists stays readable and goes."""
+"""Key names: all are valid unless `disable_kv_key_validation` is false; existing keys can be read and deleted."""
 
 from __future__ import annotations
 
@@ -44,13 +44,13 @@ def world_with(**settings: Any) -> World:
     return world
 
 
-async def test_all_names_are_taken_by_default() -> None:
+async def test_all_names_are_accepted_by_default() -> None:
     world = world_with()
     for key in (*ODD, *PLAIN):
         assert b'"Errors":null' in await respond(world, "PUT", "/v1/txn", txn("set", key))
 
 
-async def test_odd_names_are_refused_on_request() -> None:
+async def test_odd_names_are_rejected_when_validation_is_enabled() -> None:
     world = world_with(disable_kv_key_validation=False)
     for key in PLAIN:
         assert b'"Errors":null' in await respond(world, "PUT", "/v1/txn", txn("set", key))

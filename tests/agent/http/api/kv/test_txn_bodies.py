@@ -1,4 +1,4 @@
-"""What bodies of transactions are taken, and how others are refused."""
+"""Which transaction bodies are accepted, and how the others are rejected."""
 
 from typing import Any
 
@@ -23,26 +23,26 @@ from model.go.json import JsonError, parse_json
         ),
     ],
 )
-def test_refused(raw: Any, text: str) -> None:
+def test_invalid_bodies_are_rejected(raw: Any, text: str) -> None:
     with pytest.raises(JsonError) as caught:
         _one_op(raw, 100)
     assert str(caught.value) == text
 
 
-def test_long_values() -> None:
+def test_oversized_values_return_413() -> None:
     with pytest.raises(HttpError) as caught:
         _one_op({"KV": {"Verb": "set", "Key": "a", "Value": "YWFh"}}, 2)
     assert caught.value.status == 413
 
 
-def test_members() -> None:
+def test_kv_takes_precedence_and_field_names_ignore_case() -> None:
     op = _one_op({"node": {"Verb": "get", "Node": {"Node": "n"}}, "KV": {"verb": "set", "Key": "a", "Index": 7}}, 10)
     assert op.node is None and op.kv is not None
     assert (op.kv.verb, op.kv.dir_ent.key, op.kv.dir_ent.modify_index) == ("set", "a", 7)
     assert _one_op({}, 10).kv is None
 
 
-def test_what_follows_the_first_value_is_not_looked_at() -> None:
+def test_data_after_the_first_json_value_is_ignored() -> None:
     assert parse_json(b"[] trailing") == []
     with pytest.raises(JsonError):
         parse_json(b"[} trailing")

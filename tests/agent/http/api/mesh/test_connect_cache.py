@@ -27,7 +27,7 @@ def ask(agent: Agent, method: str, path: str, body: Any = None) -> tuple[str, An
         connection.close()
 
 
-def test_decisions_are_kept_up(agent: Agent) -> None:
+def test_authorization_decisions_are_refreshed(agent: Agent) -> None:
     question = {"Target": "db", "ClientCertURI": "spiffe://x.consul/ns/default/dc/dc1/svc/web", "ClientCertSerial": "1"}
 
     def decision() -> tuple[str, Any]:
@@ -48,7 +48,7 @@ def test_decisions_are_kept_up(agent: Agent) -> None:
 
 
 @pytest.mark.parametrize("path", ["/v1/agent/connect/ca/roots", "/v1/agent/connect/ca/leaf/cached"])
-def test_roots_and_leafs(agent: Agent, path: str) -> None:
+def test_roots_and_leaf_certificates_are_cached(agent: Agent, path: str) -> None:
     first, answer = ask(agent, "GET", path)
     assert first in ("MISS", "HIT")
     assert ask(agent, "GET", path) == ("HIT", answer)

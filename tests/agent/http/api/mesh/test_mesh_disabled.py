@@ -1,4 +1,4 @@
-"""What the API says while the mesh is off, and the proxy for metrics: real agents, real sockets."""
+"""The API with the mesh disabled, and the metrics proxy: real agents, real sockets."""
 
 import http.server
 import json
@@ -14,7 +14,7 @@ from tests.support.process import dev_agent
 OFF = b"Connect must be enabled in order to use this endpoint"
 
 
-def test_the_mesh_is_off(tmp_path: Path) -> None:
+def test_mesh_routes_return_500_when_the_mesh_is_disabled(tmp_path: Path) -> None:
     with dev_agent(tmp_path, connect={"enabled": False}) as agent:
         for method, path, body in (
             ("GET", "/v1/connect/ca/roots", None),
@@ -44,7 +44,7 @@ class _Backend(http.server.BaseHTTPRequestHandler):
         self.wfile.write(body)
 
     def log_message(self, format: str, *args: Any) -> None:
-        """Say nothing."""
+        """Suppress logging."""
 
 
 @pytest.fixture(scope="module")
@@ -64,7 +64,7 @@ def _agent_for(port: int, **more: Any) -> dict[str, Any]:
     return {"ui_config": {"enabled": True, "metrics_proxy": proxy}}
 
 
-def test_metrics_are_passed_on(tmp_path: Path, backend: int) -> None:
+def test_metrics_requests_are_proxied(tmp_path: Path, backend: int) -> None:
     with dev_agent(tmp_path, **_agent_for(backend)) as agent:
         path = "/v1/internal/ui/metrics-proxy/api/v1/query?query=up%7Ba%3D%22b%22%7D&time=1"
         _Backend.seen.clear()
@@ -75,7 +75,7 @@ def test_metrics_are_passed_on(tmp_path: Path, backend: int) -> None:
         assert (status, text) == (405, b"method PUT not allowed")
 
 
-def test_only_allowed_paths(tmp_path: Path, backend: int) -> None:
+def test_only_allowed_paths_are_proxied(tmp_path: Path, backend: int) -> None:
     with dev_agent(tmp_path, **_agent_for(backend, path_allowlist=["/prom/yes"])) as agent:
         assert agent.request("GET", "/v1/internal/ui/metrics-proxy/yes")[0] == 200
         for path in ("no", "", "yes/..", "%2e%2e/x"):
@@ -83,7 +83,7 @@ def test_only_allowed_paths(tmp_path: Path, backend: int) -> None:
             assert status in (403, 301), path
 
 
-def test_no_backend(tmp_path: Path) -> None:
+def test_an_unreachable_backend_is_502_and_an_unconfigured_one_404(tmp_path: Path) -> None:
     with dev_agent(tmp_path, **_agent_for(1)) as agent:
         assert agent.request("GET", "/v1/internal/ui/metrics-proxy/x") == (502, b"")
     with dev_agent(tmp_path / "none") as agent:

@@ -11,7 +11,7 @@ from agent.proxies.taps import Taps
 from model.errors import PERMISSION_DENIED, RpcError
 
 
-async def test_who_loses_the_right_is_told_so(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_stream_reports_a_revoked_permission(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "LOOK", 0.01)
     rights = [True, True, False]
 
@@ -38,7 +38,7 @@ async def test_who_loses_the_right_is_told_so(monkeypatch: pytest.MonkeyPatch) -
     assert taps.filters_of("web") == ()
 
 
-async def test_a_gateway_is_not_taken_for_one_that_speaks_tcp() -> None:
+async def test_a_gateway_is_not_mistaken_for_a_tcp_proxy() -> None:
     async def require(*_: str) -> None:
         pass
 

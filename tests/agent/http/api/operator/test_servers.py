@@ -49,7 +49,7 @@ def test_settings_are_merged_over_the_defaults_in_either_spelling() -> None:
         (b'{"CleanupDeadServers": "yes"}', "cannot unmarshal string"),
     ],
 )
-def test_what_is_wrong_with_settings_is_named(body: bytes, reason: str) -> None:
+def test_errors_name_invalid_settings(body: bytes, reason: str) -> None:
     with pytest.raises(JsonError) as caught:
         parse_autopilot(body)
     assert reason in str(caught.value)
@@ -68,7 +68,7 @@ def test_what_is_wrong_with_settings_is_named(body: bytes, reason: str) -> None:
         max_leaves=5,
     ).map(lambda value: json.dumps(value).encode())
 )
-def test_no_body_does_more_than_be_refused(body: bytes) -> None:
+def test_arbitrary_bodies_are_at_worst_rejected(body: bytes) -> None:
     try:
         config = parse_autopilot(body)
     except JsonError:
@@ -88,7 +88,7 @@ def test_a_put_over_http_starts_from_the_defaults(agent: Agent) -> None:
     assert agent.request("PUT", f"{CONFIGURATION}?cas=99999999999999999999", {})[0] == 400
 
 
-def test_health_and_state_of_one_server(agent: Agent) -> None:
+def test_a_single_server_is_reported_as_alive_and_leader(agent: Agent) -> None:
     health = agent.until(lambda: agent.json("GET", "/v1/operator/autopilot/health"))
     assert health["Servers"][0]["SerfStatus"] == "alive" and health["Servers"][0]["LastContact"] == "0s"
     state = agent.json("GET", "/v1/operator/autopilot/state")
@@ -104,7 +104,7 @@ def test_health_is_shown_by_name() -> None:
     )
 
 
-def test_a_lone_server_has_nobody_to_hand_over_to(agent: Agent) -> None:
+def test_a_single_server_cannot_transfer_leadership(agent: Agent) -> None:
     status, text = agent.request("POST", "/v1/operator/raft/transfer-leader")
     assert (status, text) == (500, b"leadership was not transferred: there is no other voter to transfer leadership to")
     status, text = agent.request("POST", "/v1/operator/raft/transfer-leader?id=nobody")
@@ -112,7 +112,7 @@ def test_a_lone_server_has_nobody_to_hand_over_to(agent: Agent) -> None:
     assert agent.request("GET", "/v1/operator/raft/transfer-leader")[0] == 405
 
 
-async def test_leadership_goes_to_who_is_named() -> None:
+async def test_leadership_is_transferred_to_the_named_server() -> None:
     server = FakeServer()
     server.raft.servers += [Server("id-2", "127.0.0.2:8300"), Server("id-3", "127.0.0.3:8300", voter=False)]
     assert (await server.call("Operator.TransferLeader", id="id-2")).success

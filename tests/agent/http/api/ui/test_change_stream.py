@@ -1,4 +1,4 @@
-"""/v1/internal/ui/follow: several reads in one answer, each with the rights of who asks, told again when it changes."""
+"""/v1/internal/ui/follow: several reads in one stream, each with the caller's permissions and resent on change."""
 
 import asyncio
 import http.client
@@ -33,7 +33,7 @@ class Lines:
         self._rest = b""
 
     def next(self) -> bytes:
-        """The next one that is not empty."""
+        """Return the next non-empty line."""
         while True:
             line, end, rest = self._rest.partition(b"\n")
             if end:
@@ -44,13 +44,13 @@ class Lines:
                 self._rest += self._unpack(self._answer.read1(65536))
 
     def close(self) -> None:
-        """Go."""
+        """Disconnect."""
         self._answer.close()
         self._connection.close()
 
 
 @pytest.mark.system
-def test_a_change_is_told_while_the_others_wait(tmp_path) -> None:  # type: ignore[no-untyped-def]
+def test_a_change_is_streamed_while_other_reads_wait(tmp_path) -> None:  # type: ignore[no-untyped-def]
     with dev_agent(tmp_path) as agent:
         agent.json("PUT", "/v1/kv/a", b"x")
         query = "read=/v1/kv/a?raw&read=/v1/kv/b?raw%26separator=/"
@@ -77,11 +77,11 @@ class Backend(BaseHTTPRequestHandler):
         self.wfile.write(b'{"status":"success"}')
 
     def log_message(self, *_: object) -> None:
-        """Nobody reads it."""
+        """Suppress logging."""
 
 
 @pytest.mark.system
-def test_what_a_backend_says_is_told(tmp_path) -> None:  # type: ignore[no-untyped-def]
+def test_a_metrics_backends_response_is_streamed(tmp_path) -> None:  # type: ignore[no-untyped-def]
     """The agent passes it on piece by piece, and opens a connection for it."""
     with HTTPServer(("127.0.0.1", 0), Backend) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
@@ -95,7 +95,7 @@ def test_what_a_backend_says_is_told(tmp_path) -> None:  # type: ignore[no-untyp
 
 
 @pytest.mark.system
-def test_each_read_has_the_rights_of_who_asks(tmp_path) -> None:  # type: ignore[no-untyped-def]
+def test_each_read_uses_the_callers_permissions(tmp_path) -> None:  # type: ignore[no-untyped-def]
     with veiled_agent(tmp_path) as veiled:
         reads = "read=/v1/kv/veiled/key&read=/v1/catalog/services"
         lines = Lines(veiled.agent, reads, **{"X-Consul-Token": veiled.unrelated})
@@ -109,7 +109,7 @@ Answer = tuple[int, bytes, int]
 
 
 async def told(read: str, *answers: Answer) -> tuple[list[str], list[tuple[int, int, bytes]]]:
-    """What is asked, and what is told, while these answers come."""
+    """Return the paths requested and the updates sent, given these responses."""
     coming, asked, said = list(answers), list[str](), list[tuple[int, int, bytes]]()
     ended = asyncio.Event()
 
@@ -136,7 +136,7 @@ def at_once(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(change_stream, name, 0.0)
 
 
-async def test_an_answer_that_is_known_is_not_told_again() -> None:
+async def test_an_unchanged_response_is_not_resent() -> None:
     asked, said = await told("/v1/x?a=b&index=7&wait=1s", (200, b"old", 7), (200, b"new", 9), (200, b"new", 9))
     assert asked[0] == "/v1/x?a=b&index=7&wait=5m" and asked[-1] == "/v1/x?a=b&index=9&wait=5m"
     assert said == [(200, 9, b"new")]
@@ -149,23 +149,23 @@ async def test_a_read_goes_on_after_a_failure() -> None:
     assert said == [(200, 5, b"a"), (500, 0, b"No cluster leader"), (200, 3, b"a"), (404, 4, b"")]
 
 
-async def test_what_has_no_index_is_read_again_and_told_when_it_is_another() -> None:
+async def test_a_read_without_an_index_is_polled_and_sent_on_change() -> None:
     _, said = await told("/v1/x", (200, b"a", 0), (200, b"a", 0), (200, b"b", 0))
     assert said == [(200, 0, b"a"), (200, 0, b"b")]
 
 
-async def test_other_rights_are_told_though_the_index_stays() -> None:
+async def test_a_permission_change_is_sent_even_if_the_index_is_unchanged() -> None:
     _, said = await told("/v1/x", (200, b"all", 5), (200, b"all", 5), (200, b"some", 5))
     assert said == [(200, 5, b"all"), (200, 5, b"some")]
 
 
-async def test_an_index_that_is_none_is_left_out() -> None:
+async def test_an_invalid_index_is_omitted() -> None:
     asked, _ = await told(f"/v1/x?index={'9' * 5000}", (200, b"a", 5))
     assert asked[0] == "/v1/x?index=0&wait=5m"
 
 
 def request(client: str, **headers: str) -> Any:
-    """One for a hundred reads."""
+    """Build a request for a hundred reads."""
 
     async def authorizer() -> None:
         return None
@@ -175,7 +175,7 @@ def request(client: str, **headers: str) -> Any:
     return SimpleNamespace(authorizer=authorizer, remote=client, headers=named, **about)
 
 
-async def test_a_frame_of_another_site_opens_nothing() -> None:
+async def test_a_cross_site_frame_cannot_open_a_stream() -> None:
     with pytest.raises(HttpError, match="pages of the UI only"):
         await change_stream.follow(request("10.0.0.1", Accept_Language="en", Sec_Fetch_Mode="navigate"))
     own = request("10.0.0.1", Accept_Language="en", X_Requested_With="lictor")
@@ -189,7 +189,7 @@ async def test_one_client_leaves_room_for_others(monkeypatch: pytest.MonkeyPatch
     assert (await change_stream.follow(request("10.0.0.2"))).stream is not None
 
 
-async def test_a_slow_client_has_little_waiting_for_it(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_little_is_buffered_for_a_slow_client(monkeypatch: pytest.MonkeyPatch) -> None:
     waiting = Bodies(one=100)
     monkeypatch.setattr(change_stream, "_untaken", waiting)
 

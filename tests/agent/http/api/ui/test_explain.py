@@ -1,4 +1,4 @@
-"""/v1/internal/ui/explain: the same answers as the command, with the rights of who asks."""
+"""/v1/internal/ui/explain: the same answers as the command, with the caller's permissions."""
 
 import asyncio
 import json
@@ -15,7 +15,7 @@ ROUTE = "/v1/internal/ui/explain"
 
 
 @pytest.mark.system
-def test_it_says_what_the_command_says(tmp_path) -> None:  # type: ignore[no-untyped-def]
+def test_the_endpoint_agrees_with_the_command(tmp_path) -> None:  # type: ignore[no-untyped-def]
     with dev_agent(tmp_path) as agent:
         for name, upstreams in (("web", [{"DestinationName": "api", "LocalBindPort": 9191}]), ("api", [])):
             sidecar = {"SidecarService": {"Proxy": {"Upstreams": upstreams}}}
@@ -46,13 +46,13 @@ def test_it_says_what_the_command_says(tmp_path) -> None:  # type: ignore[no-unt
 
 @pytest.mark.parametrize(("token", "status"), [("", 403), (UNKNOWN, 403), (ROOT, 200)])
 @pytest.mark.system
-def test_it_tells_nothing_to_who_may_read_neither(tmp_path, token: str, status: int) -> None:  # type: ignore[no-untyped-def]
+def test_a_caller_that_may_read_neither_service_learns_nothing(tmp_path, token: str, status: int) -> None:  # type: ignore[no-untyped-def]
     with veiled_agent(tmp_path) as veiled:
         query = "?source=veiled-caller&destination=veiled"
         assert veiled.ask("GET", ROUTE + query, token)[0] == status
 
 
-async def test_its_thread_ends_when_the_caller_goes(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_thread_ends_when_the_caller_disconnects(monkeypatch: pytest.MonkeyPatch) -> None:
     asked = asyncio.Event()
 
     async def never(*_: object) -> None:
@@ -72,7 +72,7 @@ async def test_its_thread_ends_when_the_caller_goes(monkeypatch: pytest.MonkeyPa
 
 @pytest.mark.parametrize(("blocked", "told"), [([], True), (["/v1/connect/"], False)])
 @pytest.mark.system
-def test_it_tells_nothing_of_what_the_agent_does_not_answer(tmp_path, blocked: list[str], told: bool) -> None:  # type: ignore[no-untyped-def]
+def test_blocked_endpoints_are_not_revealed_through_explain(tmp_path, blocked: list[str], told: bool) -> None:  # type: ignore[no-untyped-def]
     with dev_agent(tmp_path, http_config={"block_endpoints": blocked}) as agent:
         denied = {"Kind": "service-intentions", "Name": "api", "Sources": [{"Name": "web", "Action": "deny"}]}
         agent.json("PUT", "/v1/config", denied)
