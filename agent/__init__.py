@@ -2,7 +2,7 @@
 
     cli/         the command line, a thin layer over the HTTP API
     lifecycle    starts and stops an agent
-    agent        creates its parts; the other modules beside the packages support both
+    agent        creates its parts; the other top-level modules support these two
     server_role  the parts that only a server has
     http/ dns/   the two interfaces
     proxies/     the configuration of this host's proxies
@@ -14,5 +14,5 @@
     cluster/     connections to the servers
     config/      files, flags and environment -> one immutable Config
 
-Imports run down this list. No other package imports it.
+Each part imports only those below it in this list. No other package imports `agent`.
 """

@@ -84,9 +84,10 @@ class Agent:
         open_ports: Ports | None = None,
         auto_config: AutoConfigResult | None = None,
     ) -> None:
-        """`argv` are the arguments for reloads, `open_ports` the HTTP ports that are already open.
+        """Create the agent's parts.
 
-        `auto_config` is the result of that feature, if it is enabled. Raises ConfigError.
+        `argv` is kept for reloads; `open_ports` are the HTTP ports that are already open. `auto_config` is the result
+        of auto-config, if it is enabled. Raises ConfigError.
         """
         check_policies(config.acl)
         check_tls_for_checks(config)
@@ -133,7 +134,7 @@ class Agent:
             CentralDefaults(self.delegate, self.local, config.datacenter) if config.central_config else None
         )
         self.leafs = LeafCertificates(self.delegate, config.datacenter)
-        # Proxies of other nodes prove their rights where they are served, so servers need no token of their own here.
+        # Proxies of other nodes are authorized where they are served, so servers need no token of their own here.
         registry_caller = (
             TokenCaller(server, lambda: server.management_secret) if server is not None else self.agent_caller
         )
@@ -255,7 +256,7 @@ class Agent:
 
     @property
     def node_meta(self) -> dict[str, str]:
-        """The metadata of this node: the user's, and that of every agent."""
+        """This node's metadata: the configured keys, plus those that every agent sets."""
         return {**self.config.node_meta, "consul-network-segment": "", "consul-version": CONSUL_VERSION}
 
     def _compose_node(self) -> Node:
@@ -312,29 +313,29 @@ class Agent:
         self.apply_limits(self.config, context)
 
     def note_join_failure(self, reason: str) -> None:
-        """Store why this agent cannot join its cluster; "" once it has."""
+        """Record why this agent cannot join its cluster; pass "" once it has joined."""
         self._join_failure = reason
 
     # Operations of the API
 
     def explain_unavailability(self, may_name: bool = True) -> str:
-        """Return why there is no server or no leader, and what to do, for when there is none."""
+        """Explain why no server or leader is available, and what to do. Only meaningful while that is the case."""
         gossip, is_joining = self.delegate.gossip, bool(self.config.retry_join)
         return explain_unavailability(
             Outlook(gossip.servers(), is_joining, self._join_failure, gossip.namesake, may_name)
         )
 
     async def ask(self, target: str, token: str) -> tuple[int, bytes, int]:
-        """Send a GET to its own API; returns status, body, and the index of the response (0 for none)."""
+        """Send a GET to this agent's own API; returns the status, the body and the response's index (0 for none)."""
         return await self.http.ask(target, token)
 
     async def leave(self, may_return: bool = False) -> None:
-        """Leave the cluster. A server among others goes on answering for a while, so that clients find those.
+        """Leave the cluster. A server with peers keeps serving for a while, so that clients can switch to them.
 
-        The proxies here go on with what they know: without this node, the catalog lacks all of its services. And it is
-        told nothing more, or the node would be in it again, with nobody to take it out.
+        Local proxies keep their current configuration, because the catalog drops this node's services with the node.
+        Syncing to the catalog stops, too: it would register the node again, and nothing would remove it.
 
-        `may_return`: whether this may be a restart, during which running proxies still take calls.
+        `may_return`: whether this may be a restart, during which running proxies still accept calls.
         """
         self.proxies.freeze()
         await self.local.stop()
@@ -351,7 +352,7 @@ class Agent:
         asyncio.get_running_loop().call_later(0.1, self.shutdown_signal.request)
 
     async def reload(self) -> str:
-        """Read files and flags again and apply the settings that can change at run time. Returns a problem or ""."""
+        """Read files and flags again and apply the settings that can change at run time. Returns an error or ""."""
         return await asyncio.shield(config_reload.reload(self))  # A client that hangs up must not stop it halfway.
 
     def apply_config(self, previous: Config, rules: TlsRules, https: ssl.SSLContext | None) -> None:

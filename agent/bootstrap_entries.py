@@ -1,4 +1,4 @@
-"""`config_entries.bootstrap`, `feature_gates.bootstrap`: writes what a server's files say to a new cluster."""
+"""`config_entries.bootstrap`, `feature_gates.bootstrap`: seeds a new cluster from a server's config files."""
 
 import asyncio
 import logging
@@ -21,7 +21,7 @@ async def _wait_for_leadership(server: Server) -> None:
 
 
 async def set_feature_gates(server: Server, gates: Mapping[str, bool]) -> None:
-    """Wait until this server is the leader, then set the feature gates if nobody has set any."""
+    """Wait until this server is the leader, then set the feature gates if none have been set yet."""
     await _wait_for_leadership(server)
     secret = server.management_secret
     try:

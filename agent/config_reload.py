@@ -24,7 +24,7 @@ from rpc.security import TlsRules
 log = logging.getLogger("lictor.agent")
 
 POLL_INTERVAL = 1.0
-"""Seconds between two checks of the files; a change applies once they are unchanged for so long."""
+"""Seconds between two checks of the files; a change applies once they have been stable for this long."""
 RELOADABLE = (
     *("acl", "cache_limit", "check_output_max_size", "check_update_interval", "checks", "config_entries"),
     *("discard_check_output", "discovery_max_stale", "dns", "limits", "log_level", "node_meta", "raft", "recursors"),
@@ -36,7 +36,7 @@ FilesSignature = frozenset[tuple[str, int, int, int]]
 
 
 class ReloadableAgent(Protocol):
-    """The agent that gets another configuration."""
+    """An agent whose configuration can be reloaded."""
 
     config: Config
     argv: list[str]
@@ -56,7 +56,7 @@ class ReloadableAgent(Protocol):
 
 
 async def reload(agent: ReloadableAgent) -> str:
-    """Read files and flags again and apply the changes. Returns a problem, then without any change, or ""."""
+    """Reread files and flags and apply the changes. Returns an error (nothing is changed then), or ""."""
     try:
         fresh, warnings = load_config(agent.argv, agent.auto_config_settings)
     except ConfigError as error:
@@ -84,7 +84,7 @@ async def reload(agent: ReloadableAgent) -> str:
 
 
 def merge_reloadable(current: Config, loaded: Config) -> Config:
-    """Return the running configuration with the reloadable settings, for `telemetry` and `acl` only some of them."""
+    """Return the running configuration with the reloadable settings updated; `telemetry` and `acl` only in part."""
     changed = {name: getattr(loaded, name) for name in RELOADABLE}
     telemetry = loaded.telemetry
     changed["telemetry"] = msgspec.structs.replace(

@@ -1,4 +1,4 @@
-"""Creates the delegate of a client agent from its configuration; that of a server is in `server_role`."""
+"""Creates the delegate of a client agent from its configuration; a server's is in `server_role`."""
 
 from agent.cluster.client import Client, ClientConfig
 from agent.config.settings import Config
@@ -8,7 +8,7 @@ from gossip.consul import RELEASE_PREFIX
 from rpc.security import Security
 
 BUILD = f"{CONSUL_VERSION}:{RELEASE_PREFIX}{VERSION}"
-"""The version of the compatible Consul, and as its revision lictor's own."""
+"""The compatible Consul version, with lictor's own version as the revision."""
 
 
 def create_client(config: Config, data: DataDir, security: Security) -> Client:

@@ -106,7 +106,7 @@ async def run_until_closed(
 
 
 async def _start_parts(agent: Agent, stack: contextlib.AsyncExitStack, systemd: SystemdNotifier) -> None:
-    """Start all parts; `stack` gets their stop functions, also of those that fail to start."""
+    """Start all parts; their stop functions are pushed on `stack`, even for parts that fail to start."""
 
     def stop_at_exit(stop: Callable[[], Awaitable[None]]) -> None:
         stack.push_async_callback(_stop_safely, stop)
@@ -231,7 +231,7 @@ async def _join(agent: Agent, plan: Plan, join: Join, on_join: Callable[[], None
     delegate, datacenter = agent.delegate, agent.config.datacenter
     if plan.pool == "WAN":
         await stay_joined(plan, join, lambda: has_servers(delegate.wan_members(), {datacenter}))
-    elif agent.server is None:  # Servers are joined by others; and a single server must not move to another cluster.
+    elif agent.server is None:  # Other agents join the servers, and a single server must not move to another cluster.
         await stay_joined(plan, join, lambda: has_servers(delegate.gossip.servers()), on_failure)
 
 
@@ -270,7 +270,7 @@ def _install_signal_handlers(agent: Agent, systemd: SystemdNotifier) -> None:
 
 
 def _install_reload_handler(agent: Agent, systemd: SystemdNotifier) -> None:
-    """Handle SIGHUP, including one that was held during the start: the files may have changed after they were read."""
+    """Handle SIGHUP, including one deferred during startup: the files may have changed after they were read."""
     asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, _on_signal, agent, signal.SIGHUP, systemd)
     if early_signals.take(signal.SIGHUP):
         _on_signal(agent, signal.SIGHUP, systemd)

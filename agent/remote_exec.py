@@ -1,8 +1,8 @@
-"""The agent's side of `lictor exec`: runs jobs that are announced by an event and lie in the KV store.
+"""The agent's side of `lictor exec`: runs jobs that are announced by an event and stored in the KV store.
 
-The event names a prefix and a session. The job is at `<prefix>/<session>/job`; under `<prefix>/<session>/<node>/` the
-agent answers with `ack`, then `out/00000` … (empty ones say only that the command still runs), at last `exit`. All
-answers are locked by the session, so they go when the session goes. Off unless `disable_remote_exec` is false.
+The event names a prefix and a session. The job is at `<prefix>/<session>/job`. Under `<prefix>/<session>/<node>/` the
+agent writes `ack`, then `out/00000` … (empty ones are heartbeats), and finally `exit`. All of these keys are locked by
+the session, so they are deleted with it. Disabled unless `disable_remote_exec` is false.
 """
 
 import asyncio
@@ -160,7 +160,7 @@ class RemoteExec:
             async with run_program(words) as program:
                 number, has_caller = 0, True
                 async for chunk in read_chunks(program.output):
-                    # The command continues without its caller: half of its work may be worse than all of it.
+                    # The command keeps running without its caller: stopping it halfway may be worse than finishing.
                     has_caller = has_caller and await self._write_output(announcement, f"out/{number:05x}", chunk)
                     number += 1
                 return await program.wait()

@@ -1,4 +1,4 @@
-"""All that an agent has because it is a server. A client agent does not import it, which saves it 8 MB."""
+"""The parts of an agent that only a server has. A client agent does not import this module, which saves 8 MB."""
 
 from collections.abc import Callable
 
@@ -26,7 +26,7 @@ from server.server_config import ServerConfig, SnapshotTiming
 
 
 class ServerRole:
-    """A server, and what the agent does for it."""
+    """A server, and the agent's tasks around it."""
 
     def __init__(self, config: Config, data: DataDir, security: Security, tokens: AgentTokens, tasks: Tasks) -> None:
         self.server = _create_server(config, data, security, tokens)
@@ -47,7 +47,7 @@ class ServerRole:
         update_server_gauges(self.server, metrics)
 
     def apply_limits(self, config: Config) -> None:
-        """Apply the limits of requests, and what client agents are offered."""
+        """Apply the request limits, and the offers to client agents."""
         server, requests = self.server, config.request_limits
         server.auto_encrypt = signing_offer(config)
         server.auto_config = auto_config_offer(config, server.gossip_key, server.join_addresses)
@@ -60,7 +60,7 @@ class ServerRole:
             self._write_entries(config)
 
     def start_tasks(self, config: Config) -> None:
-        """Begin to look for the primary datacenter's gateways, and to write what the files say to the cluster."""
+        """Start discovering the primary datacenter's gateways, and writing the bootstrap configuration."""
         if (gateways := self.server.gateway_transport) is not None:
             self._tasks.run("finding gateways", find_primary_gateways(config.gossip, gateways.set_primary_gateways))
         if config.feature_gates:

@@ -18,14 +18,14 @@ NAMES = (
 
 
 def main() -> None:
-    """Parse the words and run what they name."""
+    """Parse the arguments and run the named benchmarks."""
     parser = argparse.ArgumentParser(prog="./dev bench", description="CPU time, disk and memory beside a counterpart")
     parser.add_argument("names", nargs="*", metavar="NAME", help=f"one of {', '.join(NAMES)}; all when there is none")
     parser.add_argument("--full", action="store_true", help="the large sizes; without it each takes about a minute")
     chosen = parser.parse_args()
     if unknown := [name for name in chosen.names if name not in NAMES]:
         parser.error(f"unknown benchmark {unknown[0]}; there are {', '.join(NAMES)}")
-    # Ended from outside, it still ends the processes that it started.
+    # Stop the child processes even if this one is terminated.
     signal.signal(signal.SIGTERM, lambda number, frame: sys.exit(128 + number))
     losses: list[str] = []
     for name in chosen.names or NAMES:

@@ -1,8 +1,8 @@
-"""What a committed write costs three servers together, at one client and at many, beside etcd in the same run.
+"""The total cost of a committed write to three servers, with one client and with many, compared with etcd.
 
-CPU time is that of all processes of the three servers, the load generator not counted. All write values of 100 bytes to
-10,000 keys in turn, with their data on the same disk and their default durability. etcd is written to through gRPC, as
-its own clients do, and through its JSON gateway.
+Both are measured in the same run. CPU time covers all processes of the three servers, but not the load generator. All
+write 100-byte values to 10,000 keys in rotation, with their data on the same disk and their default durability. etcd is
+written to through gRPC, as its own clients do, and through its JSON gateway.
 """
 
 import contextlib
@@ -22,7 +22,7 @@ MANY = 64
 
 
 class Cost(NamedTuple):
-    """Of one write: CPU microseconds and flushes of all members; writes per second; the 99th percentile in ms."""
+    """CPU microseconds and flushes per write, over all members; writes per second; the 99th percentile in ms."""
 
     cpu: float
     rate: float
@@ -31,7 +31,7 @@ class Cost(NamedTuple):
 
 
 class Writer:
-    """Makes writes to one cluster; with `by_grpc` to etcd's own API."""
+    """Writes to one cluster; with `by_grpc`, through etcd's gRPC API."""
 
     def __init__(self, cluster: Cluster, by_grpc: bool = False) -> None:
         self.cluster = cluster
@@ -45,7 +45,7 @@ class Writer:
         return self._put(f"bench/{number % KEYS}", value_of(number))
 
     async def measure(self, total: int, clients: int, spread: bool = False) -> Cost:
-        """Make so many writes on the leader, or `spread` over all members."""
+        """Send `total` writes to the leader, or with `spread` to all members."""
         cluster = self.cluster
         ports = cluster.http if spread else [cluster.http[cluster.leader()]]
         members = range(len(cluster.processes))
@@ -59,12 +59,12 @@ class Writer:
 
 
 async def run(full: bool) -> list[Figure]:
-    """Start the clusters, write, and tell what it cost."""
+    """Start the clusters, write, and report the cost."""
     return await (table(5, 24_000) if full else table(3, 6000))
 
 
 async def table(turns: int, writes: int) -> list[Figure]:
-    """Return the medians of some turns, of so many writes each where there are many clients."""
+    """Return the medians over `turns` rounds; the many-client rounds have `writes` writes each."""
     figures: list[Figure] = []
     with contextlib.ExitStack() as stack:
         writers = [Writer(stack.enter_context(running(LictorCluster())))]

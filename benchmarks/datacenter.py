@@ -1,6 +1,6 @@
-"""Three servers with thousands of agents: what each costs them, how soon all know of a change, and a total outage.
+"""Three servers with thousands of agents: the cost per agent, how fast changes spread, and a total outage.
 
-Some are real client agents; `benchmarks.support.many_clients` speaks for the others. `python -m benchmarks.datacenter
+Some are real client agents; `benchmarks.support.many_clients` simulates the others. `python -m benchmarks.datacenter
 REAL OTHERS` runs one size.
 """
 
@@ -38,23 +38,23 @@ class Datacenter(LictorCluster):
             path.write_text(json.dumps(config))
 
     def count_healthy(self) -> int:
-        """Return the number of nodes whose agents the catalog has as alive."""
+        """Return the number of nodes whose agents are alive according to the catalog."""
         return len(self.json(0, "/v1/health/state/passing?filter=CheckID==serfHealth"))
 
     def size_of_pool(self, member: int) -> int:
-        """Return how many members one knows that are not gone."""
+        """Return the size of the pool as one member sees it, excluding members that are gone."""
         stats = self.json(member, "/v1/agent/self")["Stats"]["serf_lan"]
         return int(stats["members"]) - int(stats["failed"]) - int(stats["left"])
 
     def longest_hold(self) -> float:
-        """Return the milliseconds for which any agent reported that its event loop was held."""
+        """Return the longest event loop stall that any agent reported, in milliseconds."""
         logs = "".join(path.read_text() for path in self.folder.glob("*.log"))
         return max(map(float, re.findall(r"held the event loop for (\d+) ms", logs)), default=0.0)
 
 
 @contextlib.contextmanager
 def many_clients(count: int, seeds: list[str]) -> Iterator["subprocess.Popen[str]"]:
-    """The process that speaks for so many agents."""
+    """Run the process that simulates `count` agents."""
     words = [sys.executable, "-m", "benchmarks.support.many_clients", str(count), *seeds]
     with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
         try:
@@ -64,7 +64,7 @@ def many_clients(count: int, seeds: list[str]) -> Iterator["subprocess.Popen[str
 
 
 def ask(process: "subprocess.Popen[str]", line: str = "") -> dict[str, int]:
-    """Return the state of the many clients."""
+    """Return the state of the simulated clients."""
     assert process.stdout is not None
     print(line, file=process.stdin, flush=True)
     time.sleep(0.2)
@@ -73,7 +73,7 @@ def ask(process: "subprocess.Popen[str]", line: str = "") -> dict[str, int]:
 
 
 def settled(agents: int) -> int:
-    """Return how many of so many agents count as all: one in a thousand may be in the midst of its replacement."""
+    """Return how many of `agents` count as all of them: one in a thousand may be in the middle of being replaced."""
     return agents - agents // 1000
 
 
@@ -94,14 +94,14 @@ def measure(real: int, others: int, seconds: float = STEADY_SECONDS, outage: flo
             eventually(lambda: cluster.size_of_pool(member) >= others, "a client to join", TIMEOUT)  # noqa: B023
         eventually(lambda: cluster.count_healthy() >= settled(size - 1), "all to be in the catalog", TIMEOUT)
 
-        time.sleep(seconds / 2)  # Until the queries of all have caught up.
+        time.sleep(seconds / 2)  # Until all queries have caught up.
         members, at_start = [*range(SERVERS), *clients], ask(many)["suspected"]
         before, began = [precise_cpu_seconds(cluster.pid(member)) for member in members], time.monotonic()
         time.sleep(seconds)
         scale = 1000 / (time.monotonic() - began)
         cpu = [(precise_cpu_seconds(cluster.pid(member)) - before[member]) * scale for member in members]
         memory = [resident_bytes(cluster.pid(member)) for member in range(SERVERS)]
-        figures = [  # Agents begin with the server that they hear of first, and spread only within minutes.
+        figures = [  # Agents start with the first server they discover, and take minutes to rebalance.
             Figure("CPU of the busiest server", max(cpu[:SERVERS]), "ms/s"),
             Figure("CPU of all servers for each agent", sum(cpu[:SERVERS]) * 1000 / size, "us/s"),
             Figure("memory of the largest server", max(memory) / 1e6, "MB"),
@@ -143,7 +143,7 @@ def _outage(cluster: Datacenter, many: "subprocess.Popen[str]", others: int, sec
 
 
 async def run(full: bool) -> list[Figure]:
-    """Measure 1,000 agents; with `full` also 10,000, and 5,000 beside 200 real ones."""
+    """Measure 1,000 agents; with `full` also 10,000, and 5,000 alongside 200 real ones."""
     sizes = ((5, 1000), (5, 10_000), (200, 5000)) if full else ((5, 1000),)
     return [figure for real, others in sizes for figure in measure(real, others)]
 

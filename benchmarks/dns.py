@@ -1,7 +1,7 @@
-"""What a DNS response costs a server and a client agent: CPU time, beside dnsmasq, CoreDNS and Consul.
+"""The CPU time of a DNS response on a server and on a client agent, compared with dnsmasq, CoreDNS and Consul.
 
-Questions come over UDP from 16 sockets. dnsmasq and CoreDNS serve the same names from a file. `echo` is a socket on
-lictor's event loop that sends back what it receives: what the system and the loop cost by themselves.
+Queries arrive over UDP from 16 sockets. dnsmasq and CoreDNS serve the same names from a file. `echo` is a socket on
+lictor's event loop that sends back what it receives; it shows the cost of the kernel and the loop alone.
 """
 
 import contextlib
@@ -28,14 +28,14 @@ from benchmarks.support.measure import Figure, alternate, free_ports, precise_cp
 
 SOCKETS = 16
 SERVICES = {"api": 10, "web": 100}
-"""Their numbers of instances."""
+"""The number of instances of each service."""
 _NUMBER = b"########"
-"""In a question, it stands for a number that no other question has."""
+"""A placeholder in a query, replaced with a unique number."""
 _numbers = itertools.count()
 
 
 def question(name: str, kind: str = "A", size: int = 0, is_unique: bool = False) -> bytes:
-    """Return a question, with EDNS if it has a `size`. A unique one has a cookie of its own, as those of `dig` have."""
+    """Return a query, with EDNS if `size` is set. A unique query has its own cookie, as `dig`'s queries do."""
     record = DNSRecord.question(name, kind)
     if size or is_unique:
         record.add_ar(EDNS0(udp_len=size or 512, opts=[EDNSOption(10, _NUMBER)] * is_unique))
@@ -43,7 +43,7 @@ def question(name: str, kind: str = "A", size: int = 0, is_unique: bool = False)
 
 
 class Row(NamedTuple):
-    """One kind of question, and whether it has answers."""
+    """One kind of query, and whether it has answers."""
 
     name: str
     packet: bytes
@@ -73,7 +73,7 @@ class NameServer(NamedTuple):
 
 
 def drive(port: int, packet: bytes, total: int, patience: float = 30.0) -> bytes:
-    """Ask so many times, each socket again when it has its response; return the last. Raises OSError without one."""
+    """Send `total` queries, one at a time per socket; return the last response. Raises OSError if there is none."""
     head, is_unique, tail = packet.partition(_NUMBER)
     make: Callable[[], bytes] = (lambda: b"%s%08d%s" % (head, next(_numbers), tail)) if is_unique else lambda: packet
     with contextlib.ExitStack() as stack:
@@ -98,7 +98,7 @@ def drive(port: int, packet: bytes, total: int, patience: float = 30.0) -> bytes
 
 
 def count_answers(port: int, packet: bytes) -> int:
-    """Return how many answers a question gets. Raises OSError when there is no response soon."""
+    """Return the number of answers to a query. Raises OSError on timeout."""
     count: int = struct.unpack_from("!H", drive(port, packet, 1, 1.0), 6)[0]
     return count
 
@@ -160,12 +160,12 @@ def _agents(cluster: LictorCluster) -> list[NameServer]:
 
 
 async def run(full: bool) -> list[Figure]:
-    """The table; with `full` more and longer turns."""
+    """Return the results; `full` runs more and longer rounds."""
     return await table(9, 5_000) if full else await table(5, 1_500)
 
 
 async def table(turns: int, total: int) -> list[Figure]:
-    """Return the medians of some turns with so many questions each: a line for each row and counterpart."""
+    """Return the medians over `turns` rounds of `total` queries each: one line per row and counterpart."""
     with contextlib.ExitStack() as stack:
         folder, (port,) = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="lictor-bench-"))), free_ports(1)
         server, client = _agents(stack.enter_context(running(LictorCluster(1, 1))))

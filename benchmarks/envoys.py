@@ -1,8 +1,8 @@
-"""Envoys by the thousand: what an idle stream holds, and what a change costs that touches every proxy.
+"""Thousands of Envoys: the memory of an idle stream, and the cost of a change that affects every proxy.
 
-This process is the Envoys: it acknowledges what comes and looks at nothing else. The streams belong to fifty proxies,
-each with the same upstream, of which an instance is added. The counterpart is the bare work of HTTP/2 for as many
-messages of that size, without sockets.
+This process simulates the Envoys: it acknowledges every response and otherwise ignores it. The streams belong to fifty
+proxies with the same upstream, to which an instance is added. The baseline is the bare HTTP/2 work for the same number
+and size of messages, without sockets.
 """
 
 import asyncio
@@ -22,12 +22,12 @@ from rpc.grpc.connection import Connection
 
 PROXIES = 50
 PER_ADDRESS = 900
-"""Streams from one address; the agent takes a thousand."""
+"""Streams per source address; the agent accepts a thousand."""
 QUIET = 1.0
-"""Seconds without a message after which everything has been said."""
+"""Seconds without a message after which an update counts as complete."""
 _METHOD = "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources"
 _ANSWER = re.compile(rb"\x22.(type\.googleapis\.com/envoy[.\w]+)\*(.)([0-9a-f]{8}\.\d+)", re.DOTALL)
-"""The kind of a response, and its nonce behind its length."""
+"""Matches the type of a response, and its length-prefixed nonce."""
 
 
 def _field(number: int, data: bytes) -> bytes:
@@ -47,7 +47,7 @@ def _frame(kind: str, node: str = "", name: str = "", nonce: bytes = b"") -> byt
 
 
 def _greeting() -> bytes:
-    """The preface of HTTP/2 and a call's head."""
+    """Return the HTTP/2 preface and the headers of a call."""
     client = H2Connection(H2Configuration())
     client.initiate_connection()
     heads = [(":method", "POST"), (":scheme", "http"), (":path", _METHOD), (":authority", "agent")]
@@ -56,7 +56,7 @@ def _greeting() -> bytes:
 
 
 def _first_requests(proxy: str, cluster: str) -> bytes:
-    """What a proxy with an upstream for bytes asks for."""
+    """Return the initial requests of a proxy with one TCP upstream."""
     whole = _frame(CLUSTER, proxy) + _frame(LISTENER)
     return whole + _frame(ENDPOINTS, name=cluster) + _frame(SECRET, name=LEAF) + _frame(SECRET, name=ROOTS)
 
@@ -89,7 +89,7 @@ class _Envoy(asyncio.Protocol):
 
 
 class _Envoys:
-    """All streams, and when they last heard something."""
+    """All streams, and when they last received a message."""
 
     def __init__(self, cluster: str, proxies: int) -> None:
         self.cluster = cluster
@@ -117,7 +117,7 @@ class _Envoys:
             self.streams.append(one)
 
     async def settled(self, count: int) -> None:
-        """Wait until so many have heard something, and nobody hears anything more."""
+        """Wait until `count` streams have received a message, and all have gone quiet."""
         async with asyncio.timeout(120):
             while len(self.reached) < count or time.monotonic() - self.last < QUIET:
                 await asyncio.sleep(0.05)
@@ -138,12 +138,12 @@ def _bare(messages: int, size: int) -> float:
 
 
 async def run(full: bool) -> list[Figure]:
-    """Five thousand streams; a thousand without `full`."""
+    """Measure 5,000 streams with `full`, otherwise 1,000."""
     return await table(5000 if full else 1000)
 
 
 async def table(count: int, proxies: int = PROXIES) -> list[Figure]:
-    """The figures for so many streams, which belong to so many proxies."""
+    """Return the figures for `count` streams that belong to `proxies` proxies."""
     cluster = LictorCluster(1)
     port = cluster.grpc[0]
 
@@ -161,7 +161,7 @@ async def table(count: int, proxies: int = PROXIES) -> list[Figure]:
         process = cluster.processes[0]
         assert process is not None
         envoys = _Envoys(f"db.default.dc1.internal.{domain}", proxies)
-        await envoys.connect(port, proxies)  # What is loaded and kept once does not count.
+        await envoys.connect(port, proxies)  # Excludes one-time allocations.
         await envoys.settled(proxies)
         before = resident_bytes(process.pid)
         await envoys.connect(port, count)

@@ -1,4 +1,4 @@
-"""How long writes stand still when the leader is killed, from SIGKILL to the next committed write.
+"""How long writes stall when the leader is killed, from SIGKILL to the next committed write.
 
 A client tries a write on each survivor in turn, every 10 ms, as a client behind a load balancer would. Each cluster
 loses its leader several times; the killed member comes back before the next round.
@@ -12,7 +12,7 @@ from benchmarks.support.measure import Figure, percentile
 
 RETRY_SECONDS = 0.01
 ANSWER_SECONDS = 0.25
-"""For how long a survivor may think about a write before the other one is asked."""
+"""Seconds to wait for one survivor to accept a write before trying the other."""
 MOST_SECONDS = 30.0
 
 
@@ -32,7 +32,7 @@ async def _write_once(port: int, request: bytes) -> bool:
 
 
 async def outage(cluster: Cluster, number: int) -> float:
-    """Kill the leader; seconds until a survivor has acknowledged a write. The member is started again afterwards."""
+    """Kill the leader; return the seconds until a survivor acknowledges a write. The member is then restarted."""
     leader = cluster.leader()
     survivors = [member for member in range(len(cluster.processes)) if member != leader]
     begin = time.perf_counter()
@@ -45,7 +45,7 @@ async def outage(cluster: Cluster, number: int) -> float:
         await asyncio.sleep(RETRY_SECONDS)
     seconds = time.perf_counter() - begin
     cluster.start(leader)
-    await asyncio.sleep(2.0)  # Long enough for the member to have caught up and heard of the leader.
+    await asyncio.sleep(2.0)  # Long enough for the member to catch up and find the leader.
     return seconds
 
 

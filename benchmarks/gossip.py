@@ -1,7 +1,7 @@
-"""CPU time that a member of a gossip pool costs, encrypted beside plain: at rest, and while events spread.
+"""The CPU time of a gossip pool member, encrypted versus plain: at rest, and while events spread.
 
-The members live in this process, on loopback sockets of their own, with the timing of a LAN. Turns of the two pools
-alternate.
+The members run in this process, each on its own loopback sockets, with LAN timing. The two pools are measured in
+alternating rounds.
 """
 
 import asyncio
@@ -20,7 +20,7 @@ PACKET = bytes(1200)
 
 
 async def pool(encrypted: bool) -> list[Gossip]:
-    """Members that all know each other."""
+    """Start a pool and return its members, once they have all joined."""
     members = []
     for number in range(MEMBERS):
         tags = client_tags(f"11111111-2222-3333-4444-{number:012}", "dc1", "1.16.4")
@@ -35,12 +35,12 @@ async def pool(encrypted: bool) -> list[Gossip]:
         if time.monotonic() > deadline:
             raise RuntimeError("the members do not find each other")
         await asyncio.sleep(0.1)
-    await asyncio.sleep(3.0)  # What was said while they joined has been told often enough.
+    await asyncio.sleep(3.0)  # Let the join broadcasts die down.
     return members
 
 
 async def cost(members: list[Gossip], seconds: float, events: int) -> float:
-    """CPU time in ms that each member takes for each second, while so many events are fired in each."""
+    """Return the CPU ms per member and second, while `events` events are fired per second."""
     begin_cpu, begin = time.process_time(), time.monotonic()
     fired = 0
     while (elapsed := time.monotonic() - begin) < seconds:
@@ -52,7 +52,7 @@ async def cost(members: list[Gossip], seconds: float, events: int) -> float:
 
 
 def envelope_cost(rounds: int) -> float:
-    """CPU time in µs for closing a packet and opening it."""
+    """Return the CPU µs for encoding a packet and decoding it."""
     envelope = Envelope(Keyring([b"k" * 32]))
     begin = time.process_time()
     for _ in range(rounds):

@@ -26,7 +26,7 @@ SAME, LINEAR = "the same", "in proportion"
 Costs = dict[tuple[str, str], float]
 """CPU microseconds by job and how it may grow."""
 Scenario = Callable[[LictorCluster, list[int], int], AsyncIterator[Costs]]
-"""Grows a server's state to each of some sizes, and measures there in so many turns."""
+"""Grows a server's state to each of the given sizes, and measures it there for the given number of rounds."""
 _numbers = itertools.count()
 
 
@@ -41,7 +41,7 @@ class Curve(NamedTuple):
 async def _cost(
     pids: list[int], work: Callable[[], object], turns: int, repeats: int = 10, settle: float = 0.01
 ) -> float:
-    """Return the median CPU microseconds of some work, with what it causes within `settle` seconds."""
+    """Return the median CPU microseconds of some work, including its effects within `settle` seconds."""
     costs = []
     await asyncio.sleep(0.5)
     for _ in range(turns):
@@ -134,7 +134,7 @@ SCENARIOS: list[tuple[int, Scenario]] = [
     (100, _watchers),
     (1, _proxies),
 ]
-"""Each with its usual size."""
+"""Each scenario, with its usual size."""
 
 
 async def measure(factors: tuple[int, ...], turns: int) -> list[Curve]:
@@ -150,7 +150,7 @@ async def measure(factors: tuple[int, ...], turns: int) -> list[Curve]:
 
 
 def to_figures(curves: list[Curve]) -> list[Figure]:
-    """Return each larger size beside the usual one."""
+    """Compare each larger size with the usual one."""
     return [
         Figure(f"{factor} x {curve.name}", cost, "us", curve.costs[0], "at 1 x", curve.may_grow)
         for curve in curves
@@ -188,7 +188,7 @@ def draw(curves: list[Curve]) -> str:
 
 
 async def run(full: bool) -> list[Figure]:
-    """The table; with `full` more turns."""
+    """Return the results; `full` runs more rounds."""
     return to_figures(await measure(FACTORS, 15 if full else 7))
 
 

@@ -1,7 +1,7 @@
-"""What an HTTP request costs one server that keeps its data on disk: CPU time, and memory.
+"""The CPU time and memory of an HTTP request on a single server that keeps its data on disk.
 
-Each row is the median of some turns beside a bare HTTP server, which answers the same number of bytes and does nothing
-else, so it shows what the machine and the event loop cost by themselves; and beside Consul, if that is there.
+Each row is the median of several rounds. It is compared with Consul, if installed, and with a bare HTTP server that
+only returns the same number of bytes, which shows the cost of the machine and the event loop alone.
 """
 
 import contextlib
@@ -66,7 +66,7 @@ REGISTER = Row(
 
 @contextlib.contextmanager
 def counterpart(kind: str) -> Iterator[tuple[int, int]]:
-    """A server of `benchmarks.support.counterparts`: its process ID and port."""
+    """Run a server from `benchmarks.support.counterparts`; yields its PID and port."""
     (port,) = free_ports(1)
     process = subprocess.Popen([sys.executable, "-m", "benchmarks.support.counterparts", kind, str(port)])
     try:
@@ -78,7 +78,7 @@ def counterpart(kind: str) -> Iterator[tuple[int, int]]:
 
 
 async def cost(pid: int, port: int, work: Workload, clients: int, seconds: float) -> float:
-    """CPU microseconds of a process for each request of a load."""
+    """Return a process's CPU microseconds per request under a load."""
     before = precise_cpu_seconds(pid)
     answered = await drive(port, work, clients, seconds)
     return (precise_cpu_seconds(pid) - before) / answered * 1e6
@@ -87,7 +87,7 @@ async def cost(pid: int, port: int, work: Workload, clients: int, seconds: float
 async def measure(
     row: Row, servers: Sequence[Cluster], bare: tuple[int, int], turns: int, seconds: float
 ) -> list[Figure]:
-    """Return a row of the first server beside each other one, and beside the bare one."""
+    """Measure a row, comparing the first server with each other one and with the bare server."""
     same = row.work
     if row.work.method == "GET":
         status, body = request(servers[0].http[0], "GET", row.work.request(1).split()[1].decode())
@@ -105,14 +105,14 @@ async def measure(
 
 @contextlib.contextmanager
 def single_servers() -> Iterator[list[LictorCluster]]:
-    """Run a server of lictor, and one of Consul if that is there."""
+    """Run a lictor server, and a Consul server if Consul is installed."""
     kinds = [LictorCluster, ConsulCluster] if ConsulCluster.installed() else [LictorCluster]
     with contextlib.ExitStack() as stack:
         yield [stack.enter_context(running(kind(1, **LIMITS))) for kind in kinds]
 
 
 def put(port: int, path: str, body: object) -> None:
-    """One write. Raises RuntimeError when it is refused."""
+    """Send one write. Raises RuntimeError if it is rejected."""
     data = body if isinstance(body, bytes) else json.dumps(body).encode()
     status, answer = request(port, "PUT", path, data)
     if status != 200:
@@ -120,7 +120,7 @@ def put(port: int, path: str, body: object) -> None:
 
 
 def register(port: int, service: str, number: int, node: str, **more: object) -> None:
-    """Register an instance with a passing check at the catalog."""
+    """Register an instance with a passing check in the catalog."""
     name = f"{service}{number}"
     check = {"CheckID": f"c-{name}", "Name": "c", "Status": "passing", "ServiceID": name, **more}
     body = {
@@ -133,7 +133,7 @@ def register(port: int, service: str, number: int, node: str, **more: object) ->
 
 
 def fill(port: int, keys: int = 1000, web: int = 100, api: int = 10) -> None:
-    """What the reads read."""
+    """Write the data that the read benchmarks use."""
     put(port, "/v1/kv/bench", b"x" * 100)
     for number in range(keys):
         put(port, f"/v1/kv/list/k{number}", b"v" * 100)
@@ -144,14 +144,14 @@ def fill(port: int, keys: int = 1000, web: int = 100, api: int = 10) -> None:
 
 
 async def run(full: bool) -> list[Figure]:
-    """The table; with `full` more and longer turns."""
+    """Return the results; `full` runs more and longer rounds."""
     return await table(5 if full else 3, 4 if full else 1, INSTANCES)
 
 
 async def table(
     turns: int, seconds: float, instances: int, rows: Sequence[Row] = (*READS, *WRITES, REGISTER)
 ) -> list[Figure]:
-    """The rows about one server with a few keys and services, then those about one with many instances."""
+    """Return the rows for a server with a few keys and services, then for one with many instances."""
     if not has_wrk():
         print("wrk is not installed (Debian: apt install wrk): our own client makes the load, and takes a core")
     figures = []

@@ -1,7 +1,7 @@
 """What the mesh costs at 1,000 requests a second with mutual TLS: cores and memory of a proxy, and added latency.
 
-Responses have 1,000 bytes. Requests are sent on a schedule and timed from it, so that waiting counts; each takes the
-next idle connection of 16. A call passes two proxies, or twice through the one Envoy of a host.
+Responses have 1,000 bytes. Requests are sent on a schedule and timed from it, so that queueing counts; each takes the
+next idle connection of 16. A call passes two proxies, or a host's shared Envoy twice.
 """
 
 import collections
@@ -25,7 +25,7 @@ _GET = b"GET /1000 HTTP/1.1\r\nHost: web\r\n\r\n"
 
 
 class Cost(NamedTuple):
-    """The cores that all proxies of a way keep busy, and percentiles of the latency in milliseconds."""
+    """The cores used by all proxies on a path, and latency percentiles in milliseconds."""
 
     cores: float
     p50: float
@@ -80,12 +80,12 @@ def _start_host_envoy(plane: LictorCluster, app: int, processes: Processes) -> W
 
 
 async def run(full: bool) -> list[Figure]:
-    """The table; with `full` more and longer turns."""
+    """Return the results; `full` runs more and longer rounds."""
     return await (table(7, 5000) if full else table(5, 2000))
 
 
 async def table(turns: int, requests: int) -> list[Figure]:
-    """Return the medians of some turns with so many requests each."""
+    """Return the medians over `turns` rounds of `requests` requests each."""
     with contextlib.ExitStack() as stack:
         _, app = stack.enter_context(counterpart("bare"))
         plane, other = (stack.enter_context(running(LictorCluster(1))) for _ in range(2))

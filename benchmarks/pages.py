@@ -1,7 +1,7 @@
-"""What an open page of the UI costs the agent: requests, bytes and CPU time, beside Consul's UI on the same page.
+"""The cost of an open UI page to the agent in requests, bytes and CPU time, compared with Consul's UI.
 
-Both speak to the same agent of lictor, so they differ only in what they ask for. Consul's is that of a `consul` on the
-PATH; without one, lictor's is measured alone. Needs Chromium and Playwright (`.[test]`).
+Both show the same page and talk to the same lictor agent, so they differ only in their requests. Consul's UI comes from
+a `consul` on the PATH; without one, only lictor's is measured. Needs Chromium and Playwright (`.[test]`).
 """
 
 import asyncio
@@ -22,14 +22,14 @@ CHANGES = 20
 PAUSE = 0.25
 """Seconds between two changes."""
 SETTLED = 2.0
-"""Seconds without a change after which a page has what it wants."""
+"""Seconds without a change after which a page counts as loaded."""
 PAGES = {"the list of services": "dc1/services", "a service's instances": "dc1/services/service-000/instances"}
 UNITS = ("requests", "kB", "ms of CPU")
 FLAGS = ("--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-sync")
 
 
 def body_of(service: int, instance: int, version: int = 0) -> bytes:
-    """A registration."""
+    """Return the body of a registration."""
     name = f"service-{service:03}"
     check = {"CheckID": f"{name}-{instance}", "Name": "answers", "Status": "passing", "ServiceID": f"{name}-{instance}"}
     row = {"ID": f"{name}-{instance}", "Service": name, "Port": 80, "Tags": [f"v{version}"]}
@@ -38,7 +38,7 @@ def body_of(service: int, instance: int, version: int = 0) -> bytes:
 
 
 class Between:
-    """Stands between the browser and the agent, and counts: the API is the agent's, the pages are those of `ui`."""
+    """A counting proxy between browser and agent: API requests go to the agent, page requests to `ui`."""
 
     def __init__(self, agent: int, ui: int) -> None:
         self.requests = self.bytes = 0
@@ -46,7 +46,7 @@ class Between:
 
     @asynccontextmanager
     async def serve(self) -> AsyncIterator[int]:
-        """Answer at the port that is given."""
+        """Serve requests on a free port; yields the port."""
         [port] = free_ports(1)
         async with ClientSession(timeout=ClientTimeout(total=None), auto_decompress=False) as self._session:
             runner = web.ServerRunner(web.Server(self._pass_on), shutdown_timeout=0.1)
@@ -73,7 +73,7 @@ class Between:
 
 @contextmanager
 def consuls_ui() -> Iterator[int | None]:
-    """A Consul for its pages: the port of its UI."""
+    """Run a Consul to serve its UI; yields the port."""
     if (program := shutil.which("consul")) is None:
         yield None
         return
@@ -90,16 +90,16 @@ def consuls_ui() -> Iterator[int | None]:
 
 
 async def change(port: int) -> None:
-    """Change an instance that every page shows, again and again."""
+    """Keep changing an instance that every page shows."""
     for version in range(1, CHANGES + 1):
         await asyncio.to_thread(request, port, "PUT", "/v1/catalog/register", body_of(0, 0, version))
         await asyncio.sleep(PAUSE)
 
 
 async def costs(browser: Any, cluster: Cluster, pid: int, ui: int, path: str, idle: float) -> list[float]:
-    """Requests, kB and ms of CPU for opening a page, then for each change while it is open.
+    """Return requests, kB and CPU ms for opening a page, then for each change while it is open.
 
-    `idle` are the seconds of CPU that the changes take without any page.
+    `idle` is the CPU time in seconds that the changes take with no page open.
     """
     between = Between(cluster.http[0], ui)
     async with between.serve() as port:
@@ -121,7 +121,6 @@ async def costs(browser: Any, cluster: Cluster, pid: int, ui: int, path: str, id
 
 
 async def run(full: bool) -> list[Figure]:
-    """The table."""
     from playwright.async_api import async_playwright
 
     figures = []

@@ -1,7 +1,7 @@
-"""Thousands of Pods: what Kubernetes' controller costs, how soon DNS knows of a Pod, and what floods do.
+"""Thousands of Pods: the cost of the Kubernetes controller, how soon a Pod appears in DNS, and bursts of changes.
 
-A real API server with its endpoint controllers. The Pods run nothing: this process says of each that it is ready, as
-kubelets do.
+Uses a real API server with its endpoint controllers. The Pods run nothing: this process marks them ready, as kubelets
+do.
 """
 
 import asyncio
@@ -29,12 +29,12 @@ from tests.support.kubernetes.gateway_api import define
 DNS = ("127.0.0.1", 8600)
 PER_SERVICE = 5
 AT_ONCE = 32
-"""Requests to the API server at the same time."""
+"""Concurrent requests to the API server."""
 CHANGES = 200
-"""Pods whose way into DNS is timed."""
+"""The number of Pods whose time to appear in DNS is measured."""
 GATEWAY_API = "/apis/gateway.networking.k8s.io/v1/namespaces/default"
 PATIENCE = 900.0
-"""Seconds in which everything must have happened."""
+"""Overall timeout in seconds."""
 
 
 class _Pod(NamedTuple):
@@ -57,7 +57,7 @@ class _Pod(NamedTuple):
         return f"10.{128 + (self.number >> 16)}.{self.number >> 8 & 255}.{self.number & 255}"
 
     def document(self) -> dict[str, Any]:
-        """As it is once it has been injected and bound to a node."""
+        """The Pod's manifest, after injection and binding to a node."""
         about = {
             "name": f"pod-{self.number}",
             "labels": {"app": self.service, "all": "pods"},
@@ -74,7 +74,7 @@ class _Pod(NamedTuple):
 
 
 async def _all(work: Callable[[Any], Awaitable[Any]], items: Iterator[Any]) -> None:
-    """Do something with each item, several at a time."""
+    """Run `work` on each item, several at a time."""
 
     async def some() -> None:
         for item in items:
@@ -84,7 +84,7 @@ async def _all(work: Callable[[Any], Awaitable[Any]], items: Iterator[Any]) -> N
 
 
 async def _addresses(service: str) -> set[str]:
-    """What DNS answers for a service. By TCP: of many instances, an answer by UDP has only some."""
+    """Resolve a service in DNS. Uses TCP, because a UDP response holds only some of many instances."""
     reader, writer = await asyncio.open_connection(*DNS)
     try:
         question = DNSRecord.question(f"{service}.service.consul").pack()
@@ -103,7 +103,7 @@ async def _until(pod: _Pod, there: bool) -> None:
 
 @contextmanager
 def _lictor(folder: Path, *words: str) -> Iterator[int]:
-    """One of lictor's processes; gives its number."""
+    """Run one of lictor's processes; yields its PID."""
     with (folder / f"{words[0]}.log").open("w") as log:
         process = subprocess.Popen([sys.executable, "-m", "agent.cli.main", *words], stdout=log, stderr=log)
     try:
@@ -114,7 +114,7 @@ def _lictor(folder: Path, *words: str) -> Iterator[int]:
 
 
 async def run(full: bool) -> list[Figure]:
-    """5,000 Pods, or 500. Needs root, and Kubernetes' programs on the PATH."""
+    """Measure 5,000 Pods with `full`, otherwise 500. Needs root, and the Kubernetes binaries on the PATH."""
     try:
         need_kubernetes()
     except pytest.skip.Exception as missing:
@@ -138,7 +138,7 @@ async def run(full: bool) -> list[Figure]:
 
 
 async def _fill(api: KubernetesApi, pods: list[_Pod]) -> None:
-    """Make all Pods, with their Services and nodes."""
+    """Create all Pods, with their Services and nodes."""
 
     async def expose(pod: _Pod) -> None:
         spec = {"selector": {"app": pod.service}, "ports": [{"port": 80, "targetPort": 8080}]}
@@ -157,7 +157,7 @@ async def _fill(api: KubernetesApi, pods: list[_Pod]) -> None:
 
 
 async def _delays(api: KubernetesApi, pods: list[_Pod]) -> tuple[list[float], list[float]]:
-    """Seconds from when a Pod is ready until DNS has it: all, and those after Kubernetes' endpoints say it."""
+    """Return the seconds until a Pod is in DNS: from when it is ready, and from when its endpoint slice shows that."""
     told: dict[tuple[str, bool], float] = {}
 
     async def listen() -> None:
@@ -240,7 +240,7 @@ def _peak_bytes(pid: int) -> int:
 
 
 def _long_turns(folder: Path) -> Iterator[Figure]:
-    """Yield how often the watchdogs have reported a turn of 50 ms or more, and print where."""
+    """Yield how often the watchdogs reported a loop iteration of 50 ms or more, and print where."""
     for name, file in (("controller", "kubernetes.log"), ("server", "agent.log")):
         reports = [line for line in (folder / file).read_text().splitlines() if "held the event loop" in line]
         print(*reports, sep="\n", end="\n" if reports else "")

@@ -1,8 +1,8 @@
-"""This tree beside the last release: CPU time and memory; exit code 1 where a row has lost more than 10 %.
+"""Compares this tree with the last release in CPU time and memory; exits with 1 if a row regresses by over 10 %.
 
-Both run in this environment and take many short turns. A row's ratio is the median of the turns' ratios, so that other
-work on the machine falls on both; a row that seems lost gets more turns before it counts. Meanwhile two more clusters
-rest.
+Both run in this environment, alternating in many short rounds. A row's ratio is the median of the rounds' ratios, so
+that other work on the machine affects both; an apparent regression gets more rounds before it counts. Two more clusters
+run idle meanwhile.
 """
 
 import asyncio
@@ -25,7 +25,7 @@ from tests.system.upgrade.releases import RELEASES, checkout, program
 
 MAX_RATIO = 1.1
 Measure = Callable[[], Awaitable[float]]
-"""Makes one turn, and returns the CPU microseconds of an operation."""
+"""Runs one round, and returns the CPU microseconds per operation."""
 _numbers = itertools.count()
 
 
@@ -81,12 +81,12 @@ def _list_measures(one: LictorCluster, three: LictorCluster) -> dict[str, Measur
 
 
 def judge(name: str, ours: float, theirs: float, unit: str, release: str) -> Figure:
-    """Return a row, marked if it has lost."""
+    """Return a row, marked if it has regressed."""
     return Figure(name, ours, unit, theirs, release, LOST if ours > MAX_RATIO * theirs else "")
 
 
 async def compare(name: str, measures: Sequence[Measure], turns: int, release: str) -> Figure:
-    """Return the row of this tree's measure and the release's."""
+    """Return the row that compares this tree's measurement with the release's."""
     await alternate(measures, 1)  # Warm up.
     pairs: list[tuple[float, float]] = []
     for _ in range(3):
@@ -99,7 +99,7 @@ async def compare(name: str, measures: Sequence[Measure], turns: int, release: s
 
 
 async def run(full: bool) -> list[Figure]:
-    """The table; `full` takes three times as many turns."""
+    """Return the results; `full` runs three times as many rounds."""
     commit, release = list(RELEASES.items())[-1]
     programs = (LictorCluster.program, program(checkout(commit)))
     with contextlib.ExitStack() as stack:

@@ -1,4 +1,4 @@
-"""What a server and a client agent cost while nothing happens: CPU time and memory, beside Consul in the same seconds.
+"""CPU time and memory of an idle server and client agent, compared with Consul over the same period.
 
 Each cluster is one server and one client agent, with their data on disk. The client has five services, each with an
 HTTP check every ten seconds.
@@ -14,7 +14,7 @@ from benchmarks.support.measure import Figure, precise_cpu_seconds, resident_byt
 
 SERVICES = 5
 RETRY_INTERVAL = "30s"
-"""The default. The other benchmarks' 200 ms would wake lictor's agents that often, to see whether they have servers."""
+"""The default. With the other benchmarks' 200 ms, lictor's agents would wake that often to check for servers."""
 ROWS = (
     ("server at rest, CPU for each second", "ms", "3"),
     ("server at rest, memory", "MB", "70"),
@@ -25,7 +25,7 @@ ROWS = (
 
 
 class Rest:
-    """A server and a client agent that are left alone; `port` is that of the services."""
+    """An idle server and client agent; `port` is the services' port."""
 
     def __init__(self, cluster: LictorCluster, port: int) -> None:
         self.cluster = cluster
@@ -36,7 +36,7 @@ class Rest:
             put(cluster.http[1], "/v1/agent/service/register", {"Name": f"s{number}", "Port": port, "Check": check})
 
     def is_healthy(self) -> bool:
-        """Return whether all checks have run, and the catalog knows that they pass."""
+        """Return whether all checks have run, and are passing in the catalog."""
         checks = self.cluster.json(0, "/v1/health/state/passing")
         return sum(bool(check["ServiceID"]) for check in checks) == SERVICES
 
@@ -53,7 +53,7 @@ class Rest:
 
 
 async def run(full: bool) -> list[Figure]:
-    """The table, over one minute; with `full` over five."""
+    """Return the results over one minute, or with `full` over five."""
     with contextlib.ExitStack() as stack:
         _, port = stack.enter_context(counterpart("bare"))
         clusters = [LictorCluster(1, 1, retry_interval=RETRY_INTERVAL)]

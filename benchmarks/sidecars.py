@@ -1,8 +1,9 @@
-"""Sidecars: CPU time for a request and for a connection through two of them, their memory, and how soon they know.
+"""Sidecars: CPU time per request and per connection through two of them, memory, and how fast changes reach them.
 
-Envoy is configured by lictor and, where CONSUL names its program, by Consul: the same binary with the same options, so
-a difference is one of configuration. The built-in proxy stands beside Envoy's way for TCP and a pair of haproxy with
-the mesh's own certificates. All take turns in one run; the service behind them and the load are not counted.
+Envoy is configured by lictor and, if CONSUL names its binary, by Consul. Both use the same Envoy with the same options,
+so any difference is due to configuration. The built-in proxy is compared with Envoy's TCP path, and with a pair of
+haproxy that use the mesh's own certificates. All alternate within one run; the backend service and the load generator
+are not counted.
 """
 
 import asyncio
@@ -24,11 +25,11 @@ from benchmarks.support.workload import Workload, drive
 
 CLIENTS = 16
 DIALLERS = 4
-"""Connections that are made at the same time."""
+"""Connections opened concurrently."""
 HOSTED = 10
-"""Services of one host."""
+"""Services per host."""
 ADDED = 50
-"""Services that a sidecar is to call from then on, each a new cluster for Envoy."""
+"""Upstreams added to a running sidecar, each a new cluster for Envoy."""
 _GET = b"GET /100 HTTP/1.1\r\nHost: web\r\nConnection: close\r\n\r\n"
 
 
@@ -40,7 +41,7 @@ class Way(NamedTuple):
 
 
 class Processes(contextlib.ExitStack):
-    """Proxies, ended with the block."""
+    """Proxy processes, stopped at the end of the block."""
 
     def spawn(self, *words: str) -> int:
         """Start one and return its process ID."""
@@ -50,7 +51,7 @@ class Processes(contextlib.ExitStack):
         return process.pid
 
     def envoy(self, plane: LictorCluster, *which: str) -> int:
-        """Start an Envoy with `connect envoy`, which it takes the place of."""
+        """Start an Envoy with `connect envoy`, which execs it."""
         (admin,) = free_ports(1)
         where = (f"-http-addr=127.0.0.1:{plane.http[0]}", f"-grpc-addr=127.0.0.1:{plane.grpc[0]}")
         binary = (f"-envoy-binary={find_envoy()}", "-ignore-envoy-compatibility")
@@ -62,7 +63,7 @@ class Processes(contextlib.ExitStack):
 def register(
     plane: LictorCluster, name: str, port: int, upstreams: dict[str, int] | None = None, public: int = 0
 ) -> int:
-    """Register a service and its sidecar, whose port is returned; `upstreams` are local ports by service."""
+    """Register a service and its sidecar; returns the sidecar's port. `upstreams` maps services to local ports."""
     public = public or free_ports(1)[0]
     calls = [{"DestinationName": one, "LocalBindPort": at} for one, at in (upstreams or {}).items()]
     sidecar = {"Port": public, "Proxy": {"Upstreams": calls}, "Checks": [{"AliasService": name}]}
@@ -78,7 +79,7 @@ def answers(port: int) -> bool:
 
 
 class Mesh(NamedTuple):
-    """Sidecars under one control plane: the ways that Envoys read as HTTP, and as bytes."""
+    """Sidecars under one control plane, with an HTTP path and a TCP path through Envoys."""
 
     plane: LictorCluster
     http: Way
@@ -88,7 +89,7 @@ class Mesh(NamedTuple):
 
 
 def mesh(plane: LictorCluster, app: int, processes: Processes) -> Mesh:
-    """A caller with two services, `web` for HTTP and `raw` for bytes."""
+    """Set up a caller with two upstreams: `web` for HTTP and `raw` for TCP."""
     put(plane.http[0], "/v1/config", {"Kind": "service-defaults", "Name": "web", "Protocol": "http"})
     http_port, tcp_port = free_ports(2)
     public = register(plane, "web", app)
@@ -101,7 +102,7 @@ def mesh(plane: LictorCluster, app: int, processes: Processes) -> Mesh:
 
 
 def builtin(plane: LictorCluster, app: int, processes: Processes) -> Way:
-    """The same with the built-in proxy on both sides."""
+    """Set up a path with the built-in proxy on both sides."""
     (port,) = free_ports(1)
     register(plane, "light", app)
     register(plane, "lightcaller", 1, {"light": port})
@@ -112,7 +113,7 @@ def builtin(plane: LictorCluster, app: int, processes: Processes) -> Way:
 
 
 def haproxy(plane: LictorCluster, app: int, processes: Processes) -> Way:
-    """The same with haproxy and the certificates that the mesh gives to both services."""
+    """Set up a path through haproxy, with the certificates that the mesh issues to both services."""
     near, far = free_ports(2)
     roots = plane.json(0, "/v1/connect/ca/roots")["Roots"]
     (plane.folder / "roots.pem").write_text("".join(one["RootCert"] for one in roots))
@@ -151,7 +152,7 @@ async def _dial(port: int, count: int) -> None:
 
 
 async def costs(ways: Sequence[Way], turns: int, seconds: float, connections: int = 0) -> list[float]:
-    """CPU microseconds of both proxies for each request, or each of so many connections; the middle of the turns."""
+    """Return both proxies' CPU microseconds per request, or per connection with `connections`; median of all rounds."""
     found: list[list[float]] = [[] for _ in ways]
     for turn in range(turns + 1):
         for way, measured in zip(ways, found, strict=True):
@@ -161,7 +162,7 @@ async def costs(ways: Sequence[Way], turns: int, seconds: float, connections: in
                 done = connections // DIALLERS * DIALLERS
             else:
                 done = await drive(way.port, Workload(path="/100"), CLIENTS, seconds)
-            if turn:  # The first warms up.
+            if turn:  # The first round is a warm-up.
                 measured.append((sum(map(precise_cpu_seconds, way.pids)) - before) / done * 1e6)
     return [statistics.median(one) for one in found]
 
@@ -176,7 +177,7 @@ def _status(connection: http.client.HTTPConnection) -> int:
 def routed(one: Mesh, rounds: int) -> list[float]:
     """Seconds from the registration of a service's only healthy instance to the first request that reaches it.
 
-    The new instance is another registration of the sidecar that runs, so nothing has to start.
+    The new instance is another registration of the running sidecar, so nothing has to start.
     """
     port = one.plane.http[0]
     put(port, "/v1/agent/check/fail/web-up", b"")
@@ -199,7 +200,7 @@ def routed(one: Mesh, rounds: int) -> list[float]:
 
 
 def grown(one: Mesh) -> float:
-    """CPU milliseconds of an Envoy for each service that it is to call from now on."""
+    """Return an Envoy's CPU milliseconds per added upstream."""
     ports = free_ports(ADDED)
     upstreams = {"web": one.http.port, "raw": one.tcp.port} | {f"more{at}": port for at, port in enumerate(ports)}
     caller = one.http.pids[0]
@@ -217,7 +218,7 @@ def listens(port: int) -> bool:
 
 
 def hosted(services: int) -> tuple[int, int]:
-    """Bytes that one Envoy takes for the sidecars of so many services, and that as many Envoys take."""
+    """Return the memory in bytes of one Envoy for the sidecars of `services` services, and of one Envoy for each."""
     with running(LictorCluster(1)) as plane:
         assert isinstance(plane, LictorCluster)
         ports = [register(plane, f"s{number}", 1, {"s0": free_ports(1)[0]}) for number in range(services)]
@@ -233,7 +234,7 @@ def hosted(services: int) -> tuple[int, int]:
 
 
 async def run(full: bool) -> list[Figure]:
-    """The table; with `full` more and longer turns."""
+    """Return the results; `full` runs more and longer rounds."""
     return await table(5, 4, 400, 300, HOSTED) if full else await table(3, 2, 200, 100, HOSTED)
 
 

@@ -1,7 +1,7 @@
-"""Memory for each key, restarts from a long log and from a large snapshot, and pauses while a snapshot is taken.
+"""Memory per key, restarts from a long log and from a large snapshot, and pauses while a snapshot is taken.
 
-Restarts are of a single server, from the start of its process to its first consistent answer. Pauses are those of an
-event loop that a 1 ms ticker sees while `RaftNode.snapshot` runs beside it in the same process.
+Restarts are of a single server, from the start of its process to its first consistent answer. Pauses are the
+event loop stalls that a 1 ms ticker measures while `RaftNode.snapshot` runs in the same process.
 """
 
 import asyncio
@@ -30,7 +30,7 @@ MB = 1_000_000
 
 
 async def _bytes_per_key(cluster: Cluster) -> float:
-    """By how much the process grows with each new key of 100 bytes."""
+    """Return how much the process grows per new key of 100 bytes."""
     numbers = itertools.count()
 
     def next_request() -> bytes:
@@ -38,7 +38,7 @@ async def _bytes_per_key(cluster: Cluster) -> float:
         return cluster.put(f"memory/{number}", value_of(number))
 
     with running(cluster):
-        await load(cluster.http, next_request, 2000, 64)  # Buffers and caches have their size after that.
+        await load(cluster.http, next_request, 2000, 64)  # Warms up buffers and caches.
         before = resident_bytes(cluster.pid(0))
         await load(cluster.http, next_request, KEYS, 64)
         await asyncio.sleep(1.0)
@@ -52,7 +52,7 @@ async def _memory() -> Figure:
 
 
 def _seconds_to_answer(cluster: LictorCluster, key: str, seconds: float) -> float:
-    """Start the only member; seconds until it answers a consistent read of a key that exists."""
+    """Start the only member; return the seconds until it answers a consistent read of a key that exists."""
     begin = time.perf_counter()
     cluster.start(0)
     path = f"/v1/kv/{key}?consistent&raw"
@@ -107,7 +107,7 @@ async def _restarts(entries: int, snapshot_bytes: int) -> list[Figure]:
 
 
 async def pauses(rows: int) -> list[Figure]:
-    """Lateness of a 1 ms ticker, idle and while a snapshot of so many rows is taken."""
+    """Return the lateness of a 1 ms ticker, when idle and during a snapshot of `rows` rows."""
     fsm = Fsm()
     for index, written in enumerate(puts(rows, rows, 100), 1):
         fsm.apply(index, 1, written)
@@ -136,7 +136,7 @@ async def pauses(rows: int) -> list[Figure]:
 
 
 async def _lateness(work: Coroutine[Any, Any, None]) -> list[float]:
-    """By how many seconds a tick each millisecond came late while `work` was under way."""
+    """Return how many seconds late the ticks of a 1 ms ticker were while `work` was running."""
     task = asyncio.create_task(work)
     late = []
     while not task.done():

@@ -1,6 +1,6 @@
-"""An outage in small: thousands of watchers on keys that change all the time, half as many again, and a slow disk.
+"""A small-scale outage: thousands of watchers on constantly changing keys, then 50 % more, and a slow disk.
 
-Three servers. Writes are sent on a schedule and timed from it, so that waiting counts. Each phase adds to the one
+Three servers. Writes are sent on a schedule and timed from it, so that queueing counts. Each phase adds to the one
 before. Watchers are spread over all servers, in the default mode, and each reads a prefix of 20 keys. They run in a
 process of their own at the lowest priority, as they would on other machines.
 """
@@ -77,7 +77,7 @@ async def write(cluster: LictorCluster, rate: int, seconds: float, numbers: "ite
 
 
 async def watch(count: int, seconds: float, ports: list[int]) -> None:
-    """Start watchers within so many seconds; when standard input ends, print how long the oldest response took."""
+    """Start watchers over `seconds`; when standard input ends, print how long the oldest response took."""
     waits: list[float] = []
 
     async def follow(number: int) -> None:
@@ -120,7 +120,7 @@ async def watchers(cluster: LictorCluster, count: int, seconds: float, waits: li
 
 
 async def measure(count: int, seconds: float) -> list[Figure]:
-    """Go through the phases with so many watchers at first, each for so many seconds."""
+    """Run all phases, each for `seconds`, starting with `count` watchers."""
     cluster = LictorCluster(limits={"http_max_conns_per_client": 0})
     (cluster.folder / "sitecustomize.py").write_text(_SLOW_DISK)
     numbers, waits = itertools.count(), list[float]()

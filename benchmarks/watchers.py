@@ -1,8 +1,8 @@
-"""Blocking queries by the thousand: what waking and holding them costs, and what it does to other clients.
+"""Thousands of blocking queries: the cost of holding and waking them, and the effect on other clients.
 
-The watchers' connections are held by this process; a probe in another one asks for a key all the time, and its slowest
-answer is how long the server's event loop (or the machine) kept anybody waiting. The counterparts are a bare HTTP
-server that holds as many requests and answers them all at once, and Consul, if that is there.
+This process holds the watchers' connections. A probe in another process keeps reading a key; its slowest response shows
+how long the server's event loop (or the machine) stalled. The counterparts are a bare HTTP server that holds as many
+requests and answers them all at once, and Consul, if installed.
 """
 
 import asyncio
@@ -25,7 +25,7 @@ from eventloop.open_files import RESERVED
 
 KEY = "/v1/kv/watched"
 PER_ADDRESS = 10_000
-"""Connections from one source address: the system has no more than some 28,000 ports for each."""
+"""Connections per source address: the system has only about 28,000 ports for each."""
 WAIT_SECONDS = 120.0
 
 
@@ -60,7 +60,7 @@ class _Watcher(asyncio.Protocol):
 
 
 class Watchers:
-    """Connections to one server, each with one request that is held there."""
+    """Connections to one server, each with one blocking request."""
 
     def __init__(self, port: int) -> None:
         self.port = port
@@ -72,7 +72,7 @@ class Watchers:
         self.closing = False
 
     async def connect(self, count: int, question: bytes = b"") -> None:
-        """Open so many connections more; each asks at once if there is a question."""
+        """Open `count` more connections; each sends `question` immediately, if given."""
         loop = asyncio.get_running_loop()
         for number in range(count):
             source = f"{self.network}.{2 + len(self.connections) // PER_ADDRESS}"
@@ -87,7 +87,7 @@ class Watchers:
                 await asyncio.sleep(0)
 
     async def ask(self, question: bytes) -> None:
-        """Send the question on every connection, in portions that fit the server's backlog."""
+        """Send the request on every connection, in batches that fit the server's backlog."""
         self.answered, self.expected = 0, len(self.connections)
         self.done.clear()
         for number, one in enumerate(self.connections):
@@ -96,7 +96,7 @@ class Watchers:
                 await asyncio.sleep(0.001)
 
     async def all_answered(self) -> None:
-        """Wait until every one has its answer. Raises RuntimeError, TimeoutError."""
+        """Wait until every watcher has its response. Raises RuntimeError, TimeoutError."""
         async with asyncio.timeout(WAIT_SECONDS):
             await self.done.wait()
         if self.failed:
@@ -111,7 +111,7 @@ class Watchers:
 
 @contextlib.asynccontextmanager
 async def watching(port: int, count: int, question: bytes = b"") -> AsyncIterator[Watchers]:
-    """So many connections; each asks at once if there is a question."""
+    """Hold `count` connections; each sends `question` immediately, if given."""
     watchers = Watchers(port)
     try:
         await watchers.connect(count, question)
@@ -137,8 +137,8 @@ def blocking(port: int, path: str) -> bytes:
 
 
 async def held(server: Cluster, count: int) -> None:
-    """Wait until the server says that it holds so many. Raises TimeoutError."""
-    if isinstance(server, ConsulCluster):  # Its gauge is as old as ten seconds.
+    """Wait until the server reports `count` blocked requests. Raises TimeoutError."""
+    if isinstance(server, ConsulCluster):  # Its gauge lags by up to ten seconds.
         await asyncio.sleep(1.0)
         return
     async with asyncio.timeout(WAIT_SECONDS):
@@ -154,7 +154,7 @@ _values = itertools.count()
 
 
 async def _change(port: int) -> None:
-    """Write a value that the key has not had: the same one again would wake nobody."""
+    """Write a new value to the key: repeating the old one would wake no watcher."""
     await asyncio.to_thread(put, port, KEY, value_of(next(_values)))
 
 
@@ -166,7 +166,7 @@ class Wave(NamedTuple):
 
 
 async def wake_once(server: Cluster, watchers: Watchers) -> Wave:
-    """Let all watchers ask, and wake them with a write."""
+    """Send a query on every watcher, then wake them with a write."""
     port, pid = server.http[0], server.pid(0)
     await _change(port)
     await watchers.ask(blocking(port, KEY))
@@ -178,7 +178,7 @@ async def wake_once(server: Cluster, watchers: Watchers) -> Wave:
 
 
 async def _measure_waves(server: Cluster, count: int, rounds: int) -> tuple[float, ...]:
-    """Return the medians of a `Wave`, and the CPU microseconds of a write beside sleeping watchers."""
+    """Return the medians of a `Wave`, and the CPU microseconds of a write while watchers are blocked."""
     port = server.http[0]
     async with watching(port, count) as watchers:
         waves = [await wake_once(server, watchers) for _ in range(rounds + 1)][1:]  # The first round warms up.
@@ -189,7 +189,7 @@ async def _measure_waves(server: Cluster, count: int, rounds: int) -> tuple[floa
 
 
 async def fan_out(servers: Sequence[Cluster], count: int, rounds: int) -> list[Figure]:
-    """Watchers of one key, which changes again and again; the first server beside the others and a bare one."""
+    """Measure watchers of one repeatedly changing key; compares the first server with the others and a bare one."""
     ours = await _measure_waves(servers[0], count, rounds)
     others = {server.label: await _measure_waves(server, count, rounds) for server in servers[1:]}
     others["bare server"] = await _bare_fan_out(count, rounds)
@@ -232,19 +232,19 @@ class Probe:
         )
 
     async def result(self) -> dict[str, float]:
-        """End it; what it saw."""
+        """Stop the probe and return its measurements."""
         output, _ = await asyncio.to_thread(self._process.communicate)
         found: dict[str, float] = json.loads(output)
         return found
 
     def kill(self) -> None:
-        """End it, whatever it does."""
+        """Kill the probe."""
         self._process.kill()
         self._process.wait()
 
 
 async def holding(server: Cluster, count: int) -> list[Figure]:
-    """So many watchers of one key: memory, and what others notice while all of them ask and are woken."""
+    """Measure `count` watchers of one key: memory, and other clients' latency while they all query and are woken."""
     port, pid = server.http[0], server.pid(0)
     await _change(port)
     question = blocking(port, KEY)
@@ -277,7 +277,7 @@ async def holding(server: Cluster, count: int) -> list[Figure]:
 
 
 def most(wanted: int) -> int:
-    """How many connections of those wanted the limit on open files allows a process, with some for other things."""
+    """Return how many of the wanted connections the open-file limit allows, keeping some descriptors in reserve."""
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
     allowed = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard - 2 * RESERVED)
@@ -287,12 +287,11 @@ def most(wanted: int) -> int:
 
 
 async def run(full: bool) -> list[Figure]:
-    """The table; `full` wakes more often."""
+    """Return the results; `full` runs more rounds."""
     return await table(1000, 20 if full else 8, (10_000, 50_000))
 
 
 async def table(watchers: int, rounds: int, held_at_once: tuple[int, ...]) -> list[Figure]:
-    """All rows."""
     most(0)
     with single_servers() as servers:
         figures = await fan_out(servers, watchers, rounds)

@@ -1,12 +1,12 @@
-"""The data plane: a proxy beside each service that speaks mutual TLS and enforces intentions.
+"""The data plane: a sidecar proxy for each service that speaks mutual TLS and enforces intentions.
 
-Its whole input is the proxy's snapshot (`mesh.snapshot`); it knows no server or agent code.
+Its whole input is the proxy's snapshot (`mesh.snapshot`); it imports no server or agent code.
 
     identity      TLS contexts of a leaf and its roots, and the identity in a peer's certificate
     inbound_tls   TLS for callers: verified by the roots of this cluster, or of the peer that they come from
     balance       load balancing over endpoints
     channels      byte transports: a socket, or anything that behaves like one
-    relay         bytes between two of them, with back-pressure
+    relay         relays bytes between two channels, with back-pressure
     session       many streams over one connection between two built-in proxies
     session_pool  the open sessions by endpoint
     dialing       connects a socket to an address or a name

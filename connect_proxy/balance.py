@@ -1,4 +1,4 @@
-"""Load balancing: near endpoints take turns by their weights, and those that failed lately come last. Pure."""
+"""Load balancing: weighted round robin over nearby endpoints, with recently failed ones last. Pure."""
 
 from collections.abc import Sequence
 
@@ -28,7 +28,7 @@ class RoundRobin:
         best = min(standings.values())
         total = 0
         for endpoint, standing in standings.items():
-            if standing == best:  # Endpoints that are not eligible yet must not gather credit.
+            if standing == best:  # Endpoints that are not eligible yet must not accumulate credit.
                 key = (endpoint.address, endpoint.port)
                 weight = max(1, endpoint.weight)
                 total += weight

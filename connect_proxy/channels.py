@@ -13,14 +13,14 @@ KEEP_ALIVE = ((socket.TCP_KEEPIDLE, 60), (socket.TCP_KEEPINTVL, 15), (socket.TCP
 
 
 class Channel(Protocol):
-    """A byte stream both ways, without blocking. All methods raise OSError as those of a socket do."""
+    """A non-blocking, bidirectional byte stream. All methods raise OSError like a socket's."""
 
     reports_reset: bool
-    """Whether reading on after the end of the stream makes sense: it may still report that the other end is gone."""
+    """Whether reading after EOF is useful: it may still report that the other end is gone."""
 
     @property
     def recv(self) -> Callable[[int], bytes]:
-        """Return what was received, up to so many bytes; b"" at the end of the stream."""
+        """Return received bytes, up to the given count; b"" at EOF."""
 
     @property
     def send(self) -> Callable[[bytes | bytearray], int]:
@@ -33,10 +33,10 @@ class Channel(Protocol):
         """Close the channel. The other end notices."""
 
     def when_readable(self, callback: Callable[[], object] | None) -> None:
-        """Have something called as long as there is something to read, or stop that with None."""
+        """Call `callback` whenever there is data to read; None unregisters it."""
 
     def when_writable(self, callback: Callable[[], object] | None) -> None:
-        """Have something called as long as there is room to send, or stop that with None."""
+        """Call `callback` whenever there is room to send; None unregisters it."""
 
 
 class SocketChannel:
@@ -56,20 +56,20 @@ class SocketChannel:
         self._socket, self._descriptor = connected, connected.fileno()
         self._loop = asyncio.get_running_loop()
         self._reader: weakref.ref[Callable[[], object]] | None = None
-        """What the event loop calls when there is something to read. Only the loop holds it: see `_reader_dropped`."""
+        """The event loop's read callback. Only the loop holds a strong reference: see `_reader_dropped`."""
         self._on_readable: Callable[[], object] | None = None
 
     def shutdown_write(self) -> None:
-        """As a channel does."""
+        """See `Channel`."""
         with contextlib.suppress(OSError):
             self._socket.shutdown(socket.SHUT_WR)
 
     def close(self) -> None:
-        """As a channel does."""
+        """See `Channel`."""
         self._socket.close()
 
     def when_readable(self, callback: Callable[[], object] | None) -> None:
-        """As a channel does."""
+        """See `Channel`."""
         self._on_readable, self._reader = callback, None
         if callback is None:
             self._loop.remove_reader(self._descriptor)
@@ -79,11 +79,11 @@ class SocketChannel:
             self._loop.add_reader(self._descriptor, reader)
 
     def _reader_dropped(self, _: object) -> None:
-        """Register the reader again, as the loop has dropped it by itself.
+        """Register the reader again after the loop has dropped it.
 
-        uvloop does so when a connection was reset: it calls the reader once more and never again. But that call may
-        have read what came before the reset, and the end is still to be read. To ask the system for an error after
-        each chunk would cost more than to relay it.
+        uvloop does so when a connection is reset: it calls the reader one last time. But that call may only read the
+        data that preceded the reset, leaving the end of the stream unread. Polling the socket for an error after each
+        chunk would cost more than relaying the chunk.
         """
         if not self._loop.is_closed():
             self._loop.call_soon(self._restore_reader)
@@ -94,7 +94,7 @@ class SocketChannel:
             self.when_readable(self._on_readable)
 
     def when_writable(self, callback: Callable[[], object] | None) -> None:
-        """As a channel does."""
+        """See `Channel`."""
         if callback is None:
             self._loop.remove_writer(self._descriptor)
         else:

@@ -23,15 +23,15 @@ from rpc.tls import Tls
 log = logging.getLogger("lictor.connect.proxy")
 
 TICKET_LIFETIME = 300.0
-"""Seconds for which a TLS session ticket is used before another takes its place."""
+"""Seconds for which a TLS session ticket is used before it is replaced."""
 STREAM_TIMEOUT = 1.0
-"""Seconds for a session to accept a stream; then a connection is made, so it is less where that must be fast."""
+"""Seconds for a session to accept a stream before a new connection is dialled; less with a short connect timeout."""
 CLOSE_TIMEOUT = 1.0
-"""Seconds for sessions to close in order when the proxy ends."""
+"""Seconds for sessions to close gracefully when the proxy exits."""
 _NO_ALPN_MATCH = "no application protocol"
-"""OpenSSL's name of the alert that refuses all offered protocols."""
+"""OpenSSL's name for the alert that rejects all offered protocols."""
 MAX_ATTEMPTS = 3
-"""Endpoints that are tried for one connection."""
+"""Maximum endpoints tried for one connection."""
 
 
 class ProxyState:
@@ -41,21 +41,19 @@ class ProxyState:
         self.counters: Counter[str] = Counter()
         """Connections by result."""
         self.bytes: Counter[str] = Counter()
-        """Bytes that ended connections "received" from their callers, and "sent" to them."""
+        """Bytes that closed connections have "received" from their callers, and "sent" to them."""
         self._balances: dict[str, RoundRobin] = {}
         self._open: Counter[str] = Counter()
         """Connections by cluster."""
         self._sessions = SessionPool()
         self._dial_locks: dict[ClusterEndpoint, asyncio.Lock] = {}
-        """Held while a connection that others may share is made to an endpoint."""
+        """Held while dialling an endpoint whose connection may be shared."""
         self._single_stream: set[ClusterEndpoint] = set()
-        """Endpoints that accept one stream for each connection."""
+        """Endpoints that accept only one stream per connection."""
         self._alpn_strict: set[ClusterEndpoint] = set()
-        """Endpoints that refuse a handshake which offers only protocols unknown to them, as Go's HTTP servers do."""
+        """Endpoints that reject a handshake if it offers only unknown protocols, as Go's HTTP servers do."""
         self._tickets: dict[ClusterEndpoint, tuple[ssl.SSLSession, float, ssl.SSLContext]] = {}
-        """The TLS session ticket of each endpoint, its time and its context: it saves later handshakes the
-        signatures.
-        """
+        """Each endpoint's TLS session ticket, with its time and context; later handshakes skip the signatures."""
         self.inbound_tls = InboundTlsContexts()
         self._set_snapshot(snapshot)
         self._make_contexts()
@@ -91,13 +89,13 @@ class ProxyState:
         self._inbound_settings = protocols, versions = _inbound_tls_settings(self.snapshot)
         self.server_context = identity.server_context(leaf, roots, alpn_offers(protocols), versions)
         self._client_contexts: dict[tuple[tuple[str, ...], TlsVersions, TrustBundle], ssl.SSLContext] = {}
-        """By the protocols offered, the TLS versions, and the authorities that verify the endpoint."""
-        self._tickets.clear()  # They belong to the contexts before, and so do sessions.
-        self._alpn_strict.clear()  # Another program may have taken the place.
+        """Keyed by the offered protocols, the TLS versions, and the CAs that verify the endpoint."""
+        self._tickets.clear()  # Tickets belong to the previous contexts, as do sessions.
+        self._alpn_strict.clear()  # Another program may be listening there now.
         self._sessions.retire()
 
     def _client_context(self, tls: ClientTls, target: ClusterEndpoint) -> ssl.SSLContext:
-        """Return the context for calls to an endpoint. Raises ssl.SSLError while its peer has no authorities."""
+        """Return the context for calls to an endpoint. Raises ssl.SSLError while its peer has no CAs."""
         alpn = alpn_offers(tls.alpn) if self._can_multiplex(tls) and target not in self._alpn_strict else tls.alpn
         bundle = next(
             (candidate for candidate in self.snapshot.trust if candidate.peer == tls.peer and candidate.roots), None
@@ -113,7 +111,7 @@ class ProxyState:
     def _can_multiplex(self, tls: ClientTls) -> bool:
         """Return whether many calls may share a connection.
 
-        On the way to another datacenter a gateway chooses an instance for each connection, and packets get lost.
+        Not across datacenters: a gateway picks an instance per connection, and the links lose packets.
         """
         domain, datacenter = self.snapshot.trust_domain, self.snapshot.datacenter
         services = [identity.peer_service((item,), domain) for item in tls.identities]
@@ -121,7 +119,7 @@ class ProxyState:
 
     @property
     def service(self) -> str:
-        """The service that the proxy stands for."""
+        """The service that the proxy represents."""
         return self.snapshot.service
 
     def update(self, snapshot: Snapshot) -> None:
@@ -133,13 +131,13 @@ class ProxyState:
             log.info("identity renewed: service=%s", snapshot.service)
         elif _inbound_tls_settings(snapshot) != self._inbound_settings:
             self._make_contexts()
-        elif snapshot.trust != previous.trust:  # A peer's authorities are no concern of others.
+        elif snapshot.trust != previous.trust:  # A change of a peer's CAs affects only that peer.
             contexts = self._client_contexts.items()
             self._client_contexts = {key: context for key, context in contexts if key[2] in snapshot.trust}
         self.inbound_tls.update(snapshot, self.server_context, *self._inbound_settings)
 
     async def connect(self, clusters: Sequence[WeightedCluster]) -> Side | None:
-        """Connect to one of some clusters, by their weights; None if that is impossible."""
+        """Connect to one of the clusters, chosen by weight; None on failure."""
         weights = [cluster.weight for cluster in clusters]
         if not any(weights):
             return None
@@ -218,14 +216,14 @@ class ProxyState:
             connection = connection or await self._dial(cluster.tls, target)
             if isinstance(connection, Side):
                 return connection, _peer_uris(connection)
-            # A new one is not given up so soon: the next one would be no faster. But it may have to end at once, if the
-            # other proxy has got a new certificate during the handshake.
+            # A new session has no timeout, as another one would be no faster. But it may close at once, if the other
+            # proxy got a new certificate during the handshake.
             side = await _open_stream(connection, timeout if connection is pooled else None)
             if side is not None:
                 return side, connection.uris
 
     async def _dial(self, client_tls: ClientTls, target: ClusterEndpoint) -> Side | Session:
-        """Make a new connection: for one call alone, or for many if the other proxy supports that."""
+        """Open a new connection: for a single call, or shared if the other proxy supports that."""
         context = self._client_context(client_tls, target)
         ticket, issued, ticket_context = self._tickets.get(target, (None, 0.0, context))
         tls = Tls(context, False, client_tls.server_name, ticket if ticket_context is context else None)
@@ -244,11 +242,11 @@ class ProxyState:
             return context in self._client_contexts.values()
 
         def remember() -> None:
-            """Tickets come after the handshake, so one is worth keeping at the end only."""
+            """Store the session ticket. Called at close, since tickets arrive after the handshake."""
             if is_current() and (new_ticket := tls.object.session) is not None:
                 self._tickets[target] = new_ticket, time.monotonic(), context
 
-        # Taking one out costs as much as it saves once.
+        # Extracting a ticket costs as much as one resumption saves.
         is_old = ticket is None or time.monotonic() - issued > TICKET_LIFETIME
         if not negotiated_alpn(tls).shared:
             self._single_stream.add(target)
@@ -256,7 +254,7 @@ class ProxyState:
                 upstream.when_closed(remember)
             return upstream
         self._single_stream.discard(target)
-        if not is_current():  # Our identity was renewed meanwhile, and others would go on using this one.
+        if not is_current():  # Our certificate was renewed meanwhile; later calls must not share this connection.
             upstream.abort()
             return await self._dial(client_tls, target)
         session = Session(*upstream.detach())
@@ -291,7 +289,7 @@ async def _open_stream(session: Session, timeout: float | None) -> Side | None:
 
 
 def _inbound_tls_settings(snapshot: Snapshot) -> tuple[tuple[str, ...], TlsVersions]:
-    """Return the protocols that callers may offer (they name a port of the service), and the TLS versions."""
+    """Return the protocols that callers may offer (each selects a port of the service), and the TLS versions."""
     chains = [chain for listener in snapshot.listeners for chain in listener.chains]
     versions = next((chain.tls.versions for chain in chains if chain.tls is not None), TlsVersions())
     return tuple(name for chain in chains for name in chain.protocols), versions

@@ -10,7 +10,7 @@ from eventloop.resolver import resolve_host
 
 
 async def connect(address: str, port: int) -> socket.socket:
-    """Connect to an address, to what a name stands for, or to a path (which has no port). Raises OSError."""
+    """Connect to an IP address, a host name, or a socket path (which has no port). Raises OSError."""
     loop = asyncio.get_running_loop()
     if address.startswith("/"):
         return await _connect(loop, socket.AF_UNIX, address)
@@ -31,7 +31,7 @@ async def connect(address: str, port: int) -> socket.socket:
 
 
 async def _connect(loop: asyncio.AbstractEventLoop, family: int, sockaddr: Any) -> socket.socket:
-    """As the loop's own `sock_connect`, which takes a millisecond to find that an address needs no resolving."""
+    """Replace the loop's `sock_connect`, which takes a millisecond to find that an address needs no resolving."""
     sock = socket.socket(family, socket.SOCK_STREAM)
     sock.setblocking(False)
     try:

@@ -1,6 +1,6 @@
 """Passes the listening sockets to a new process of the same proxy, so that a restart refuses no connection.
 
-The running process listens at an abstract Unix socket, and sends its sockets to processes that may signal it anyway:
+The running process listens at an abstract Unix socket, and sends its sockets to processes that could signal it anyway:
 those of the same user, or of root. Then it stops accepting and lets its connections finish. That socket is named after
 the address where the proxy accepts calls from the mesh, which no other proxy of this host can have.
 """
@@ -20,7 +20,7 @@ from mesh.snapshot.parts import Snapshot
 log = logging.getLogger("lictor.connect.proxy")
 
 MAX_SOCKETS = 200
-"""Sockets that are handed over; the system takes no more than 253 in one message."""
+"""Maximum sockets handed over; the kernel allows at most 253 in one message."""
 TIMEOUT = 5.0
 
 
@@ -33,7 +33,7 @@ def socket_name(snapshot: Snapshot) -> str:
 
 
 def inherit_sockets(name: str) -> dict[ListenAddress, socket.socket]:
-    """Return the listening sockets of the process that waits at a name; none when there is no such process."""
+    """Return the listening sockets of the process that listens on `name`; empty if there is no such process."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as connection:
         connection.settimeout(TIMEOUT)
         try:
@@ -71,7 +71,7 @@ class Handover:
         try:
             self._listener.bind(name)
             self._listener.listen(1)
-        except OSError as error:  # Two of them side by side, at addresses of their own.
+        except OSError as error:  # Two instances may run side by side, on different addresses.
             log.warning("cannot prepare for a later process to take over: error=%s", error)
             self.close()
             return

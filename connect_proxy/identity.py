@@ -12,7 +12,7 @@ from model.anonymous_file import open_anonymous_file
 from rpc import contexts
 
 _HAS_HYBRID = ssl.OPENSSL_VERSION_INFO >= (3, 5)
-"""Whether OpenSSL has the key exchange that quantum computers cannot break, which it then prefers."""
+"""Whether OpenSSL has a post-quantum key exchange, which it then prefers."""
 _LARGER_CURVE_OIDS = b"\x06\x05\x2b\x81\x04\x00"
 """The common prefix of the OIDs of P-384 and P-521 in keys and certificates."""
 
@@ -66,10 +66,10 @@ def client_context(
     """Make the context for calls to upstreams, which are offered `alpn`."""
     context = _configure(contexts.client_context(), leaf, roots, alpn, versions)
     key = base64.b64decode("".join(leaf.private_key.strip().splitlines()[1:-1]))
-    if versions.groups or _HAS_HYBRID:  # Others may not accept P-256, or there is a better one.
+    if versions.groups or _HAS_HYBRID:  # Other ends may not accept P-256, or a better group exists.
         return context
-    # OpenSSL 3.0 spends 5 ms of a handshake on the curves that it offers beside P-256, which all have. With TLS
-    # 1.2 they also define which keys a certificate may have, so a mesh with larger keys has to go on offering them.
+    # OpenSSL 3.0 spends 5 ms per handshake on the curves that it offers besides P-256, which everyone supports. With
+    # TLS 1.2 they also limit the keys that a certificate may have, so a mesh with larger keys must keep offering them.
     if not any(_LARGER_CURVE_OIDS in data for data in (key, *context.get_ca_certs(binary_form=True))):
         context.set_ecdh_curve("prime256v1")
     return context
@@ -82,7 +82,7 @@ def peer_uris(certificate: dict[str, Any] | None) -> list[str]:
 
 
 def peer_service(uris: Sequence[str], trust_domain: str) -> ServiceIdentity | None:
-    """Return the service whose certificate has these URIs; None unless it is one of this trust domain."""
+    """Return the service whose certificate has these URIs; None unless it is in this trust domain."""
     if len(uris) != 1:
         return None
     try:

@@ -1,13 +1,12 @@
-"""TLS for callers, verified by the authorities of our own cluster, or by those of the caller's peer.
+"""TLS for callers, verified by the CAs of our own cluster or of the caller's peer cluster.
 
-A service has another name (SNI) in each peer to which it is exported. Mesh gateways route by that name and pass it on,
-so it says here whose authorities to use. It proves nothing: a caller that uses the name of a peer has to present a
-certificate of that peer.
+A service has a different name (SNI) in each peer to which it is exported. Mesh gateways route by that name and pass it
+on, so here it selects the CAs to use. It proves nothing: a caller that uses a peer's name must present a certificate
+from that peer.
 
-The authorities of two clusters are never in one TLS context, so that none can vouch for another's services, nor be in
-the way of another's certificates. And a handshake that turns out to be a peer's begins anew with the peer's context:
-tickets for later handshakes belong to the context that a handshake began with, and a resumed session asks for no
-certificate again.
+The CAs of two clusters never share a TLS context, so that neither can vouch for the other's services or interfere with
+its certificates. A handshake that turns out to come from a peer restarts with that peer's context: session tickets
+belong to the context that a handshake began with, and a resumed session does not request a certificate again.
 """
 
 import logging
@@ -41,9 +40,10 @@ class InboundTlsContexts:
         protocols: Sequence[str],
         versions: TlsVersions,
     ) -> None:
-        """Verify new callers by a snapshot; `local_context` is for those of this cluster.
+        """Verify new callers according to a snapshot; `local_context` is for callers from this cluster.
 
-        Those of peers may offer some protocols, too, but never to share a connection: see `connect_proxy.session`.
+        Callers from peers may also offer protocols, but never those for sharing a connection: see
+        `connect_proxy.session`.
         """
         allowed_peers = {
             peer
@@ -83,7 +83,7 @@ class InboundTlsContexts:
         return self._contexts[peer]
 
     def find_peer(self, context: ssl.SSLContext) -> TrustBundle | None:
-        """Return the peer whose authorities a context has."""
+        """Return the peer whose CAs a context trusts."""
         return next((peer for peer, candidate in self._contexts.items() if candidate is context), None)
 
 
@@ -93,13 +93,13 @@ class InboundTls(Tls):
     def __init__(self, contexts: InboundTlsContexts) -> None:
         super().__init__(contexts.local_context, True)
         self.peer: TrustBundle | None = None
-        """The peer that vouches for the caller; None if it is one of this cluster."""
+        """The peer that vouches for the caller; None for callers from this cluster."""
         self._contexts = contexts
         self._client_hello: bytes | None = b""
         """The bytes received from the caller, until they are answered."""
 
     def do_handshake(self, data: bytes) -> None:
-        """Do the handshake as `Tls` does, but begin anew when the caller turns out to be a peer's."""
+        """Do the handshake as `Tls` does, but restart it if the caller turns out to be from a peer."""
         if self._client_hello is not None:
             self._client_hello += data
         try:

@@ -1,4 +1,4 @@
-"""The listeners of a snapshot: inbound ones enforce intentions, the others are for the service's own calls."""
+"""The listeners of a snapshot: inbound ones enforce intentions, outbound ones carry the service's own calls."""
 
 import asyncio
 import contextlib
@@ -28,9 +28,9 @@ log = logging.getLogger("lictor.connect.proxy")
 
 HANDSHAKE_TIMEOUT = 10.0
 ACCEPT_BACKOFF = 1.0
-"""Seconds until connections are accepted again after the system refused one."""
+"""Seconds until connections are accepted again after `accept` has failed."""
 _TLS_HANDSHAKE = b"\x16"
-"""The first byte of a caller with TLS."""
+"""The first byte of a TLS handshake."""
 ListenAddress = tuple[str, int]
 """Address (or path) and port of a listener, as its snapshot has them."""
 
@@ -43,9 +43,9 @@ class Caller(NamedTuple):
     uris: Sequence[str] = ()
     """The URIs in its certificate."""
     protocol: str | None = None
-    """The protocol negotiated in the handshake, by which callers name a port."""
+    """The protocol negotiated in the handshake, by which callers select a port."""
     peer: TrustBundle | None = None
-    """The peer whose authorities verified its certificate; None for those of this cluster."""
+    """The peer whose CAs verified its certificate; None for callers from this cluster."""
 
 
 class CallerIdentity(NamedTuple):
@@ -71,7 +71,7 @@ class ProxyListener:
         self._callers: dict[Side, CallerIdentity | None] = {}
         """The accepted connections, with the identity of the caller where an intention allowed it."""
         self._plain_callers: set[Side] = set()
-        """Those of them without TLS, at a listener that has it."""
+        """The plaintext connections among them, on a TLS listener."""
         self._sessions: set[Session] = set()
         """Connections over which other proxies open streams."""
         self._is_service_down = False
@@ -79,17 +79,17 @@ class ProxyListener:
 
     @property
     def _default_chain(self) -> FilterChain:
-        """Return the chain for callers that name no port; TLS, limits and intentions are the same for all."""
+        """Return the chain for callers that select no port; TLS, limits and intentions are the same for all."""
         return self.listener.chains[0]
 
     @property
     def _plain_chain(self) -> FilterChain | None:
-        """Return the chain for callers without TLS, where they are let in beside the others."""
+        """Return the chain for plaintext callers, if the listener also admits them."""
         plain = (chain for chain in self.listener.chains if chain.plain_only)
         return next((chain for chain in plain if isinstance(chain.proxy, TcpProxy) and chain.proxy.clusters), None)
 
     def _select_chain(self, caller: Caller) -> FilterChain:
-        """Return the chain for a caller, by the port that it named in the handshake."""
+        """Return the chain for a caller, by the port that it selected in the handshake."""
         if not caller.uris and (plain := self._plain_chain) is not None:
             return plain
         return next(
@@ -116,7 +116,7 @@ class ProxyListener:
             connection, address = listening.accept()
         except (BlockingIOError, InterruptedError, ConnectionAbortedError):
             return
-        except OSError as error:  # Too many open files, say.
+        except OSError as error:  # Such as too many open files.
             log.error("cannot accept connections: listener=%s error=%s", self.listener.name, system_text(error))
             loop = asyncio.get_running_loop()
             loop.remove_reader(listening.fileno())
@@ -132,7 +132,7 @@ class ProxyListener:
             is_refused = self._is_service_down and not await self._has_service_recovered()
         finally:
             if is_refused:
-                connection.close()  # Before the handshake, so that the caller knows that nothing has arrived.
+                connection.close()  # Before the handshake, so the caller can be sure that nothing was delivered.
         if is_refused:
             return
         # The context is the current one, so a renewed identity needs no new socket.
@@ -213,11 +213,11 @@ class ProxyListener:
             log.warning("TLS handshake failed: address=%s error=%s", client, accept_text(error))
             return False
         except OSError:
-            return False  # A mere check whether the port is open.
+            return False  # Just a port probe.
         return True
 
     async def _connect_upstream(self, downstream: Side, caller: Caller) -> bool:
-        """Connect a call to its upstream if it may; returns whether it is relayed now."""
+        """Connect a call to its upstream if it is allowed; returns whether it is now being relayed."""
         state, proxy = self.state, self._select_chain(caller).proxy
         assert isinstance(proxy, TcpProxy)
         if proxy.max_connections and len(self._callers) > proxy.max_connections:
@@ -244,7 +244,7 @@ class ProxyListener:
     def _is_authorized(self, downstream: Side, caller: Caller, authorization: Authorization) -> bool:
         state = self.state
         peer, domain, mesh = "", authorization.trust_domain, "this mesh"
-        if caller.peer is not None:  # Its authorities may only vouch for its own services.
+        if caller.peer is not None:  # A peer's CAs may only vouch for that peer's services.
             peer, domain, mesh = caller.peer.peer, caller.peer.trust_domain, f"the peer {caller.peer.peer}"
         service = identity.peer_service(caller.uris, domain)
         if service is None:
@@ -288,7 +288,7 @@ class ProxyListener:
         return len(self._callers)
 
     def stop_accepting(self) -> None:
-        """Close the listening socket; connections go on."""
+        """Close the listening socket; existing connections stay open."""
         if self.socket is not None:
             asyncio.get_running_loop().remove_reader(self.socket.fileno())
             self.socket.close()
@@ -296,14 +296,14 @@ class ProxyListener:
         self._retire_sessions(tuple(self._sessions))
 
     async def drain(self, seconds: float) -> None:
-        """Wait for connections to end, then end those that have not."""
+        """Wait up to `seconds` for connections to finish, then close the rest."""
         deadline = time.monotonic() + seconds
         while (self._tasks or self._callers or self._sessions) and time.monotonic() < deadline:
             await asyncio.sleep(0.05)
         await self._tasks.close()
         for downstream in list(self._callers):
             downstream.close()
-        await asyncio.sleep(0)  # The last data of streams is sent at the end of this turn of the event loop.
+        await asyncio.sleep(0)  # Streams send their last data at the end of this loop iteration.
         for session in list(self._sessions):
             session.close()
 
@@ -311,7 +311,7 @@ class ProxyListener:
 def _is_allowed(source: CallerIdentity, authorization: Authorization) -> bool:
     """Return whether the service is exported to a caller's peer, if it has one, and intentions allow the caller.
 
-    Rules that require a JWT do not: tokens come with requests, which are not parsed here.
+    Rules that require a JWT never allow it: tokens are part of requests, which are not parsed here.
     """
     if source.peer and dict(authorization.peers).get(source.peer, "").lower() != source.identity.trust_domain:
         return False
@@ -342,11 +342,11 @@ class Listeners:
     def __init__(
         self, snapshot: Snapshot, inherited: Mapping[ListenAddress, socket.socket] = MappingProxyType({})
     ) -> None:
-        """`inherited` are sockets that listen already, by address and port."""
+        """`inherited` are sockets that are already listening, keyed by address and port."""
         self.state = ProxyState(snapshot)
         self._inherited = dict(inherited)
         self.ports: dict[str, int] = {}
-        """The port of each listener by its name, as the system gave it where the snapshot says 0."""
+        """The port of each listener, by name; assigned by the system where the snapshot has 0."""
         self._open: dict[ListenAddress, ProxyListener] = {}
         self._retired: list[ProxyListener] = []
 
@@ -412,13 +412,13 @@ async def _begins_with_tls(connection: socket.socket) -> bool:
     except BlockingIOError:
         return False
     except OSError:
-        return True  # It is gone, as the handshake will find.
+        return True  # The caller is gone; the handshake will detect that.
     finally:
         loop.remove_reader(connection.fileno())
 
 
 def _can_serve(listener: Listener) -> bool:
-    """Return whether a listener only relays bytes that are addressed to it."""
+    """Return whether this proxy supports a listener: TCP only, and no redirected outbound traffic."""
     return (
         (listener.direction == "inbound" or not listener.redirected)
         and bool(listener.chains)

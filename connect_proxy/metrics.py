@@ -45,7 +45,7 @@ class MetricsServer:
         self._server = await asyncio.start_server(self._handle, address, port)
 
     async def _handle(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Serve one request per connection: Prometheus asks every few seconds, and reads nothing but this page."""
+        """Serve one request per connection: Prometheus scrapes every few seconds, and reads nothing but this page."""
         with contextlib.suppress(OSError, TimeoutError, asyncio.IncompleteReadError, asyncio.LimitOverrunError):
             async with asyncio.timeout(_TIMEOUT):
                 head = await reader.readuntil(b"\r\n\r\n")

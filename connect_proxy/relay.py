@@ -1,7 +1,7 @@
 """Relays bytes between two connections with back-pressure. Either direction may end before the other.
 
 The event loop only reports which sockets are ready. Its transports would put buffers and calls of their own between
-the two sockets; here a chunk is read, encrypted or decrypted, and sent at once. Only what the system does not accept
+the two sockets; here a chunk is read, encrypted or decrypted, and sent at once. Only what the kernel does not accept
 is queued, and meanwhile nothing more is read from the other side.
 """
 
@@ -18,11 +18,11 @@ _WOULD_BLOCK = (BlockingIOError, InterruptedError)
 
 
 def _ignore() -> None:
-    """Ignore that an ended connection is readable."""
+    """Do nothing: the read callback of a connection that has ended."""
 
 
 class Side:
-    """One side of a relayed connection: a channel, which it owns, with `tls` on it or without.
+    """One side of a relayed connection: a channel, which it owns, optionally with `tls`.
 
     `opened` is resolved when the TLS handshake is done, or with the ssl.SSLError or OSError that ended it. Data
     received before `join` is buffered, up to a bound.
@@ -41,13 +41,13 @@ class Side:
         self._on_readable: Callable[[], None] = self._receive
         self._reading = False
         self._early_data = bytearray()
-        """Data received from this side before there was another one."""
+        """Data received from this side before it was joined to the other."""
         self._unsent = bytearray()
-        """Data that the system has not accepted yet. The other side is not read meanwhile."""
+        """Data that the kernel has not accepted yet. The other side is not read meanwhile."""
         self._eof_received = False
-        """Whether this side has signalled that it sends no more."""
+        """Whether EOF was received from this side."""
         self._eof_sent = False
-        """Whether it was signalled that nothing more comes."""
+        """Whether EOF was sent to this side."""
         self._write_closed = False
         """Whether nothing can be sent to it any more."""
         self._closing = False
@@ -59,7 +59,7 @@ class Side:
             self._process_received(b"")  # The client begins the handshake.
 
     def when_closed(self, callback: Callable[[], object]) -> None:
-        """Have something called when the connection has ended: now if it has."""
+        """Call `callback` when the connection closes, or now if it is already closed."""
         if self._closed:
             callback()
         else:
@@ -68,7 +68,7 @@ class Side:
     def join(self, other: "Side") -> None:
         """Begin to relay between this side and another."""
         self._other, other._other = other, self
-        if self._closing or other._closing:  # One of them went while the other was dialled.
+        if self._closing or other._closing:  # One side closed while the other was being dialled.
             self.close()
             other.close()
             return
@@ -77,7 +77,7 @@ class Side:
             if side._early_data:
                 target.write(bytes(side._early_data))
                 side._early_data.clear()
-        # If both have sent EOF, the first to forward it ends the connection. So everything is written before.
+        # If both have sent EOF, the first one forwarded closes the connection, so all data is written first.
         for side, target in ((self, other), (other, self)):
             if side._eof_received:
                 side._forward_eof()
@@ -154,7 +154,7 @@ class Side:
             self._pause_reading()
 
     def _relay(self, other: "Side") -> Callable[[], None]:
-        """Make the function that reads this side from now on. It is a hot path, so it only uses local names."""
+        """Create the function that reads this side from now on. It is a hot path, so it only uses local names."""
         recv, tls = self._channel.recv, self.tls
         decrypt = tls.receive if tls is not None else None
         send, other_tls = other._channel.send, other.tls
@@ -206,16 +206,14 @@ class Side:
         if self._other is not None:
             self._other._resume_reading()
 
-    # Reactions to them
+    # Handling of channel events
 
     def _resume_reading(self) -> None:
-        """Begin to read again."""
         if not self._closing and (self._reads_to_close or not self._eof_received):
             self._reading = True
-            self._channel.when_readable(self._on_readable)  # In the place of another reader, if there is one.
+            self._channel.when_readable(self._on_readable)  # Replaces any other reader.
 
     def _pause_reading(self) -> None:
-        """Stop reading for now."""
         if self._reading:
             self._reading = False
             self._channel.when_readable(None)
@@ -235,7 +233,7 @@ class Side:
             self._queue_unsent(data, sent)
 
     def _queue_unsent(self, data: bytes, sent: int) -> None:
-        """Queue the unsent part until the system accepts more."""
+        """Queue the unsent part until the kernel accepts more."""
         if not self._unsent:
             self._channel.when_writable(self._on_writable)
             if self._other is not None:
@@ -243,11 +241,11 @@ class Side:
         self._unsent += memoryview(data)[sent:]
 
     def _handle_eof(self, chunk: bytes) -> None:
-        """Handle that this side sends no more: signal it to the other one, which may still respond."""
+        """Handle EOF from this side: forward it to the other side, which may still respond."""
         if not self._reads_to_close and not self._write_closed:
             self._pause_reading()
         elif not chunk and (self.tls is not None or self._write_closed):
-            # TLS has its own end of the stream; without a connection below it there is no response.
+            # TLS has its own EOF; once the underlying connection has ended, no response can be sent.
             self._handle_disconnect(ConnectionResetError("the connection ended"))
             return
         if not self._eof_received:
@@ -287,7 +285,7 @@ class Side:
         self._close_now(error)
 
     def _close_write(self, error: OSError) -> None:
-        """Note that nothing can be sent to this side any more. Data that it sent before still counts."""
+        """Mark this side as no longer writable. Data that it sent earlier is still relayed."""
         is_finished = self._closing or (self.tls is None and self._eof_received)
         if self._other is None or self._other._write_closed or is_finished or isinstance(error, ssl.SSLError):
             self._fail(error)
@@ -301,7 +299,7 @@ class Side:
             self._resume_reading()
 
     def _handle_disconnect(self, error: OSError) -> None:
-        """Close a side whose other end is gone. Data buffered for `join` is kept, which finds the end again."""
+        """Close a side whose other end is gone. Buffered data is kept for `join`, which detects the close again."""
         if self._early_data:
             self._pause_reading()
         else:

@@ -1,9 +1,9 @@
 """Many streams over one TLS connection between two built-in proxies.
 
 A new connection with its handshake costs ten times what a short call costs, and a busy proxy spends most of its time
-in system calls that send. So two proxies that both offer it in their handshake (ALPN) keep the connection for later
-calls, and data that many callers sent at the same time is encrypted and sent at once. Each call is a stream of yamux.
-With all others, such as Envoy, each call has a connection of its own.
+in system calls that send. So if both proxies offer multiplexing in their handshake (ALPN), they keep the
+connection for later calls, and data from concurrent callers is encrypted and sent in one batch. Each call is a yamux
+stream. With other proxies, such as Envoy, each call has its own connection.
 """
 
 import asyncio
@@ -22,13 +22,13 @@ from rpc.yamux import Yamux, YamuxError
 
 _ALPN_PREFIX = "lictor-yamux"
 _SEND_BUFFER = 4 * READ_SIZE
-"""Bytes waiting for the connection at which no call may add to them."""
+"""Size of the send buffer, in bytes, at which streams must stop writing."""
 _MAX_SEND_BUFFER = 8 * _SEND_BUFFER
-"""Bytes that are queued only if the other side causes replies (pings, refused streams) and does not read them."""
+"""A buffer size that is reached only if the other side triggers replies (pings, refused streams) but never reads."""
 _MAX_STREAMS = 200
-"""Streams that one connection may bring. Callers open half as many."""
+"""Maximum inbound streams per connection. Callers open at most half as many."""
 _EVENTS_PER_TURN = 100
-"""Events handled before other tasks have their turn: a hostile chunk may hold thousands of them."""
+"""Events handled before yielding to the event loop: a hostile chunk may hold thousands of them."""
 _WINDOW_UPDATE_THRESHOLD = 32 << 10
 """Bytes consumed before the window is updated. The other side may have sent eight times that much meanwhile."""
 _MAX_WINDOW = 2 << 20
@@ -36,7 +36,7 @@ _MAX_WINDOW = 2 << 20
 
 
 def alpn_offers(protocols: Sequence[str]) -> tuple[str, ...]:
-    """Return the ALPN protocols to offer instead of some: first those with many streams, then the plain ones."""
+    """Return the ALPN protocols to offer for `protocols`: their multiplexed variants first, then the plain ones."""
     return (*(f"{_ALPN_PREFIX}/{protocol}" for protocol in protocols), _ALPN_PREFIX, *protocols)
 
 
@@ -46,7 +46,7 @@ class NegotiatedAlpn(NamedTuple):
     shared: bool
     """Whether the connection carries many streams."""
     protocol: str | None
-    """The protocol spoken in them, by which callers name a port."""
+    """The protocol spoken in the streams, by which callers select a port."""
 
 
 def negotiated_alpn(tls: Tls) -> NegotiatedAlpn:
@@ -58,7 +58,7 @@ def negotiated_alpn(tls: Tls) -> NegotiatedAlpn:
 
 
 class MuxStream:
-    """One stream of a session: a channel as a socket is."""
+    """One stream of a session; implements `Channel`, like a socket."""
 
     reports_reset = True
 
@@ -76,11 +76,11 @@ class MuxStream:
         self._on_writable: Callable[[], object] | None = None
 
     def accept(self) -> None:
-        """Tell the other proxy that the call is taken. It sends nothing before, so it can still go elsewhere."""
+        """Acknowledge the stream. The other proxy sends nothing until then, so it can still try another endpoint."""
         self._session.accept_stream(self._number)
 
     def recv(self, limit: int) -> bytes:
-        """As a channel does."""
+        """See `Channel`."""
         data = self._last_chunk
         if data or self._inbox:
             if self._inbox or len(data) > limit:
@@ -101,28 +101,28 @@ class MuxStream:
         raise BlockingIOError
 
     def send(self, data: bytes | bytearray) -> int:
-        """As a channel does."""
+        """See `Channel`."""
         if self._reset:
             raise ConnectionResetError("the other proxy has given the call up")
         return self._session.send(self._number, data)
 
     def shutdown_write(self) -> None:
-        """As a channel does."""
+        """See `Channel`."""
         self._session.close_stream(self._number)
 
     def close(self) -> None:
-        """As a channel does."""
+        """See `Channel`."""
         self._on_readable = self._on_writable = None
         self._session.reset_stream(self._number)
 
     def when_readable(self, callback: Callable[[], object] | None) -> None:
-        """As a channel does."""
+        """See `Channel`."""
         self._on_readable = callback
         if callback is not None and self._is_readable:
             asyncio.get_running_loop().call_soon(self._notify_reader)
 
     def when_writable(self, callback: Callable[[], object] | None) -> None:
-        """As a channel does."""
+        """See `Channel`."""
         self._on_writable = callback
 
     @property
@@ -136,36 +136,36 @@ class MuxStream:
     # Events of the session
 
     def handle_accepted(self) -> None:
-        """Handle that the other side has accepted the stream."""
+        """Handle the other side's acceptance of the stream."""
         if not self.accepted.done():
             self.accepted.set_result(None)
 
     def handle_data(self, data: bytes) -> None:
-        """Handle data of the other side."""
+        """Handle data from the other side."""
         if self._last_chunk:
             self._inbox += self._last_chunk
         self._last_chunk = data
         if self._on_readable is not None:
-            self._on_readable()  # Most often that reads all.
+            self._on_readable()  # This usually reads everything.
             if self._last_chunk or self._inbox:
                 self._notify_reader()
 
     def handle_eof(self) -> None:
-        """Handle that the other side sends no more."""
+        """Handle EOF from the other side."""
         self._eof_received = True
         self._notify_reader()
 
     def handle_reset(self) -> None:
-        """Handle that the stream is closed, whatever was still to be sent."""
+        """Handle a reset of the stream, regardless of unsent data."""
         self._reset = True
         if not self.accepted.done():
             self.accepted.set_exception(ConnectionResetError("the other proxy does not take the call"))
             self.accepted.exception()  # Marks it as retrieved.
         self._notify_reader()
-        self.handle_writable()  # A blocked writer learns of it when it tries again, as with a socket.
+        self.handle_writable()  # A blocked writer sees the error when it retries, as with a socket.
 
     def handle_writable(self) -> None:
-        """Handle that more can be sent."""
+        """Handle the stream becoming writable."""
         if self._on_writable is not None:
             self._on_writable()
 
@@ -174,7 +174,7 @@ class Session:
     """One end of a connection whose handshake is done. `on_stream` is called with the streams of the other side,
     and accepts or closes them.
 
-    `early_data` is what was received behind the handshake.
+    `early_data` is data that was received right after the handshake.
     """
 
     def __init__(
@@ -194,18 +194,18 @@ class Session:
         self._streams: dict[int, MuxStream] = {}
         self._unsent = bytearray()
         self._blocked_writers: dict[int, None] = {}
-        """Streams whose data was refused, in the order in which they may send again."""
+        """Streams that are blocked on writing, in the order in which they may send again."""
         self._next_writer = 0
         """The stream that may send now."""
         self._flushing = self._retired = self._write_closed = self._has_backlog = False
         self._loop = asyncio.get_running_loop()
         self._loop.call_soon(self._start, early_data)
-        # A new connection would be refused from then on.
+        # Once the certificate expires, a new connection would be rejected.
         remaining = ssl.cert_time_to_seconds(self._certificate["notAfter"]) - time.time()
         self._expiry = self._loop.call_later(max(0.0, remaining), self.retire)
 
     def _start(self, early_data: bytes) -> None:
-        """Begin to read. uvloop would read new data first if it were told to before `early_data` is processed."""
+        """Start reading. If the reader were registered earlier, uvloop would deliver new data before `early_data`."""
         if self.closed:
             return
         self._channel.when_readable(self._receive)
@@ -232,7 +232,7 @@ class Session:
         return not (self.closed or self._retired or self._yamux.has_gone_away)
 
     def when_closed(self, callback: Callable[[], object]) -> None:
-        """Have something called when the session is closed."""
+        """Call `callback` when the session is closed."""
         self._on_close.append(callback)
 
     def open_stream(self) -> MuxStream:
@@ -243,7 +243,7 @@ class Session:
         return stream
 
     def retire(self) -> None:
-        """Neither open nor accept streams any more, and close with the last one."""
+        """Stop opening and accepting streams, and close after the last one."""
         if self.accepts_streams:
             self._yamux.go_away()
             self._schedule_flush()
@@ -270,7 +270,7 @@ class Session:
     # Called by streams
 
     def send(self, number: int, data: bytes | bytearray) -> int:
-        """Queue as much as there is room for, and return how much it was. Raises OSError."""
+        """Queue as much data as fits, and return the number of bytes queued. Raises OSError."""
         if len(self._unsent) + len(self._yamux.out) > _SEND_BUFFER or (
             self._blocked_writers and number != self._next_writer
         ):
@@ -296,7 +296,7 @@ class Session:
             self._schedule_flush()
 
     def close_stream(self, number: int) -> None:
-        """Signal that a stream sends no more."""
+        """Send EOF on a stream."""
         self._yamux.close(number)
         self._schedule_flush()
 
@@ -378,7 +378,7 @@ class Session:
     def _close_if_done(self) -> None:
         """Send EOF after the last stream of a retired session, and read until the other side has closed.
 
-        To close a connection on which data still arrives destroys the data that was sent.
+        Closing a connection that is still receiving data would discard the data that was sent.
         """
         if self._streams or self._has_backlog or self.accepts_streams or self.closed or self._write_closed:
             return
@@ -388,7 +388,7 @@ class Session:
             self._channel.shutdown_write()
 
     def _schedule_flush(self) -> None:
-        """Send at the end of this turn of the event loop, with the data of all streams."""
+        """Send the data of all streams at the end of this loop iteration."""
         if not self._flushing:
             self._flushing = True
             self._loop.call_soon(self._flush)
@@ -431,7 +431,7 @@ class Session:
             self._close_if_done()
 
     def _wake_writers(self) -> None:
-        """Let blocked streams send in turn: else the first ones would take all the room each time."""
+        """Wake blocked streams round-robin; otherwise the first ones would always fill the buffer."""
         while self._blocked_writers and len(self._unsent) + len(self._yamux.out) <= _SEND_BUFFER:
             self._next_writer = next(iter(self._blocked_writers))
             del self._blocked_writers[self._next_writer]

@@ -10,7 +10,7 @@ from mesh.snapshot.parts import Endpoint
 IDLE_TIMEOUT = 60.0
 """Seconds for which a session without streams stays open."""
 MAX_STREAMS = 100
-"""Streams that share a connection. They share its fate, and wait for one another where packets are lost."""
+"""Maximum streams per connection: they fail together, and block one another when packets are lost."""
 ClusterEndpoint = tuple[str, Endpoint]
 """A cluster and one of its endpoints."""
 
@@ -20,7 +20,7 @@ class SessionPool:
 
     def __init__(self) -> None:
         self._sessions: dict[ClusterEndpoint, dict[Session, float]] = {}
-        """With the time at which each was used last."""
+        """Each session with the time of its last use."""
         self._sweep_timer: asyncio.TimerHandle | None = None
 
     def add(self, target: ClusterEndpoint, session: Session) -> None:
@@ -31,7 +31,7 @@ class SessionPool:
             self._retire_idle()
 
     def find(self, target: ClusterEndpoint) -> Session | None:
-        """Return a session with room for a stream to an endpoint: the first such one, so that others fall idle."""
+        """Return a session with room for a stream to an endpoint: the first such one, so that others become idle."""
         sessions = self._sessions.get(target, {})
         for session in sessions:
             if session.accepts_streams and session.stream_count < MAX_STREAMS:
@@ -46,7 +46,7 @@ class SessionPool:
                 session.retire()
 
     async def close(self, seconds: float) -> None:
-        """Close all sessions, after so many seconds also those whose other end has not closed in order."""
+        """Close all sessions gracefully; after `seconds`, force-close those whose other end has not closed."""
         self.retire()
         until = time.monotonic() + seconds
         while self._sessions and time.monotonic() < until:

@@ -1,6 +1,6 @@
 """Fetches the proxy's snapshot from the local agent, by long polling.
 
-A proxy runs beside every service, so nothing may be imported here that takes much memory, such as aiohttp.
+A proxy runs next to every service, so nothing may be imported here that takes much memory, such as aiohttp.
 """
 
 import asyncio
@@ -23,12 +23,12 @@ log = logging.getLogger("lictor.connect.proxy")
 
 WAIT_SECONDS = 60
 MAX_INVALID_RESPONSES = 10
-"""Invalid responses in a row after which a proxy exits: it would go on with outdated intentions."""
+"""Consecutive invalid responses after which a proxy exits, rather than keep running with outdated intentions."""
 MAX_RESPONSE_BYTES = 16 << 20
 
 
 class SourceError(Exception):
-    """The agent refuses the request; the message says why."""
+    """The agent rejected the request; the message says why."""
 
 
 class AgentSource:
@@ -59,7 +59,7 @@ class AgentSource:
             self._request = Request("GET", f"{url}/{quote(proxy, safe='')}", headers)
 
     async def snapshots(self) -> AsyncIterator[Snapshot]:
-        """Yield every new snapshot, for ever; while the agent is away, the request is repeated.
+        """Yield every new snapshot, forever; retries while the agent is unreachable.
 
         Raises SourceError when the agent does not know the proxy at the first request, or keeps sending invalid
         responses.

@@ -1,1 +1,1 @@
-"""Packaging and deployment: packages, a unit, an image, and the site. `./dev release` makes them all."""
+"""Packaging and deployment: packages, a unit, an image, and the site. `./dev release` builds them all."""

@@ -1,4 +1,4 @@
-"""Adds manual pages and shell completion to the wheel, made from the table of commands while it is built."""
+"""Adds manual pages and shell completion to the wheel, generated from the table of commands at build time."""
 
 import sys
 import tempfile
@@ -9,11 +9,11 @@ from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 
 class WheelHook(BuildHookInterface):  # type: ignore[type-arg]
-    """Adds files to the wheel that the tree has elsewhere or not at all."""
+    """Adds files to the wheel that are generated, or located elsewhere in the tree."""
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         """Called by hatchling before it builds."""
-        # An environment that only builds has none of lictor's dependencies; the table of commands needs none.
+        # A build environment has none of lictor's dependencies; the table of commands needs none.
         sys.path.insert(0, self.root)
         from agent.cli.manual import generate_pages
         from agent.cli.shell_completion import SCRIPTS, SYSTEM_PATHS
@@ -28,7 +28,7 @@ class WheelHook(BuildHookInterface):  # type: ignore[type-arg]
             build_data["force_include"].update(self._write(package))
 
     def _write(self, files: dict[str, str]) -> dict[str, str]:
-        """Write texts to temporary files; returns the place in the wheel for each path."""
+        """Write texts to temporary files; returns the destination in the wheel for each path."""
         places = {}
         for place, text in files.items():
             path = Path(self._made.name, place.replace("/", "-"))

@@ -1,8 +1,8 @@
 """Builds the Debian packages `lictor` and `lictor-envoy` with dpkg-deb.
 
-Everything that lictor needs but Python itself is inside, in an environment of its own below /usr/lib/lictor, so that an
+Everything except Python itself is bundled in a virtual environment under /usr/lib/lictor, so that an
 installation fetches nothing. One package serves several versions of Python: wheels differ between them only in compiled
-modules, whose names say for which version they are. See docs/decisions/packaging.md.
+modules, whose names include the version. See docs/decisions/packaging.md.
 """
 
 import gzip
@@ -19,7 +19,7 @@ from deploy.dependencies import fetch, install_pip, list_required
 from deploy.wheel import ROOT, source_date
 
 PYTHONS = ("3.11", "3.12", "3.13", "3.14")
-"""Those of Debian 12 and 13 and of Ubuntu 24.04 and 26.04."""
+"""The Python versions of Debian 12 and 13, and of Ubuntu 24.04 and 26.04."""
 INSTALL_DIRECTORY = "usr/lib/lictor"
 _TEMPLATES = ROOT / "deploy" / "debian"
 
@@ -30,7 +30,7 @@ def build(wheel: Path, directories: Iterable[Path], pythons: Sequence[str] = PYT
         trees = [Path(temporary, python) for python in pythons]
         pip_directory = Path(temporary, "pip")
         install_pip(pip_directory)
-        # Most of the time goes into pip's search in the index, which takes a core for each Python.
+        # Most of the time is spent in pip's index search, which uses one core per Python version.
         with ThreadPoolExecutor(os.cpu_count() or 1) as executor:
             list(executor.map(partial(fetch, wheel, pip_directory), trees, pythons))
         for directory in directories:
@@ -38,7 +38,7 @@ def build(wheel: Path, directories: Iterable[Path], pythons: Sequence[str] = PYT
 
 
 def build_lictor(trees: Iterable[Path], directory: Path, pythons: Sequence[str], compression: str = "zstd") -> Path:
-    """Build `lictor` from directories with it and its dependencies, one for each of the Pythons."""
+    """Build `lictor` from directories that hold it and its dependencies, one per Python version."""
     with tempfile.TemporaryDirectory() as temporary:
         root = Path(temporary, "root")
         home = root / INSTALL_DIRECTORY
@@ -69,7 +69,7 @@ def build_lictor_envoy(trees: Iterable[Path], directory: Path, compression: str 
         root = Path(temporary, "root")
         for tree in trees:
             _merge_packages(tree, root / INSTALL_DIRECTORY / "packages", "envoy")
-            # It is a script that begins with the builder's interpreter.
+            # It is a script whose shebang names the builder's interpreter.
             _, script = (tree / "bin/envoy").read_text().split("\n", 1)
             _write_file(
                 root / INSTALL_DIRECTORY / "bin/envoy", f"#!/{INSTALL_DIRECTORY}/bin/python3\n{script}".encode(), 0o755
@@ -177,7 +177,7 @@ def _write_file(path: Path, data: bytes, mode: int = 0o644) -> None:
 
 
 def _pack(root: Path, directory: Path, package: str, compression: str) -> Path:
-    """Pack the archive with dpkg-deb. Times, owners and modes are the same wherever that happens."""
+    """Pack the archive with dpkg-deb. Times, owners and modes are the same on every build host."""
     for path in (root, *root.rglob("*")):
         if path.is_dir() and not path.is_symlink():
             path.chmod(0o755)

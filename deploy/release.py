@@ -1,4 +1,4 @@
-"""Makes the packages of a release: `./dev release [FOLDER]` puts them into `dist/`.
+"""Builds the packages of a release: `./dev release [FOLDER]` puts them into `dist/`.
 
 With `--check`, it also builds them a second time and compares the bytes, builds the documentation's site, and installs
 and uses the result in the tests of packages, which find it through LICTOR_RELEASE.
@@ -21,7 +21,7 @@ from agent.config.version import VERSION
 from deploy import deb, site, wheel
 
 STOP_TIMEOUT = 30.0
-"""Seconds for a check that is interrupted to end the agents and browsers that it has started."""
+"""Seconds that an interrupted check gets to stop the agents and browsers that it has started."""
 
 
 def main() -> int:
@@ -41,7 +41,7 @@ def main() -> int:
     changelog = (wheel.ROOT / "CHANGELOG.md").read_text()
     if not re.search(rf"^## \[{re.escape(VERSION)}\]", changelog, re.MULTILINE):
         print(f"note: CHANGELOG.md has no section {VERSION} yet; name it when this becomes the release")
-    # The same time for all, whatever is committed meanwhile.
+    # Use one timestamp for all packages, even if something is committed meanwhile.
     os.environ["SOURCE_DATE_EPOCH"] = str(wheel.source_date())
     print(f"building packages into {directory} ...", flush=True)
     with tempfile.TemporaryDirectory() as temporary:
@@ -60,7 +60,7 @@ def main() -> int:
 
 
 def _check(directory: Path) -> int:
-    """Build the site beside the packages, and run the tests of packages; returns their exit code."""
+    """Build the site next to the packages, and run the package tests; returns their exit code."""
     print("the documentation's site, with new pictures of the UI ...", flush=True)
     with tempfile.TemporaryDirectory() as pictures:
         code = run_interruptible([sys.executable, "-m", "tests.system.ui.screenshots", pictures])
@@ -73,14 +73,14 @@ def _check(directory: Path) -> int:
 
 
 def run_interruptible(command: list[str], environment: Mapping[str, str] | None = None) -> int:
-    """Run a command; returns its exit code. When this process is interrupted, all that it has started ends, too."""
+    """Run a command; returns its exit code. If this process is interrupted, its descendants are stopped, too."""
     process = subprocess.Popen(
         command, cwd=wheel.ROOT, env={**os.environ, **(environment or {})}, start_new_session=True
     )
     try:
         return process.wait()
     except BaseException:
-        # An interrupt lets tests end their agents; what is left in the group then is killed.
+        # An interrupt lets tests stop their agents; whatever remains in the group is then killed.
         with contextlib.suppress(ProcessLookupError, subprocess.TimeoutExpired):
             os.killpg(process.pid, signal.SIGINT)
             process.wait(STOP_TIMEOUT)

@@ -1,7 +1,7 @@
-"""Builds the documentation's site: `python -m deploy.site FOLDER [--pictures]`. A dead link ends it with an error.
+"""Builds the documentation site: `python -m deploy.site FOLDER [--pictures]`. A dead link fails the build.
 
-The pages are those of docs/ and the texts at the top of the tree, whose links are made to fit; the reference is made
-from code, and `--pictures` takes new ones of the UI, which needs Chromium.
+The pages come from docs/ and the top of the tree, with their links rewritten. The reference is generated from code.
+`--pictures` takes new screenshots of the UI, which needs Chromium.
 """
 
 import argparse
@@ -25,11 +25,11 @@ _RENAMED_PAGES = {
 }
 """Pages that are not in docs/."""
 _PICTURES = {"ui-overview": "overview", "ui-topology": "topology", "ui-map": "map"}
-"""Pictures that docs/ has, too, and what `tests.system.ui.screenshots` calls their pages."""
+"""Maps the pictures that are also in docs/ to their page names in `tests.system.ui.screenshots`."""
 
 
 def build(directory: Path, pictures: Path | None = None) -> None:
-    """Build the site into a directory, with the pictures of another one instead of those in docs/."""
+    """Build the site into a directory, using the pictures from `pictures` instead of those in docs/."""
     with tempfile.TemporaryDirectory() as temporary:
         stage = Path(temporary)
         _collect_pages(stage / "docs", pictures)
@@ -91,7 +91,7 @@ def _install_pictures(docs: Path, pictures: Path) -> None:
 
 
 def _rewrite_links(text: str, origin: str, name: str) -> str:
-    """Rewrite the links of a page for its new place. Names of pages in code become links, too."""
+    """Rewrite the links of a page for its new location. Names of pages in code become links, too."""
 
     def rewrite_link(match: re.Match[str]) -> str:
         target, hash_sign, heading = match[2].partition("#")

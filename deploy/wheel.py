@@ -1,4 +1,4 @@
-"""Builds the wheel and the source distribution. The same tree gives the same bytes."""
+"""Builds the wheel and the source distribution. The build is reproducible."""
 
 import os
 import subprocess
@@ -11,7 +11,7 @@ _DEFAULT_DATE = 1_577_836_800
 
 
 def source_date() -> int:
-    """Return the time of all files in packages, in Unix seconds: SOURCE_DATE_EPOCH, or that of the last commit."""
+    """Return the Unix timestamp for all packaged files: SOURCE_DATE_EPOCH, or the time of the last commit."""
     value = os.environ.get("SOURCE_DATE_EPOCH", "")
     if value.isdigit():
         return int(value)

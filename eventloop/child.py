@@ -1,7 +1,7 @@
-"""Answer a question in a forked process: it has the whole state of this moment, and the time of another core.
+"""Run a query in a forked process, which sees the whole state as of the fork and can use another core.
 
-Nothing is copied but what either side changes meanwhile. The child only computes and writes its result into a pipe; it
-has no other file, and exits without running any clean-up.
+Memory is copied only where either side changes it. The child only computes and writes its result to a pipe; it has no
+other open file, and exits without running any clean-up.
 """
 
 from __future__ import annotations
@@ -26,24 +26,24 @@ from model.load import LOAD, USAGE, Usage
 T = TypeVar("T")
 
 AT_ONCE = max(2, (os.cpu_count() or 2) - 1)
-"""Children that work at the same time; further questions wait for their turn."""
+"""Maximum concurrent children; further queries are queued."""
 MAX_WAITING = 256
 CPU_SECONDS = 30
 """CPU time after which the kernel ends a child."""
 MAX_MEMORY = 2 << 30
-"""Bytes that a child may take beyond what it began with."""
+"""Bytes that a child may allocate beyond its initial size."""
 PIECE = 500
-"""Rows of a list that are taken in at a time."""
+"""Rows of a list that are unpickled at a time."""
 _REAP_AFTER = 0.02
 _LAST_FILE = 1 << 20
 
 
 class Unanswered(Exception):
-    """The child could not answer: it took too much time or memory, or too many questions are waiting."""
+    """The child returned no result: it took too much time or memory, or too many queries are queued."""
 
 
 class CannotFork(Unanswered):
-    """The system allows no further process."""
+    """The system refused to create another process."""
 
 
 class _SplitResult(NamedTuple):
@@ -55,7 +55,7 @@ class _SplitResult(NamedTuple):
 
 def _split_result(result: Any) -> Any:
     """Split the long lists of a struct, or of those in a tuple, so that the parent can load it without blocking its
-    loop; other results stay.
+    loop; other results are unchanged.
     """
     if result.__class__ is tuple:
         return tuple(map(_split_result, result))
@@ -122,9 +122,9 @@ _slots: WeakKeyDictionary[asyncio.AbstractEventLoop, _Slots] = WeakKeyDictionary
 
 
 async def answer(question: Callable[[], T]) -> T:
-    """Return or raise what `question()` does, computed by a child process.
+    """Call `question()` in a child process, and return its result or raise its exception.
 
-    The function must change nothing and use no file; its result must be something that pickle supports. Raises
+    The function must change nothing and use no file; its result must be picklable. Raises
     Unanswered.
     """
     loop = asyncio.get_running_loop()
@@ -181,7 +181,7 @@ async def _run_in_child(loop: asyncio.AbstractEventLoop, question: Callable[[], 
 def _reap(loop: asyncio.AbstractEventLoop, pid: int, usage: Usage | None) -> None:
     """Reap the child without waiting for it: the kernel needs a while to free a large process.
 
-    The request that it worked for is charged with its CPU time, also if it was killed.
+    Its CPU time is charged to the request that it served, even if it was killed.
     """
     with contextlib.suppress(ChildProcessError):
         reaped, _, resources = os.wait4(pid, os.WNOHANG)

@@ -1,4 +1,4 @@
-"""Accounts for requests: the CPU time of a task's own steps, not of others that run while it waits."""
+"""Per-request accounting: the CPU time of a task's own steps, excluding tasks that run while it waits."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ T = TypeVar("T")
 
 
 def account_for(usage: Usage, handling: Coroutine[Any, Any, T], size_of: Callable[[T], int]) -> Awaitable[T]:
-    """Return the response to a request, and add the load that it was; `size_of` returns the bytes of a response.
+    """Return the response to a request, and record its load; `size_of` returns the size of a response in bytes.
 
-    Of many requests, only some are timed: that costs as much as a tenth of a write.
+    Under heavy load only a sample of requests is timed, as timing costs a tenth as much as a write.
     """
     usage.weight = LOAD.next_weight()
     return (_time_steps if usage.weight else _count)(usage, handling, size_of)
@@ -37,7 +37,7 @@ async def _count(usage: Usage, handling: Coroutine[Any, Any, T], size_of: Callab
 
 @types.coroutine
 def _time_steps(usage: Usage, handling: Coroutine[Any, Any, T], size_of: Callable[[T], int]) -> Generator[Any, Any, T]:
-    """Pass on what the coroutine waits for, and what the loop sends or throws, as `await` does."""
+    """Time each step of the coroutine, relaying its yields and the loop's sends and throws as `await` does."""
     outer = USAGE.get()
     USAGE.set(usage)
     step: Any = handling.send

@@ -15,7 +15,7 @@ def hold(*numbers: signal.Signals) -> None:
 
 
 def take(number: signal.Signals) -> bool:
-    """Return whether a held signal has arrived, and forget it."""
+    """Return whether a held signal has arrived, and clear it."""
     has_arrived = number in _received
     _received.discard(number)
     return has_arrived

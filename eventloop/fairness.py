@@ -1,12 +1,12 @@
-"""Spread short pieces of work that become due at the same moment over several turns of the event loop.
+"""Spread short jobs that become due at the same moment over several iterations of the event loop.
 
-A hundred questions in one packet or a change that a thousand readers wait for wake as many tasks at once, and the loop
-runs them all before anything else. So each piece begins with `await checkpoint()`, which returns at once while there is
-time in this turn. Of those that have to wait, one continues in each further turn, in their order. Urgent
-pieces go before the others: a write must not wait for the thousands of readers that the one before it woke.
+A hundred queries in one packet, or a change that a thousand readers wait for, wake that many tasks at once, and the
+loop runs them all before anything else. Each job therefore begins with `await checkpoint()`, which returns immediately
+while the current iteration has time left. Jobs that have to wait resume in order, at least one per iteration. Urgent
+jobs go first: a write must not wait for the thousands of readers that the previous write woke.
 
-Where there is no task, as when a thousand connections have data, `is_time_left` returns whether to begin, and `defer`
-schedules a later call.
+Code that runs outside a task, as when a thousand connections have data, checks `is_time_left` before it begins, and
+uses `defer` to schedule a later call.
 """
 
 from __future__ import annotations
@@ -18,12 +18,14 @@ from collections.abc import Callable
 from weakref import WeakKeyDictionary
 
 TURN = 0.001
-"""Seconds of CPU time for which pieces of work begin one after the other before everybody else is served. A write
-needs a dozen turns on its way."""
+"""Seconds of CPU time per iteration during which jobs may start, before the loop serves other events.
+
+A write needs a dozen iterations to complete.
+"""
 URGENT_TURN = 0.005
-"""The same for urgent pieces that have waited."""
+"""The same limit for urgent jobs that have had to wait."""
 AT_ONCE = 32
-"""Pieces of work that are called in a turn. Those for whom there is no time after all are called again."""
+"""Maximum jobs woken per iteration. Those that find no time left are woken again later."""
 
 
 class _Scheduler:
@@ -31,25 +33,25 @@ class _Scheduler:
 
     def __init__(self) -> None:
         self.end = 0.0
-        """CPU time of the thread at which the present turn has been long enough."""
+        """The thread's CPU time at which the current iteration's allowance ends."""
         self._urgent_end = 0.0
         self._waiting: deque[asyncio.Future[bool]] = deque()
         self._urgent: deque[asyncio.Future[bool]] = deque()
         self._retries: list[asyncio.Future[bool]] = []
-        """Those for whom there was no time left when it was their turn."""
+        """Waiters that were woken but found no time left."""
         self._deferred: deque[Callable[[], object]] = deque()
-        """What is to be called."""
+        """Callbacks passed to `defer`."""
         self._at_once = AT_ONCE
-        """How many to wake: a few more than had time in the last turn, as waking the others is in vain."""
+        """How many waiters to wake: a few more than got to run in the last iteration, as waking the rest is wasted."""
         self._is_scheduled = False
 
     def defer(self, loop: asyncio.AbstractEventLoop, work: Callable[[], object]) -> None:
-        """Call `work` in a later turn that has time left."""
+        """Call `work` in a later iteration that has time left."""
         self._deferred.append(work)
         self._schedule(loop)
 
     async def wait(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Wait for a later turn that has time left."""
+        """Wait for a later iteration that has time left."""
         future = self._future_turn(loop)
         self._waiting.append(future)
         while not await future and time.thread_time() >= self.end:
@@ -57,15 +59,15 @@ class _Scheduler:
             self._retries.append(future)
 
     async def wait_urgently(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Wait for a later turn, before those who `wait`."""
+        """Wait for a later iteration, ahead of the callers of `wait`."""
         self._urgent.append(future := self._future_turn(loop))
         while not (is_first := await future) and time.thread_time() >= self._urgent_end:
             self._urgent.append(future := self._future_turn(loop))
-        if is_first:  # Their time begins now: sockets may have taken all of the turn's.
+        if is_first:  # Start the urgent allowance now: sockets may have used up the iteration's.
             self._urgent_end = time.thread_time() + URGENT_TURN
 
     def _future_turn(self, loop: asyncio.AbstractEventLoop) -> asyncio.Future[bool]:
-        """Return a future for a later turn; its result is whether to continue in any case."""
+        """Return a future for a later iteration; its result is whether to continue even if no time is left."""
         self._schedule(loop)
         return loop.create_future()
 
@@ -75,7 +77,7 @@ class _Scheduler:
             loop.call_soon(self._start_turn, loop)
 
     def _start_turn(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Start a new turn: wake waiting tasks, then run deferred work."""
+        """Start a new iteration: wake waiting tasks, then run deferred work."""
         self.end = time.thread_time() + TURN
         self._at_once = min(AT_ONCE, max(0, self._at_once - len(self._retries)) + 2)
         self._waiting.extendleft(reversed(self._retries))
@@ -93,7 +95,7 @@ class _Scheduler:
         self._run_deferred(loop)
 
     def _run_deferred(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Run deferred work while there is time. The tasks that it wakes may take their time in the next turn."""
+        """Run deferred work while there is time. The tasks that it wakes run in the next iteration."""
         try:
             for _ in range(min(AT_ONCE, len(self._deferred))):
                 self._deferred.popleft()()
@@ -115,20 +117,21 @@ def _scheduler_of(loop: asyncio.AbstractEventLoop) -> _Scheduler:
 
 
 async def checkpoint(is_urgent: bool = False) -> None:
-    """Continue in a turn of the loop that has time left: usually at once."""
+    """Wait for a loop iteration that has time left; usually returns immediately."""
     loop = asyncio.get_running_loop()
     scheduler = _scheduler_of(loop)
-    # asyncio does not report the end of a turn. So the first piece after so much work waits, too, at next to no cost.
+    # asyncio does not signal the end of an iteration, so the first job after the allowance has run out always waits.
+    # That costs almost nothing.
     if time.thread_time() >= scheduler.end + is_urgent * TURN:
         await (scheduler.wait_urgently if is_urgent else scheduler.wait)(loop)
 
 
 def is_time_left() -> bool:
-    """Return whether a piece of work may begin in this turn of the loop; otherwise pass it to `defer`."""
+    """Return whether a job may start in this loop iteration; if not, pass it to `defer`."""
     return time.thread_time() < _scheduler_of(asyncio.get_running_loop()).end
 
 
 def defer(work: Callable[[], object]) -> None:
-    """Call `work` in a later turn of the loop that has time left, after what waits already."""
+    """Call `work` in a later loop iteration that has time left, after the work that is already queued."""
     loop = asyncio.get_running_loop()
     _scheduler_of(loop).defer(loop, work)

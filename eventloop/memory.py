@@ -1,7 +1,7 @@
 """Keep garbage collection and the release of memory from blocking the event loop.
 
-The collector of cyclic garbage visits all objects that it tracks, 0.5 us for each, so 100 ms in a running agent. So
-its survivors are frozen: they are not visited again until so many have been added that old garbage may be among them.
+The cyclic garbage collector visits every tracked object, at 0.5 us each: 100 ms in a running agent. Survivors are
+therefore frozen, and not visited again until the heap has grown enough that old garbage may be among them.
 """
 
 from __future__ import annotations
@@ -13,24 +13,28 @@ import time
 from typing import Any, Final
 
 THRESHOLDS: Final = (3000, 2, 2)
-"""New objects, looks at them, and looks at their survivors, before the next older ones are looked at. Lower than
-Python's own, so that no look takes long."""
+"""GC thresholds for generations 0, 1 and 2; lower than Python's defaults, so that every collection is short."""
 CHECK_INTERVAL: Final = 600.0
-"""Seconds between two counts of the objects. The first comes when a program has its state and its clients."""
+"""Seconds between object counts. The first is taken once the program has loaded its state and has its clients."""
 GROWTH: Final = 2.0
-"""By how much they must have grown since then, or since all were looked at, for a look at all. So an agent that grows
-pauses for it a few times in its life, and garbage takes no more memory than what is in use."""
+"""Growth factor, since the first count or the last full collection, that triggers a full collection.
+
+A growing agent thus pauses only a few times in its life, and garbage never takes more memory than live objects.
+"""
 BUSY: Final = 0.03
-"""Seconds of CPU time after which new objects are looked at in any case."""
+"""Seconds of CPU time after which the young generation is collected regardless of its size."""
 LONG_LOOK: Final = 0.004
-"""Seconds of CPU time from which on the survivors of a second look are frozen: a third takes several times as long."""
+"""A collection of generation 1 that takes this many CPU seconds freezes its survivors.
+
+Collecting generation 2 would take several times as long.
+"""
 AT_ONCE: Final = 2000
 _OLDEST_GENERATION: Final = 2
 _look_began = 0.0
 
 
 def freeze_startup_objects() -> None:
-    """Freeze all present objects once a program is up, and from now on what survives the collector."""
+    """Freeze all existing objects once the program has started, and from then on the survivors of collections."""
     gc.freeze()
     gc.set_threshold(*THRESHOLDS)
     if _freeze_survivors not in gc.callbacks:
@@ -49,12 +53,13 @@ def _freeze_survivors(phase: str, info: dict[str, int]) -> None:
 
 
 async def keep_collecting() -> None:
-    """Collect the frozen objects, too, if there are many more than there were; never returns.
+    """Run a full collection, including frozen objects, whenever the heap has grown a lot; never returns.
 
-    That is a pause of 0.1 s or more. It is for unforeseen garbage: what is created by the thousand leaves none.
+    This pauses the loop for 0.1 s or more. It is a safety net: objects that are created by the thousand leave no
+    garbage.
     """
     await asyncio.sleep(CHECK_INTERVAL)
-    last_count = sys.getallocatedblocks()  # `gc.get_freeze_count` would visit each.
+    last_count = sys.getallocatedblocks()  # `gc.get_freeze_count` would visit every object.
     while True:
         await asyncio.sleep(CHECK_INTERVAL)
         if sys.getallocatedblocks() > GROWTH * last_count:
@@ -63,10 +68,10 @@ async def keep_collecting() -> None:
 
 
 async def keep_young_few() -> None:
-    """Look at new objects while the program is busy, also if their number does not grow; never returns.
+    """Collect young objects while the program is busy, even if their number does not grow; never returns.
 
-    Python counts those that are made less those that are freed. Where new ones replace old ones, as when thousands of
-    agents ask again, a hundred thousand would gather for a single look.
+    Python counts allocations minus deallocations. When new objects replace old ones, as when thousands of agents repeat
+    their queries, a hundred thousand would pile up for a single collection.
     """
     pause, last = 1.0, time.thread_time()
     while True:
@@ -86,9 +91,9 @@ def collect() -> None:
 
 
 def release_gradually(rows: list[Any]) -> None:
-    """Release many objects, some in each turn of the event loop: a hundred thousand at once would take 40 ms.
+    """Free many objects over several loop iterations: a hundred thousand at once would take 40 ms.
 
-    The list must have no other user. Without a running loop, they are released when the caller releases the list.
+    Nothing else may use the list. Without a running loop, the objects are freed when the caller drops the list.
     """
     try:
         loop = asyncio.get_running_loop()

@@ -1,7 +1,7 @@
-"""Answer questions about the state on the event loop, or in a forked process when they are long.
+"""Run queries against the state on the event loop, or in a forked process if they are expensive.
 
-A long question is recognized by what it charges for (`model.budget`), before its rows are read. A child
-(`eventloop.child`), which has the whole state of that moment, then answers it.
+An expensive query is recognized by its charges (`model.budget`), before its rows are read. It then runs in a child
+(`eventloop.child`), which sees the whole state as of that moment.
 """
 
 from __future__ import annotations
@@ -27,10 +27,10 @@ FALLBACK_BUDGET = 25 * BUDGET
 
 
 async def run_or_offload(question: Callable[[], T], cost: float = 0) -> T:
-    """Return or raise what `question()` does, computed here or by a child process.
+    """Call `question()` here or in a child process, and return its result or raise its exception.
 
-    The function must change nothing, and return something that pickle supports. `cost` is its cost beside what it
-    charges for itself. Raises Unanswered.
+    The function must change nothing, and its result must be picklable. `cost` is added to what it charges itself.
+    Raises Unanswered.
     """
     if cost <= BUDGET:
         try:

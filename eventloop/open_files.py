@@ -1,7 +1,8 @@
 """Raise the limit on file descriptors, and refuse clients before the agent runs out of them.
 
-The system gives each new file the lowest free number. So a connection's own number says how full the table is at least,
-and nothing has to be counted. Snapshots, calls to other servers and peers that reconnect need files at any time.
+The system gives each new file the lowest free number, so a connection's descriptor is a lower bound on how full the
+table is, and nothing has to be counted. Snapshots, calls to other servers and reconnecting peers need descriptors at
+any time.
 """
 
 from __future__ import annotations
@@ -17,11 +18,11 @@ from typing import Any, Final
 log = logging.getLogger("lictor.agent")
 
 RESERVED: Final = 256
-"""Files that clients leave alone; a quarter of the table where that is less."""
+"""Descriptors that clients may not use; at most a quarter of the table."""
 _LOG_INTERVAL: Final = 10.0
 _said = float("-inf")
 initial_limits: tuple[int, int] | None = None
-"""The limits that the process was started with, if it has raised them. Other programs get these."""
+"""The limits that the process was started with, if it has raised them. Child programs get these limits."""
 
 
 def raise_file_limit() -> int:
@@ -49,9 +50,9 @@ def limit_restorer() -> Callable[[], None] | None:
 
 
 def is_short(transport: asyncio.BaseTransport, share: float = 1.0) -> bool:
-    """Return whether a client's new connection is in the reserved part of the table, and is to be refused.
+    """Return whether a client's new connection falls in the reserved part of the table, and must be refused.
 
-    With a `share` below 1 it may use the rest of that part.
+    With a `share` below 1, only that fraction of the reserve is off limits.
     """
     connection: Any = transport.get_extra_info("socket")
     limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]

@@ -1,4 +1,4 @@
-"""Runs other people's programs, such as script checks, with the streams and limits that a shell would give them.
+"""Runs external programs, such as script checks, with the streams and limits that a shell would give them.
 
 uvloop's subprocesses get sockets instead of pipes, which cannot be opened as `/dev/stdout`, and stray descriptors.
 """
@@ -16,7 +16,7 @@ from typing import IO
 from eventloop import open_files
 
 _FIRST_POLL, _LAST_POLL = 0.001, 0.1
-"""Seconds between two checks whether a program has exited. Most have once their output ends."""
+"""Seconds between polls for a program's exit. Most programs have exited by the time their output ends."""
 
 
 class Program:
@@ -27,7 +27,7 @@ class Program:
         self.output = asyncio.StreamReader()
         """Standard output and standard error."""
         self.exit_code: int | None = None
-        """What `wait` has returned."""
+        """The result of `wait`."""
 
     async def wait(self) -> int:
         """Return the exit code, or the negative number of the signal that ended the program."""

@@ -1,7 +1,8 @@
 """Resolves host names. Use it instead of `loop.getaddrinfo`, and pass no name to the loop's other methods.
 
-The loop looks names up in a few shared threads, and a lookup keeps its thread after its caller has given up. So a
-silent name server would delay all names, even `localhost`. Here each name has one lookup at a time, in its own thread.
+The loop looks names up in a few shared threads, and a lookup keeps its thread after its caller has given up. An
+unresponsive name server would therefore delay all names, even `localhost`. Here each name has one lookup at a time, in
+its own thread.
 """
 
 import asyncio
@@ -15,7 +16,7 @@ from aiohappyeyeballs import start_connection
 from eventloop.threads import run_detached
 
 NEXT_ADDRESS_DELAY = 0.25
-"""Seconds until a name's next address is tried in parallel with the one before."""
+"""Seconds until a name's next address is tried in parallel with the previous one."""
 
 AddressInfo = tuple[int, int, int, str, Any]
 _Lookup = tuple[asyncio.AbstractEventLoop, str]
@@ -31,7 +32,7 @@ async def resolve_host(host: str, port: int, kind: socket.SocketKind = socket.SO
 async def connection_target(host: str, port: int, source: tuple[str, int] | None = None) -> dict[str, Any]:
     """Return the arguments of `create_connection` and `open_connection` for a host, with its first reachable address.
 
-    The loop would try one after the other, and wait for each as long as the system does. `source` is the local
+    The loop would try the addresses in sequence, each until the system's timeout. `source` is the local
     address to connect from. Raises OSError.
     """
     if not _is_address(host):
@@ -84,4 +85,4 @@ def _wake_waiters(lookup: _Lookup, result: asyncio.Future[list[AddressInfo]]) ->
         if error is None:
             waiter.set_result(result.result())
         else:
-            waiter.set_exception(copy.copy(error))  # A shared one would collect the tracebacks of all waiters.
+            waiter.set_exception(copy.copy(error))  # A shared exception would collect all waiters' tracebacks.

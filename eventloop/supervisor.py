@@ -15,20 +15,19 @@ _FAILED = METRICS.counter("tasks.failed")
 FIRST_PAUSE = 1.0
 LONGEST_PAUSE = 60.0
 CALM = 300.0
-"""Seconds: the first pause before work that failed begins again, the longest one, and after how long without a failure
-the pause is the first one again."""
+"""In seconds: the initial restart delay, the maximum delay, and the failure-free time that resets the delay."""
 
 
 def supervise(name: str, work: Callable[[], Awaitable[None]]) -> asyncio.Task[None]:
     """Run `work()` until it returns or the task is cancelled.
 
-    When it raises, that is logged under `name`, and it is called again after a pause that grows.
+    If it raises, the exception is logged under `name`, and it is restarted with exponential backoff.
     """
     return start_background_task(name, _restart_on_failure(name, work))
 
 
 def start_background_task(name: str, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-    """Run a coroutine as the agent's own work: the request that causes it neither pays for it nor limits it."""
+    """Run a coroutine as the agent's own work, outside the accounting and limits of the request that caused it."""
     context = contextvars.copy_context()
     context.run(USAGE.set, None)
     return asyncio.get_running_loop().create_task(work, name=name, context=context)

@@ -1,7 +1,7 @@
-"""Thousands of tasks that begin and end together, some in each turn of the event loop.
+"""Thousands of tasks that begin and end together, a few in each iteration of the event loop.
 
-`asyncio.TaskGroup` cancels all its tasks at the same moment, and then the clean-up of two thousand runs before anything
-else. So a group has one of these for them, and one task of its own that ends with it.
+`asyncio.TaskGroup` cancels all its tasks at once, so the clean-up of two thousand would run before anything else. A
+task group therefore keeps such tasks in a `StaggeredTaskGroup`, with one task of its own that ends with it.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import Any
 from eventloop.fairness import checkpoint, defer
 
 AT_ONCE = 50
-"""Tasks that are cancelled in a turn."""
+"""Tasks cancelled per loop iteration."""
 
 
 class StaggeredTaskGroup:
@@ -24,7 +24,7 @@ class StaggeredTaskGroup:
         self._failure: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     async def start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Start a task in a turn of the loop that has time left."""
+        """Start a task in a loop iteration that has time left."""
         try:
             await checkpoint()
         except BaseException:
@@ -36,7 +36,7 @@ class StaggeredTaskGroup:
         return task
 
     async def failure(self) -> None:
-        """Wait for ever, or raise the exception of the first task that fails."""
+        """Wait forever, or raise the exception of the first task that fails."""
         await asyncio.shield(self._failure)
 
     async def cancel(self, some: Iterable[asyncio.Task[None]] | None = None) -> None:
@@ -50,7 +50,7 @@ class StaggeredTaskGroup:
                 await asyncio.wait(batch)
                 del tasks[-AT_ONCE:]
         finally:
-            for task in tasks:  # After an interruption the rest is cancelled all the same.
+            for task in tasks:  # Cancel the remaining tasks even after an interruption.
                 defer(task.cancel)
 
     def _on_done(self, task: asyncio.Task[None]) -> None:

@@ -1,6 +1,6 @@
 """Background tasks whose failures are always logged.
 
-A task that is never awaited keeps its exception to itself, and its work silently stops. `Tasks` has an owner that
+A task that is never awaited never reports its exception, and its work silently stops. `Tasks` has an owner that
 closes it, and logs each failure with the name of the work.
 """
 
@@ -12,12 +12,12 @@ from typing import Any
 from eventloop.supervisor import start_background_task, supervise
 
 MAX_VISITED = 5000
-"""Tasks up to which `count_tasks` looks at each, for a microsecond."""
+"""Up to this many tasks, `count_tasks` inspects each one, at a microsecond per task."""
 
 
 def count_tasks() -> int:
-    """Return the number of the process's tasks; of thousands, also those that have ended and are still referred to."""
-    # Before Python 3.14, the only public way goes through all of them in Python.
+    """Return the number of tasks in the process; above `MAX_VISITED`, finished but still referenced ones count too."""
+    # Before Python 3.14, the only public API iterates over all tasks in Python.
     known = sum(len(getattr(asyncio.tasks, name, ())) for name in ("_all_tasks", "_scheduled_tasks"))
     return known if known > MAX_VISITED else len(asyncio.all_tasks())
 
@@ -37,7 +37,7 @@ class Tasks:
         self._track(what, start_background_task(what, work))
 
     def keep(self, what: str, work: Callable[[], Awaitable[None]]) -> None:
-        """Run work that has no end of its own. After a failure it is restarted, with growing pauses."""
+        """Run work that never finishes on its own. After a failure it is restarted with backoff."""
         self._track(what, supervise(what, work))
 
     async def close(self) -> None:

@@ -1,4 +1,4 @@
-"""Threads for calls that may block for long, such as name lookups.
+"""Threads for calls that may block for a long time, such as name lookups.
 
 Unlike with `asyncio.to_thread`, no call waits for another one, and the process does not wait for any when it exits.
 """

@@ -1,9 +1,9 @@
 """Detects code that blocks the event loop, and reports it.
 
 A kernel timer sends a signal for every `TICK` of CPU time that the process uses, so an idle agent is never woken and a
-busy machine does not count. Python handles signals in the main thread between two instructions, with the frame that was
-running. The first signal schedules a callback on the loop; as long as further signals come before that has run, the
-current frame blocks the loop: the log and a metric name it.
+busy machine does not count. Python handles signals in the main thread between bytecode instructions, with the frame
+that was running. The first signal schedules a callback on the loop; if more signals arrive before the callback has run,
+the current frame is blocking the loop, and is reported in the log and in a metric.
 """
 
 from __future__ import annotations
@@ -23,19 +23,19 @@ from model.metrics import METRICS
 log = logging.getLogger("lictor.eventloop")
 
 TICK = 0.010
-"""Seconds of CPU time between two looks."""
+"""Seconds of CPU time between checks."""
 HELD = 0.050
-"""Seconds of CPU time from which on a turn of the loop is reported."""
+"""A loop iteration that takes this many seconds of CPU time is reported."""
 QUIET = 1.0
-"""Seconds that lie at least between two lines of the log; the metric counts every time."""
+"""Minimum seconds between log lines; the metric counts every occurrence."""
 DEPTH = 12
-"""Frames that a report shows, the innermost ones."""
+"""Number of innermost frames in a report."""
 
 WORK: ContextVar[str] = ContextVar("work", default="")
-"""What the current task is doing, in few words: a route, an RPC method."""
+"""What the current task is doing, in a few words: a route, an RPC method."""
 
 _LOOP_MODULE = "asyncio.runners"
-"""The module whose frame lies between the start of the program and what the loop runs."""
+"""The module whose frame separates the program's start-up frames from those that the loop runs."""
 _PACKAGES = frozenset(
     (
         "agent",
@@ -75,7 +75,7 @@ class Held(tuple[float, str, str]):
 
 
 class Watchdog:
-    """The watchdog of the process: there is one, as signals are per process.
+    """The process-wide watchdog; there is only one, as signals are per process.
 
     `listeners` are called with every report.
     """
@@ -84,7 +84,7 @@ class Watchdog:
         self.listeners: list[Callable[[Held], None]] = []
         self._users = 0
         self._probe_started: float | None = None
-        """CPU time of the thread when the loop was asked to call back."""
+        """The thread's CPU time when the probe callback was scheduled."""
         self._culprit: tuple[str, str] | None = None
         self._next_log = 0.0
         self._suppressed = 0
@@ -96,11 +96,11 @@ class Watchdog:
         self._users += 1
         if self._users == 1:
             signal.signal(signal.SIGPROF, self._on_signal)
-            signal.siginterrupt(signal.SIGPROF, False)  # Other threads' system calls go on.
+            signal.siginterrupt(signal.SIGPROF, False)  # Do not interrupt other threads' system calls.
             signal.setitimer(signal.ITIMER_PROF, TICK, TICK)
 
     def stop(self) -> None:
-        """Stop watching once every `start` has had its `stop`."""
+        """Stop watching once every `start` has been matched by a `stop`."""
         if threading.current_thread() is not threading.main_thread() or not self._users:
             return
         self._users -= 1
@@ -112,7 +112,7 @@ class Watchdog:
     def _on_signal(self, number: int, frame: FrameType | None) -> None:
         now = time.thread_time()
         if self._probe_started is None:
-            with contextlib.suppress(RuntimeError):  # No loop runs.
+            with contextlib.suppress(RuntimeError):  # No loop is running.
                 asyncio.get_running_loop().call_soon(self._on_probe)
                 self._probe_started, self._culprit = now, None
         elif self._culprit is None and now - self._probe_started >= HELD / 2 and frame is not None:
@@ -166,4 +166,4 @@ def _find_culprit(frame: FrameType) -> tuple[str, str]:
 
 
 WATCHDOG = Watchdog()
-"""This process's."""
+"""The process-wide instance."""

@@ -8,5 +8,5 @@
     driver        UDP, TCP and the clock, by asyncio
     consul        the tags of Consul's agents
 
-`server/` and `agent/` use the driver; this package knows neither.
+`server/` and `agent/` use the driver; this package depends on neither.
 """

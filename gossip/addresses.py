@@ -1,4 +1,4 @@
-"""Addresses of members: `host`, `host:port`, `[ipv6]:port`, each also after `NAME/`."""
+"""Addresses of members: `host`, `host:port`, `[ipv6]:port`, each optionally prefixed with `NAME/`."""
 
 import asyncio
 import socket
@@ -22,7 +22,7 @@ def split_target(target: str, port: int) -> tuple[str, int]:
 
 
 def member_name(text: str) -> str:
-    """Return the member's name in an address; "" without one."""
+    """Return the member name in an address, or "" if it has none."""
     return text.rpartition("/")[0]
 
 
@@ -31,7 +31,7 @@ def _is_port(text: str) -> bool:
 
 
 def describe_error(error: Exception, address: tuple[str, int]) -> str:
-    """Return why an exchange with a member failed, in Go's words for network errors."""
+    """Return why an exchange with a member failed, using Go's wording for network errors."""
     if isinstance(error, asyncio.IncompleteReadError):
         return "EOF"
     if isinstance(error, TimeoutError) or (isinstance(error, OSError) and error.errno is not None):

@@ -1,17 +1,17 @@
-"""The broadcast queue: the messages that were transmitted least go first, of those the longest, then the newest."""
+"""The broadcast queue: least-transmitted messages go first, then the longest, then the newest."""
 
 import heapq
 import math
 
 MAX_SKIPPED = 32
-"""Messages that are too long for the rest of a packet, after which no shorter one is looked for."""
+"""How many oversized messages to skip before giving up on filling the rest of a packet."""
 
 _Item = tuple[int, int, int, str, bytes]
 """Transmissions so far, negative length, negative number, name, message."""
 
 
 def transmit_limit(multiplier: int, members: int) -> int:
-    """Return how often to send a message in a pool of so many members."""
+    """Return how many times to transmit a message in a pool of size `members`."""
     return multiplier * math.ceil(math.log10(members + 1))
 
 
@@ -22,7 +22,7 @@ class Broadcasts:
         self._multiplier = multiplier
         self._heap: list[_Item] = []
         self._numbers: dict[str, int] = {}
-        """By name, the negative number of its message. Others about that name are dropped when they come up."""
+        """Negative number of the current message for each name. Superseded messages are dropped when dequeued."""
         self._counter = 0
         self.size = 0
 
@@ -30,7 +30,7 @@ class Broadcasts:
         return self.size
 
     def add(self, data: bytes, name: str = "") -> None:
-        """Queue a message, about a name if one is given."""
+        """Queue a message, optionally associated with a name."""
         self._counter -= 1
         self.size += name not in self._numbers
         if name:

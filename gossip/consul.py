@@ -10,23 +10,23 @@ from gossip.serf.intents import RECONNECT_TIMEOUT_TAG
 
 CLIENT_ROLE = "node"
 TEMPLATED_POLICIES_TAG = "ft_tp"
-"""Consul has them since 1.17; lictor, which is called 1.16, says so by a feature tag."""
+"""Consul has had templated policies since 1.17; lictor reports 1.16, so it advertises them with a feature tag."""
 RELEASE_PREFIX = "lictor-"
 LOG_FORMAT, _LOG_FORMAT_TAG = 6, "ft_log"
-"""What this release may write to the log. Whatever older servers would drop from it raises the number:
+"""The log format that this release may write. Increment it for anything that older servers would drop:
 
 - 2 (0.2.0): templated policies, binding rules for policies, the kind `file-system-certificate`;
-- 3 (0.3.0): the fields of that number in `model/compat/log_formats.py`, feature gates;
-- 4 (0.4.0): those of the number 4 there, checks of the type `session`, the kind `rate-limit`;
-- 5 (0.5.0): those of the number 5 there, keys with a time to live, the history of keys, `JudgedAt` of locks;
-- 6 (0.7.0): documents with denials that an older leader would compile again, and weaker.
+- 3 (0.3.0): the fields marked 3 in `model/compat/log_formats.py`, feature gates;
+- 4 (0.4.0): the fields marked 4 there, checks of the type `session`, the kind `rate-limit`;
+- 5 (0.5.0): the fields marked 5 there, keys with a time to live, the history of keys, `JudgedAt` of locks;
+- 6 (0.7.0): documents with denials that an older leader would recompile into weaker rules.
 """
 _BUILD = re.compile(r"(\d+\.\d+\.\d+)(?:-?([0-9A-Za-z.]+))?(?::.*)?")
 
 
 @dataclass(frozen=True)
 class ServerInfo:
-    """A server as its tags describe it; `address` is `ip:port` of its RPC."""
+    """A server as described by its tags; `address` is the `ip:port` of its RPC listener."""
 
     id: str
     name: str
@@ -39,9 +39,9 @@ class ServerInfo:
     voter: bool
     status: Status
     grpc_tls: str = ""
-    """`ip:port` of its gRPC with TLS, if it has that."""
+    """`ip:port` of its gRPC TLS listener, if any."""
     log_format: int = LOG_FORMAT
-    """The newest `LOG_FORMAT` that it knows."""
+    """The newest `LOG_FORMAT` that it supports."""
     release: str = ""
 
 
@@ -53,7 +53,7 @@ def _integer_tag(tags: dict[str, str], key: str, default: int | None = None) -> 
 
 
 def parse_server(member: Member) -> ServerInfo | None:
-    """Return the server that a member is; None for a client or malformed tags."""
+    """Return a member's server info, or None for a client or malformed tags."""
     tags = member.tags
     if tags.get("role") != SERVER_ROLE:
         return None
@@ -97,7 +97,7 @@ def find_log_format(members: Iterable[Member], address: str) -> int | None:
 
 
 def read_release(member: Member) -> str:
-    """Return a member's version of lictor, which follows the compatible Consul's; "" for others."""
+    """Return a member's lictor version, which follows the compatible Consul version; "" if it is not lictor."""
     release = member.tags.get("build", "").partition(":")[2]
     return release.removeprefix(RELEASE_PREFIX) if release.startswith(RELEASE_PREFIX) else ""
 
@@ -108,7 +108,7 @@ def check_wan_admission(member: Member) -> str:
 
 
 def common_tags(node_id: str, datacenter: str, build: str) -> dict[str, str]:
-    """Return the tags that servers and clients share; `build` is a version, or one with `:` and a revision."""
+    """Return the tags common to servers and clients; `build` is a version, optionally with `:` and a revision."""
     return {
         "dc": datacenter,
         "id": node_id,
@@ -121,7 +121,7 @@ def common_tags(node_id: str, datacenter: str, build: str) -> dict[str, str]:
 
 
 def client_tags(node_id: str, datacenter: str, build: str, reconnect: str = "") -> dict[str, str]:
-    """Return the tags of a client agent; `reconnect`: the time (as Go writes it) after which to forget it."""
+    """Return the tags of a client agent; `reconnect` is the Go duration after which it may be reaped."""
     reconnect_tags = {RECONNECT_TIMEOUT_TAG: reconnect} if reconnect else {}
     return {"role": CLIENT_ROLE, **common_tags(node_id, datacenter, build), **reconnect_tags}
 
@@ -129,7 +129,7 @@ def client_tags(node_id: str, datacenter: str, build: str, reconnect: str = "") 
 def server_tags(
     node_id: str, datacenter: str, build: str, port: int, wan_port: int, bootstrap: bool, expect: int
 ) -> dict[str, str]:
-    """Return the tags of a server; `port` is that of its RPC."""
+    """Return the tags of a server; `port` is its RPC port."""
     tags = {
         "role": SERVER_ROLE,
         **common_tags(node_id, datacenter, build),

@@ -1,8 +1,8 @@
 """Network coordinates (Vivaldi): points in a space in which distances are round-trip times, in seconds.
 
 Each acknowledged ping moves this member a little towards, or away from, the coordinate of the other, until the distance
-between the two is the time that was measured. With the same doubles in the same order serf computes the same bits,
-which the tests hold.
+between the two is the time that was measured. The floating-point operations are in serf's order, so the results are
+bit-identical; the tests check this.
 
 Source: Dabek et al., Vivaldi; height, adjustment, gravity and the filter as serf publishes them.
 """
@@ -130,7 +130,7 @@ class Vivaldi:
         self._filters: dict[str, deque[float]] = {}
 
     def update(self, name: str, other: Coordinate, rtt: float) -> None:
-        """Adjust to a member at another coordinate with a round trip in seconds. Raises GossipError."""
+        """Update the coordinate from a member's coordinate and round-trip time in seconds. Raises GossipError."""
         if len(other.vector) != len(self.coordinate.vector) or not other.is_valid:
             raise GossipError("the other coordinate is of no use")
         if not math.isfinite(rtt) or not 0 <= rtt <= MAX_RTT:
@@ -145,7 +145,7 @@ class Vivaldi:
         own = Coordinate(own.vector, error, own.adjustment, own.height)
         own = own.move_away(_CC * weight * (rtt - distance), other, self._random)
         if self._window:
-            # Added up in the order of the slots, as serf does: another order gives other last bits.
+            # Sum in slot order, as serf does: a different order would change the last bits.
             self._window[self._slot] = median - own.raw_distance(other)
             self._slot = (self._slot + 1) % len(self._window)
             own = Coordinate(own.vector, own.error, sum(self._window) / (2.0 * len(self._window)), own.height)
@@ -158,7 +158,7 @@ class Vivaldi:
         self.coordinate = own
 
     def add_sample(self, name: str, rtt: float) -> float:
-        """Add a measurement to a member; return the median of the last ones."""
+        """Record a measurement for a member; return the median of the recent ones."""
         if name not in self._filters and len(self._filters) >= MAX_FILTERS:
             self._filters.clear()
         recent = self._filters.setdefault(name, deque(maxlen=self._samples))

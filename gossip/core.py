@@ -1,12 +1,12 @@
 """The gossip protocol as one sans-IO machine: packets, streams and time in; packets, dials and events out.
 
-The caller passes the time (seconds of any steady clock) and a random source, and empties `outbox` after each call.
+The caller passes the time (seconds of any monotonic clock) and a random source, and empties `outbox` after each call.
 
     table        accepts or refuses claims about members
     probing      failure detection by pings
     serf         members that leave, fail or are forgotten
     user_events  small messages to all members
-    queries      queries to all members, among them those about keys
+    queries      queries to all members, including key queries
     exchange     the full state, with one other member
     pool         the shared state: the nodes, the queues, the outbox
 
@@ -50,10 +50,10 @@ from gossip.table import MemberTable
 from gossip.wire import GossipError
 
 JOIN_SYNC_INTERVALS = 5
-"""Gossip intervals after which a new member exchanges its state once more; up to twice as many."""
+"""Gossip intervals before a new member repeats its state exchange; the actual delay is up to twice as long."""
 REAP_INTERVAL = 15.0
 MAX_COMPRESSED_PER_SENDER, MAX_COMPRESSED_TOTAL = 100_000, 400_000
-"""Limits of the bytes of compressed packets per second: at most a tenth of a core's time."""
+"""Maximum bytes of compressed packets per second, which keeps the cost below a tenth of a CPU core."""
 
 
 class Core:
@@ -97,15 +97,15 @@ class Core:
         return self.pool.counters
 
     def members(self) -> list[Member]:
-        """Return all known members, sorted by name. That takes long in a large pool: see `iter_members`."""
+        """Return all known members, sorted by name. This is slow in a large pool: see `iter_members`."""
         return list(self.iter_members())
 
     def iter_members(self) -> Iterator[Member]:
-        """Yield all known members, sorted by name; the pool may change between two."""
+        """Yield all known members, sorted by name; the pool may change during iteration."""
         return filter(None, map(self.member, sorted(self.pool.nodes)))
 
     def servers(self) -> list[Member]:
-        """Return the members whose role is that of a server, sorted by name."""
+        """Return the members with the server role, sorted by name."""
         return [self.pool.member(self.pool.nodes[name]) for name in sorted(self.pool.servers)]
 
     def member(self, name: str) -> Member | None:
@@ -119,7 +119,7 @@ class Core:
         return self.pool.health
 
     def stats(self) -> dict[str, str]:
-        """Return figures in the format of `consul info`'s serf section."""
+        """Return statistics in the format of `consul info`'s serf section."""
         pool = self.pool
         count = [pool.serf[name].status for name in pool.gone].count
         return {
@@ -152,7 +152,7 @@ class Core:
 
     @property
     def pending_broadcasts(self) -> int:
-        """The number of messages that wait to be broadcast."""
+        """The number of messages waiting to be broadcast."""
         return self.pool.pending_broadcasts
 
     @property
@@ -166,7 +166,7 @@ class Core:
         return self.pool.live_nodes > (self.name not in self.pool.gone)
 
     def coordinate(self, name: str = "") -> Coordinate | None:
-        """Return a member's coordinate, without a name this one's; None when it is unknown."""
+        """Return a member's coordinate (by default this member's), or None if it is unknown."""
         pool = self.pool
         if pool.vivaldi is None or name not in ("", self.name):
             return pool.coordinates.get(name)
@@ -176,13 +176,13 @@ class Core:
 
     @property
     def deadline(self) -> float:
-        """When `tick` has something to do next, unless something comes in or is asked for before."""
+        """When `tick` must next be called; incoming packets and other calls may move this earlier."""
         parts = min(self.prober.deadline, self.table.deadline, self.queries.deadline)
         gossip = self._next_gossip if self.pool.pending_broadcasts else math.inf
         return min(parts, gossip, self._next_push_pull, self._next_reconnect, self._next_reap)
 
     def tick(self, now: float) -> None:
-        """Do what is due. Call it at `deadline`, a quarter of a gossip interval later at most."""
+        """Run the timers that are due. Call it at `deadline`, or at most a quarter of a gossip interval later."""
         self.pool.now = now
         self.prober.tick()
         self.table.tick()
@@ -285,15 +285,15 @@ class Core:
 
     def on_joined(self) -> None:
         """Broadcast that this member has joined, after at least one exchange."""
-        # Two that join through different members at the same moment may miss each other's broadcasts, which are sent a
-        # few times. Another exchange soon saves them waiting for the regular one.
+        # Two members that join simultaneously through different members may miss each other's broadcasts, which are
+        # sent only a few times. An early second exchange avoids waiting for the periodic one.
         random = self.pool.random.random()
         sync_time = self.pool.now + JOIN_SYNC_INTERVALS * self.timing.gossip_interval * (1 + random)
         self._next_push_pull = min(self._next_push_pull, sync_time)
         self.serf.broadcast_intent(wire.JOIN_INTENT, self.name)
 
     def broadcast_leave(self) -> None:
-        """First half of leaving: broadcast the intent, so that others do not take it for a failure."""
+        """First half of leaving: broadcast the intent, so that others do not mistake it for a failure."""
         self.pool.leaving = True
         self.serf.broadcast_intent(wire.LEAVE_INTENT, self.name)
 
@@ -328,22 +328,23 @@ class Core:
         ack: bool = False,
         members: Collection[str] | None = None,
     ) -> Query:
-        """Send a query to all members, this one included, or straight to some. Raises GossipError when it is too
-        large.
+        """Send a query to all members, including this one, or directly to `members`.
+
+        Raises GossipError if it is too large.
         """
         self.pool.now = now
         return self.queries.start(name, payload, relay_factor, ack, members)
 
     def respond(self, query: QueryReceived, payload: bytes) -> None:
-        """Respond to a query; what is too large for a packet is not sent."""
+        """Respond to a query; a response too large for a packet is dropped."""
         self.queries.respond(query.fields, payload)
 
     def local_state(self, join: bool) -> bytes:
-        """Return everything that this member knows, as a push/pull message."""
+        """Return this member's full state as a push/pull message."""
         return b"".join(self.exchange.encode_steps(join))
 
     def merge(self, nodes: list[dict[str, Any]], user: bytes, join: bool, now: float, ignore_old: bool = True) -> None:
-        """Merge another member's state. Raises GossipError when it is malformed or of another pool."""
+        """Merge another member's state. Raises GossipError when it is malformed or from another pool."""
         for _ in self.merge_steps(nodes, user, join, now, ignore_old):
             pass
 

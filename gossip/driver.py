@@ -52,22 +52,24 @@ from rpc.streams import send
 log = logging.getLogger("lictor.gossip")
 
 MIN_TICK, MAX_TICK = 0.025, 0.1
-"""Seconds between looks at the clock at least: a quarter of the pool's gossip interval, within these bounds."""
+"""Bounds on the minimum seconds between ticks, which is a quarter of the pool's gossip interval."""
 MAX_PAUSE = 1.0
-"""Seconds between them at most."""
+"""Maximum seconds between ticks."""
 MAX_STREAMS = 128
 MAX_BUFFERED = 64 << 20
-"""Limit of the bytes that all open streams together have buffered."""
+"""Maximum total bytes buffered by all open streams."""
 LARGE_STREAM, MAX_LARGE_STREAMS = 256 << 10, 4
-"""Bytes from which on a state takes long to read, and such streams of others at a time. More are refused: when
-thousands join again at once, some must finish within their time."""
+"""Size in bytes above which a state is slow to read, and the limit on concurrent incoming streams of that size.
+
+Further ones are rejected, so that some finish before their timeout when thousands of members rejoin at once.
+"""
 SNAPSHOT_INTERVAL, LARGE_POOL_SNAPSHOT_INTERVAL = 0.5, 60.0
-"""Seconds from a change until it is written; in a large pool some member always comes or goes."""
+"""Seconds from a change until the snapshot is written; a large pool has constant churn."""
 MEMBERS_PER_TURN = 500
 PROBE_TIMEOUT = 3.0
-"""Seconds for a member's response to `probe`."""
+"""Seconds to wait for a member's response to `probe`."""
 NAMESAKE_LASTS = 120.0
-"""Seconds for which another agent with this one's name is remembered; its claim comes with every state exchange."""
+"""Seconds to remember another agent that uses this agent's name; every state exchange repeats its claim."""
 
 Event = MemberEvent | UserEvent | QueryReceived
 _STREAM_ERRORS = (OSError, GossipError, TimeoutError, asyncio.IncompleteReadError)
@@ -76,7 +78,7 @@ _STREAM_ERRORS = (OSError, GossipError, TimeoutError, asyncio.IncompleteReadErro
 class JoinError(Exception):
     """No member could be joined; the text lists each address with its reason.
 
-    `reasons` has the same in short, one for each address.
+    `reasons` holds a short reason for each address.
     """
 
     def __init__(self, text: str, reasons: Iterable[str] = ()) -> None:
@@ -133,7 +135,7 @@ class Gossip:
     # Lifecycle
 
     async def start(self) -> None:
-        """Begin to listen. Raises CannotOpen when the port is in use."""
+        """Start listening. Raises CannotOpen when the port is in use."""
         port = self._settings.port
         try:
             for host in listen_hosts(self._bind, self._settings.address):
@@ -164,11 +166,11 @@ class Gossip:
 
     @property
     def is_started(self) -> bool:
-        """True once `start` was successful."""
+        """True once `start` has succeeded."""
         return self._core is not None
 
     async def stop(self) -> None:
-        """Stop without leaving: the others will find this member failed."""
+        """Stop without leaving: the others will detect this member as failed."""
         if self._stopped:
             return
         self._stopped = True
@@ -187,7 +189,7 @@ class Gossip:
             server.close()
 
     async def leave(self) -> None:
-        """Broadcast that this member leaves, and wait until that had time to spread; then `stop`."""
+        """Broadcast that this member is leaving, wait for the message to propagate, then `stop`."""
         core = self.core
         if self._left:
             return
@@ -208,7 +210,7 @@ class Gossip:
             await asyncio.sleep(0.02)
 
     def _schedule(self) -> None:
-        """Have `_tick` called when something is due: what has just happened may have brought that forward."""
+        """Schedule `_tick` for the next deadline, which the last event may have moved earlier."""
         now = time.monotonic()
         soonest = now + self._tick_seconds
         if self._stopped or (self._ticker is not None and self._next_tick <= soonest):
@@ -242,7 +244,7 @@ class Gossip:
         return self._core.members() if self._core is not None else []
 
     async def list_members(self) -> list[Member]:
-        """Return all members, sorted by name, with pauses for other tasks."""
+        """Return all members, sorted by name, yielding to other tasks periodically."""
         members: list[Member] = []
         remaining = self.core.iter_members()
         while True:
@@ -277,7 +279,7 @@ class Gossip:
         return member
 
     def stats(self) -> dict[str, str]:
-        """Return figures in the format of `consul info`'s serf section."""
+        """Return statistics in the format of `consul info`'s serf section."""
         return self.core.stats()
 
     def set_tags(self, tags: dict[str, str]) -> None:
@@ -287,7 +289,7 @@ class Gossip:
 
     @property
     def namesake(self) -> str:
-        """`ip:port` of another agent that has claimed this one's name lately; "" without one."""
+        """`ip:port` of another agent that recently claimed this agent's name, or ""."""
         address, when = self._core.pool.namesake if self._core is not None else ("", 0.0)
         return address if address and time.monotonic() - when < NAMESAKE_LASTS else ""
 
@@ -303,7 +305,7 @@ class Gossip:
         return is_known
 
     async def keys(self, operation: str, key: bytes = b"", relay_factor: int = 0) -> KeyReport:
-        """List or change all members' keys (`key_answers.OPERATIONS`), and wait for all responses or the time-out.
+        """List or change all members' keys (`key_answers.OPERATIONS`), and wait for all responses or the timeout.
 
         Raises GossipError when the key is too large for a query.
         """
@@ -315,7 +317,7 @@ class Gossip:
         return key_queries.build_report(members, query.responses)
 
     async def query(self, name: str, payload: bytes, members: Collection[str] | None = None) -> dict[str, bytes]:
-        """Send a query to all members or straight to some; return the responses that arrive in time, by member.
+        """Send a query to all members or directly to `members`; return the responses that arrive in time, by member.
 
         Raises GossipError when it is too large.
         """
@@ -326,12 +328,12 @@ class Gossip:
         return query.responses
 
     def respond(self, query: QueryReceived, payload: bytes) -> None:
-        """Respond to a query; what is too large for a packet is not sent."""
+        """Respond to a query; a response too large for a packet is dropped."""
         self.core.respond(query, payload)
         self._flush()
 
     async def _wait_for_responses(self, query: Query, expected: int) -> None:
-        """Wait until so many members have responded, or until the query's time is over."""
+        """Wait until `expected` members have responded or the query times out."""
         response_event = self._query_events[query.number] = asyncio.Event()
         self._flush()
         try:
@@ -432,7 +434,7 @@ class Gossip:
         try:
             self._transport.send(packet)
         except (OSError, ValueError) as error:
-            # A member may claim any address, one of the other family among them: that affects no other member.
+            # A member may advertise any address, even one of the other IP family; that must not affect other members.
             host, port = packet.address
             self._notices.report(Notice(f"cannot send to {host}:{port}: {error}", f"{host}:{port}"), time.monotonic())
 
@@ -523,7 +525,7 @@ class Gossip:
             await self._merge(message, message.join)
 
     async def _merge(self, remote: StreamMessage, join: bool) -> None:
-        """Merge another member's state, with pauses for other tasks. Raises GossipError."""
+        """Merge another member's state, yielding to other tasks periodically. Raises GossipError."""
         for _ in self.core.merge_steps(remote.nodes, remote.user, join, time.monotonic()):
             self._flush()
             await asyncio.sleep(0)
@@ -567,7 +569,7 @@ class Gossip:
         self.core.restore_clocks(snapshot.clock, snapshot.event_clock, snapshot.query_clock)
 
     async def _write_snapshot(self) -> None:
-        """Write the snapshot, in a thread; concurrent writes wait for each other."""
+        """Write the snapshot, in a thread; concurrent writes are serialized."""
         async with self._write_lock:
             text, path = self._make_snapshot(), self._snapshot_path
             if text and path is not None:
@@ -590,7 +592,7 @@ class Gossip:
 
 
 async def _join_parts(parts: Iterable[bytes]) -> bytes:
-    """Return a message whose parts take a while to make, with pauses for other tasks."""
+    """Assemble a message from parts that are slow to build, yielding to other tasks periodically."""
     made = []
     for part in parts:
         made.append(part)
@@ -599,7 +601,7 @@ async def _join_parts(parts: Iterable[bytes]) -> bytes:
 
 
 async def _parse(parser: StreamReader, chunk: bytes) -> StreamMessage | None:
-    """Parse further bytes of a stream, with pauses for other tasks. Raises GossipError."""
+    """Parse more bytes of a stream, yielding to other tasks periodically. Raises GossipError."""
     steps = parser.parse_steps(chunk)
     result: bytes | None = None
     try:

@@ -1,6 +1,6 @@
 """The outermost layers of packets and streams: a label that keeps pools apart, and encryption.
 
-Messages go in and bytes come out, and the other way round. Nonces come from `nonce`, which tests may replace.
+Messages go in and bytes come out, and vice versa. Nonces come from `nonce`, which tests may replace.
 
 Source: the published format of memberlist 0.5.
 """
@@ -31,9 +31,9 @@ class Envelope:
     Args:
     keyring: the keys; None for no encryption.
     label: up to 255 bytes that all members of the pool share; empty for none.
-    verify_incoming: refuse what is not encrypted although there are keys.
-    verify_outgoing: encrypt what is sent although there are keys.
-    nonce: returns so many bytes that were never used before.
+    verify_incoming: reject unencrypted messages when there are keys.
+    verify_outgoing: encrypt outgoing messages when there are keys.
+    nonce: returns a unique nonce of the given length.
     """
 
     def __init__(
@@ -76,7 +76,7 @@ class Envelope:
         """Return a packet without its label and encryption.
 
         Raises:
-            UndecipherableError: no key fits. GossipError: it is malformed or of another pool.
+            UndecipherableError: no key matches. GossipError: it is malformed or from another pool.
         """
         label, packet = split_label(data)
         if label is None:
@@ -95,7 +95,7 @@ class Envelope:
     # Streams
 
     def wrap_stream(self, message: bytes, dialled: bool) -> bytes:
-        """Return a stream's message with its encryption; the label goes only with the dialling side's first one."""
+        """Encrypt a stream's message; only the dialling side's first message carries the label."""
         header = self._header() if dialled else b""
         if self.keyring is None or not self._verify_outgoing:
             return header + message
@@ -129,7 +129,7 @@ class Envelope:
 def split_label(data: bytes) -> tuple[bytes | None, bytes]:
     """Return the label of a packet or stream (empty: none; None: it is incomplete) and the rest.
 
-    Raises GossipError for a label of no bytes.
+    Raises GossipError for a zero-length label.
     """
     if not data or data[0] != LABEL:
         return b"", data

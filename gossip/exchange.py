@@ -19,12 +19,12 @@ from gossip.wire import GossipError
 from model.codec.wire import decoded_size
 
 BATCH_SIZE = 200
-"""Nodes that are merged between two pauses."""
+"""Number of nodes to merge before yielding."""
 MAX_GONE = 1024
-"""Nodes that are gone, the latest, of which others are told."""
+"""Maximum number of gone nodes to send to other members; the most recent ones are sent."""
 NEWCOMER_RATIO = 8
 MAX_SERF_STATE = 32 << 20
-"""Bytes that serf's part of a state may take in memory."""
+"""Maximum memory, in bytes, for serf's part of a state."""
 
 
 class Exchange:
@@ -38,9 +38,9 @@ class Exchange:
         self._queries = queries
 
     def encode_steps(self, join: bool) -> Iterator[bytes]:
-        """Yield what this member knows as the parts of a push/pull message, between which other work may run."""
+        """Yield this member's state as the parts of a push/pull message, so that other work can run in between."""
         pool = self._pool
-        # Nobody learns of a node from its death, and whoever knows one that went long ago finds that out by probing.
+        # A death notice never introduces a node, and members that still list a long-gone node find out by probing.
         recent = map(pool.nodes.__getitem__, islice(reversed(pool.gone), MAX_GONE))
         nodes = [*(node for node in pool.nodes.values() if node.state < State.DEAD), *recent]
         yield b""
@@ -71,14 +71,14 @@ class Exchange:
         )
 
     def merge_steps(self, nodes: list[dict[str, Any]], user: bytes, join: bool, ignore_old: bool) -> Iterator[None]:
-        """Merge another member's state, some nodes at a time.
+        """Merge another member's state, in batches.
 
-        Raises GossipError when it is malformed or of another pool; then nothing has changed.
+        Raises GossipError when it is malformed or from another pool; in that case nothing is changed.
         """
         pool, table = self._pool, self._table
         claims: list[tuple[AliveClaim, int]] = []
         refusal = ""
-        # One member stands for all with the same versions.
+        # One member represents all those with the same versions.
         versions = {(node.versions, node.state is State.ALIVE): node.name for node in pool.nodes.values()}
         for number, fields in enumerate(nodes):
             if not number % BATCH_SIZE:
@@ -93,7 +93,7 @@ class Exchange:
         members = [MemberVersions(name, vector, is_alive) for (vector, is_alive), name in versions.items()]
         if problem := find_incompatibility(members) or (refusal and f"merge refused: {refusal}"):
             raise GossipError(problem)
-        # What a newcomer learns of a large pool is no news there, and would take it an hour to pass on.
+        # A large pool already has the state that a newcomer receives, and rebroadcasting it would take an hour.
         is_news = len(claims) <= max(SMALL_POOL, NEWCOMER_RATIO * pool.live_nodes)
         for number, (claim, state) in enumerate(claims):
             if number and not number % BATCH_SIZE:

@@ -63,7 +63,7 @@ class Prober:
         return deadline
 
     def tick(self) -> None:
-        """Do what is due."""
+        """Run the timers that are due."""
         now, timing = self._pool.now, self._pool.timing
         probe = self._probe
         if probe is not None:
@@ -189,7 +189,7 @@ class Prober:
         replies = [wire.message(wire.ACK, body)]
         source = pool.nodes.get(wire.string_field(fields, "SourceNode"))
         if source is not None and source.is_gone:
-            replies.append(self._table.suspect_message(source))  # It is alive, and has to know that it counts as dead.
+            replies.append(self._table.suspect_message(source))  # It is alive, and must refute its death.
         pool.send(_source_of(fields, sender), *replies)
 
     def on_indirect_ping(self, fields: dict[str, Any], sender: tuple[str, int]) -> None:

@@ -10,7 +10,7 @@ from gossip.envelope import Envelope
 from gossip.wire import GossipError
 
 SERVER_ROLE = "consul"
-"""The tag `role` of servers, which are looked for so often that the pool has an index of them."""
+"""The `role` tag of servers, which are looked up so often that the pool indexes them."""
 
 
 class Status(enum.IntEnum):
@@ -125,14 +125,14 @@ class QueryReceived:
 
 @dataclass(frozen=True)
 class Notice:
-    """A message for the operator; `about` groups notices that need not be repeated."""
+    """A message for the operator; `about` groups notices for deduplication."""
 
     text: str
     about: str
 
 
 class MemberEndpoint(NamedTuple):
-    """The address of a member, and its name, "" if unknown: addresses may mean other members elsewhere."""
+    """A member's address and name ("" if unknown); in another network the same address may be a different member."""
 
     address: tuple[str, int]
     node: str = ""
@@ -178,7 +178,7 @@ def encode_tags(tags: dict[str, str]) -> bytes:
 
 
 def decode_tags(meta: bytes) -> dict[str, str]:
-    """Decode tags from a member's metadata; what cannot be read is omitted."""
+    """Decode tags from a member's metadata; unreadable parts are omitted."""
     if meta[:1] != b"\xff":
         return {"role": meta.decode("utf-8", "replace")} if meta else {}
     try:

@@ -44,7 +44,7 @@ class Keyring:
             raise KeyringError("a keyring needs a key")
 
     def __repr__(self) -> str:
-        return f"Keyring of {len(self._ciphers)} keys"  # Never the keys: this ends up in logs.
+        return f"Keyring of {len(self._ciphers)} keys"  # Never include the keys: this ends up in logs.
 
     @property
     def keys(self) -> list[bytes]:

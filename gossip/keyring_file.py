@@ -16,7 +16,7 @@ class TruncatedFile(KeyringError):
 
 
 def load(path: Path) -> list[bytes]:
-    """Return the keys of a file, the primary one first. Raises KeyringError, which never shows a key."""
+    """Return the keys of a file, the primary one first. Raises KeyringError, which never contains a key."""
     try:
         with path.open("rb") as file:
             encoded_keys = json.loads(file.read(MAX_BYTES))

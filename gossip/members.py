@@ -1,6 +1,6 @@
 """The member table: the rules by which claims about members are accepted.
 
-A claim carries the incarnation of the member that it is about; only the member itself raises that. So a suspicion can
+A claim carries the incarnation of the member that it is about; only the member itself increments it. So a suspicion can
 be refuted, and old claims are recognized.
 """
 
@@ -43,7 +43,7 @@ class Node(msgspec.Struct, frozen=True, gc=False):
 
 @dataclass
 class Suspicion:
-    """A suspicion under way: who has confirmed it, and when the member counts as dead."""
+    """An active suspicion: which members have confirmed it, and when the suspect is declared dead."""
 
     started: float
     min_timeout: float
@@ -74,7 +74,7 @@ class Suspicion:
 def make_suspicion(
     now: float, accuser: str, nodes: int, multiplier: int, max_multiplier: int, interval: float
 ) -> Suspicion:
-    """Create a suspicion in a pool of so many nodes."""
+    """Create a suspicion for a pool of size `nodes`."""
     max_confirmations = multiplier - 2
     if nodes - 2 < max_confirmations:
         max_confirmations = 0

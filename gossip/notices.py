@@ -1,4 +1,4 @@
-"""Logs notices about strangers, at a rate that strangers cannot raise."""
+"""Logs notices about unknown senders, rate-limited so that they cannot flood the log."""
 
 from collections.abc import Callable
 
@@ -17,7 +17,7 @@ class NoticeThrottle:
         self._last_times: dict[str, float] = {}
 
     def report(self, notice: Notice, now: float) -> None:
-        """Pass a notice on, unless there was one about its subject lately or there are too many subjects."""
+        """Pass a notice on, unless its subject was reported recently or there are too many subjects."""
         for subject, when in list(self._last_times.items()):
             if now - when >= REPEAT_INTERVAL:
                 del self._last_times[subject]

@@ -25,13 +25,13 @@ class PoolOptions:
     bind: the address to listen on; "" for the agent's.
     advertise: the address that others use; "" for the agent's.
     timing: intervals and multipliers.
-    allowed: networks in which members may be; none for all.
+    allowed: networks that members must be in; empty allows all.
     key: the key of a pool that has no keyring yet; empty for no encryption.
     keyring_file: the file for the keys; None keeps them in memory only.
-    verify_incoming: refuse what is not encrypted although there are keys.
-    verify_outgoing: encrypt what is sent although there are keys.
+    verify_incoming: reject unencrypted messages when there are keys.
+    verify_outgoing: encrypt outgoing messages when there are keys.
     coordinates: compute this agent's network coordinate.
-    rejoin_after_leave: rejoin at start a pool that this agent left.
+    rejoin_after_leave: rejoin the pool at startup even if this agent left it.
     """
 
     bind: str = ""

@@ -28,16 +28,16 @@ from gossip.wire import GossipError
 MAX_PACKET = 1400
 """Maximum bytes of a packet, to avoid fragmentation."""
 SMALL_POOL = 64
-"""Nodes up to which going through all of them costs nothing."""
+"""Pool size up to which scanning all nodes is cheap."""
 MAX_DRAWS = 200
-"""Attempts to find random nodes of a larger pool."""
+"""Maximum attempts to draw random nodes from a larger pool."""
 _USER = bytes((wire.USER,))
 
 
 class SerfMember(msgspec.Struct, gc=False):
-    """A member according to serf: its status, the time of the last intent about it, and since when.
+    """A member according to serf: its status, the time of the last intent about it, and when the status changed.
 
-    `reconnect_timeout` are the seconds after which it wants to be forgotten when it is gone; 0 if it does not say.
+    `reconnect_timeout` is the number of seconds after which it is reaped once gone; 0 if it advertises none.
     """
 
     status: Status
@@ -68,10 +68,10 @@ class Pool:
         self.nodes: dict[str, Node] = {}
         """Changed by `put` and `remove` only, which keep the indexes below."""
         self.gone: dict[str, None] = {}
-        """The names of the nodes that are gone, in the order in which they went."""
+        """The names of the nodes that are gone, in order of departure."""
         self.servers: set[str] = set()
         self.candidates: list[str] = []
-        """Names to draw random nodes from: of all that are not gone, and some more."""
+        """Names to draw random nodes from: all nodes that are not gone, plus some that are."""
         self.serf: dict[str, SerfMember] = {}
         self.claims = Broadcasts(self.timing.retransmit)
         self.intents = Broadcasts(self.timing.retransmit)
@@ -113,12 +113,12 @@ class Pool:
         return len(self.nodes) - len(self.gone)
 
     def is_reachable(self, node: Node) -> bool:
-        """Return whether a node gets gossip: one that was declared dead lately may yet refute that."""
+        """Return whether a node receives gossip; one that was recently declared dead may still refute that."""
         is_lately_dead = node.state is State.DEAD and self.now - node.changed_at < self.timing.gossip_to_dead
         return node.state < State.DEAD or is_lately_dead
 
     def prune_candidates(self) -> None:
-        """Drop the candidates that get no gossip, once they are many."""
+        """Drop the candidates that no longer receive gossip, once there are many of them."""
         if len(self.candidates) > 2 * self.live_nodes + SMALL_POOL:
             nodes = filter(None, map(self.nodes.get, dict.fromkeys(self.candidates)))
             self.candidates = [node.name for node in nodes if self.is_reachable(node)]
@@ -142,7 +142,7 @@ class Pool:
         return Member(node.name, format_address(node.address), node.port, decode_tags(node.meta), status, node.versions)
 
     def random_nodes(self, count: int, predicate: Callable[[Node], bool]) -> list[Node]:
-        """Return up to `count` random nodes of the others that match."""
+        """Return up to `count` random other nodes that match `predicate`."""
         candidates = self.candidates
         names: Iterable[str]
         if len(candidates) <= SMALL_POOL:
@@ -166,7 +166,7 @@ class Pool:
 
     @property
     def pending_broadcasts(self) -> int:
-        """The number of messages that wait to be broadcast."""
+        """The number of messages waiting to be broadcast."""
         return self.claims.size + self.intents.size + self.queries.size + self.events.size
 
     # Coordinates
@@ -177,7 +177,7 @@ class Pool:
         return self.vivaldi.coordinate.encode() if self.vivaldi is not None else b""
 
     def update_coordinate(self, name: str, payload: bytes, rtt: float) -> None:
-        """Update coordinates after a ping with a round trip in seconds; invalid values are ignored."""
+        """Update coordinates after a ping that took `rtt` seconds; invalid values are ignored."""
         if self.vivaldi is None or name not in self.nodes:
             return
         try:
@@ -206,7 +206,7 @@ class Pool:
         return MAX_PACKET - 2 - self.settings.envelope.overhead
 
     def piggyback(self, space: int) -> list[bytes]:
-        """Return broadcasts that fit into so many bytes; they count as sent."""
+        """Return broadcasts that fit into `space` bytes; they count as sent."""
         members = self.live_nodes
         messages = self.claims.get_broadcasts(space, 2, members)
         space -= sum(map(len, messages)) + 2 * len(messages)

@@ -1,10 +1,10 @@
-"""Limits the work that strangers can cause: packets are cheap to send, and compressed ones expensive to read."""
+"""Limits the work that unknown senders can cause: packets are cheap to send, but expensive to decompress."""
 
 
 class PacketRateLimiter:
     """Limits the bytes per second from each sender, and from all together. Pure: times are the caller's seconds.
 
-    Refused packets are dropped, as on any network; members repeat what matters.
+    Rejected packets are dropped, as on any network; members retransmit important messages.
     """
 
     def __init__(self, max_per_sender: int, max_total: int) -> None:
@@ -15,7 +15,7 @@ class PacketRateLimiter:
         self._used_by_sender: dict[str, int] = {}
 
     def allow(self, sender: str, count: int, now: float) -> bool:
-        """Return whether `count` further bytes of a sender may be read in this second."""
+        """Return whether another `count` bytes from a sender may be read in this second."""
         if int(now) != self._second:
             self._second, self._total = int(now), 0
             self._used_by_sender.clear()

@@ -14,9 +14,9 @@ from gossip.envelope import LABEL, STREAM_HEADER, Envelope, split_label
 from gossip.wire import GossipError
 
 MAX_COMPRESSED = 2 * wire.MAX_DECOMPRESSED
-"""Bytes of a compressed message; at worst it is larger by half than what is in it."""
+"""Maximum bytes of a compressed message, which at worst is 50% larger than its contents."""
 CHUNK_BYTES = 64 << 10
-"""Bytes that are parsed between two pauses."""
+"""Number of bytes to parse before yielding."""
 
 
 class EnvelopeError(GossipError):
@@ -25,7 +25,7 @@ class EnvelopeError(GossipError):
 
 @dataclass
 class StreamMessage:
-    """The message of a stream. `fields` is the message or a push/pull's header; the rest is a push/pull's."""
+    """The message of a stream. `fields` is the message or a push/pull's header; the rest is only for push/pull."""
 
     kind: int
     fields: dict[str, Any] = field(default_factory=dict)
@@ -56,7 +56,7 @@ class StreamReader:
         self._head = bytearray()
         """The bytes received before the outer layers could be parsed."""
         self._length: int | None = None
-        """Of the encrypted part, once it is known that there is one."""
+        """Length of the encrypted part, once the stream is known to be encrypted."""
         self._body: _MsgpackBody | None = None
         self._total = 0
 
@@ -74,7 +74,8 @@ class StreamReader:
     def parse_steps(self, data: bytes) -> ParseSteps:
         """Parse as `feed` does, in steps between which other work may run.
 
-        Where a step gives a function, its result is to be sent back. It may take long, and changes nothing.
+        When a step yields a function, call it and send its result back. The function may be slow, and has no side
+        effects.
         """
         self._total += len(data)
         if self._total > wire.MAX_STREAM:

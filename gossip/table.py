@@ -50,7 +50,7 @@ class MemberTable:
         address = format_address(claim.address)
         if not settings.allowed(address):
             return f"Member '{claim.name}' has address {address}, which is not in the allowed CIDRs"
-        # One with an incompatible version would make every later state exchange fail.
+        # A member with an incompatible version would make every later state exchange fail.
         us = MemberVersions(self._pool.name, wire.VERSIONS, True)
         problem = find_incompatibility([us, MemberVersions(claim.name, claim.versions, True)])
         if problem:
@@ -65,7 +65,7 @@ class MemberTable:
     # Alive
 
     def is_known(self, claim: AliveClaim) -> bool:
-        """Return whether a claim tells nothing new about a member that is not gone, as nearly all do."""
+        """Return whether a claim adds nothing new about a member that is not gone, as is true of nearly all claims."""
         node = self._pool.nodes.get(claim.name)
         return (
             node is not None
@@ -76,7 +76,7 @@ class MemberTable:
         )
 
     def on_alive(self, claim: AliveClaim, is_news: bool = True) -> None:
-        """Handle a claim that a member is alive; unless it `is_news` to the pool, it is not passed on."""
+        """Handle a claim that a member is alive; it is rebroadcast only if `is_news`."""
         pool = self._pool
         if self.is_known(claim):
             return
@@ -100,7 +100,7 @@ class MemberTable:
                 self._report_conflict(node, claim)
                 return
         elif claim.incarnation <= node.incarnation:
-            # It may be back without the incarnation at which it was declared dead: with it, it can refute.
+            # It may have restarted without the incarnation at which it was declared dead; send that so it can refute.
             pool.send(pool.endpoint_of(node), self.suspect_message(node))
             return
         if is_news:
@@ -110,7 +110,7 @@ class MemberTable:
     def _update_node(self, old: Node | None, claim: AliveClaim) -> None:
         pool = self._pool
         since = old.changed_at if old is not None and old.state is State.ALIVE else pool.now
-        versions = wire.VERSIONS if claim.versions == wire.VERSIONS else claim.versions  # One object for all.
+        versions = wire.VERSIONS if claim.versions == wire.VERSIONS else claim.versions  # Share one object.
         name = old.name if old is not None else claim.name
         node = Node(name, claim.address, claim.port, claim.meta, versions, claim.incarnation, State.ALIVE, since)
         pool.put(node)
@@ -194,7 +194,10 @@ class MemberTable:
         self.deadline = min(self.deadline, running.deadline())
 
     def on_dead(self, fields: dict[str, Any]) -> None:
-        """Handle a claim that a member is dead, or its own that it leaves. Raises GossipError for malformed fields."""
+        """Handle a claim that a member is dead, or its own notice that it is leaving.
+
+        Raises GossipError for malformed fields.
+        """
         pool = self._pool
         name, accuser = wire.string_field(fields, "Node"), wire.string_field(fields, "From")
         incarnation = wire.int_field(fields, "Incarnation", 1 << 32)
@@ -216,6 +219,6 @@ class MemberTable:
 
 
 def _is_moved(node: Node, claim: AliveClaim) -> bool:
-    """Return whether a member is the same agent at a new address: only that has its ID."""
+    """Return whether a claim is from the same agent at a new address, as identified by its ID."""
     before = decode_tags(node.meta).get("id")
     return bool(before) and before == decode_tags(claim.meta).get("id")

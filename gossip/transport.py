@@ -39,10 +39,10 @@ class Transport:
         self._receive = receive
         self._udp: dict[socket.AddressFamily, asyncio.DatagramTransport] = {}
         self._ipv6_sender: socket.socket | None = None
-        """Reaches members with IPv6 addresses while this one listens at all IPv4 addresses only."""
+        """Used to reach IPv6 members when this member listens only on the IPv4 wildcard address."""
 
     async def open(self, host: str, port: int) -> None:
-        """Begin to receive packets at an address, one of each family. Raises OSError when the port is in use."""
+        """Start receiving packets on an address, one per IP family. Raises OSError when the port is in use."""
         family, *_, address = (await resolve_host(host, port))[0]
         udp = socket.socket(family, socket.SOCK_DGRAM)
         try:
@@ -57,7 +57,7 @@ class Transport:
         )
 
     def close(self) -> None:
-        """Send and receive no more packets."""
+        """Stop sending and receiving packets."""
         while self._udp:
             self._udp.popitem()[1].close()
         if self._ipv6_sender is not None:

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 
 class MemberVersions(NamedTuple):
-    """The protocol versions of a member; the bounds of those that are not alive do not count."""
+    """The protocol versions of a member; the bounds are ignored unless it is alive."""
 
     name: str
     versions: bytes
@@ -18,7 +18,7 @@ class MemberVersions(NamedTuple):
 def find_incompatibility(members: Sequence[MemberVersions]) -> str:
     """Return why these members are incompatible; "" when they are not. Vectors have six bytes, or none if unknown.
 
-    Each current version has to be within the bounds of all live members, also for those that are gone.
+    Each current version has to be within the bounds of all live members, even for members that are gone.
     """
     for offset, protocol in ((0, "protocol version"), (3, "delegate protocol version")):
         bounds = [member.versions[offset : offset + 2] for member in members if member.alive and member.versions]

@@ -1,9 +1,9 @@
 """Encodes and decodes the messages of memberlist and serf.
 
-Old-spec msgpack (raw strings, no bin) in both directions, new-spec understood. A packet is layers outside in: label
-and encryption (`gossip.envelope`), CRC, then compound and compressed ones to a bounded depth, then single messages.
-Real members compress by default, so compression is read; it is not written, because Python would need more time for
-that than the network saves.
+Old-spec msgpack (raw strings, no bin) in both directions, new-spec understood. A packet's layers, outermost first, are:
+label and encryption (`gossip.envelope`), CRC, then compound and compressed messages to a bounded depth, then single
+messages. Real members compress by default, so compression is read; it is not written, because Python would need more
+time for that than the network saves.
 
 Source: the published wire formats of memberlist 0.5 and serf 0.10, as recorded from Consul 1.16.
 """
@@ -22,14 +22,14 @@ CONFLICT_RESPONSE, KEY_REQUEST, KEY_RESPONSE, RELAY = range(6, 10)
 
 MAX_PACKET = 65536
 MAX_COMPRESSED_PACKET = 4096
-"""Limit of a compressed packet: members send 1,400 bytes at most, or what the network's frames carry."""
+"""Maximum size of a compressed packet: members send at most 1,400 bytes, or the network's frame size."""
 MAX_MESSAGES = 2048
 MAX_DECOMPRESSED = 4 << 20
 MAX_STREAM = 20 << 20
 MAX_NODES = 65536
 MAX_LTIME = 1 << 62
 MAX_WITNESSED = 1 << 61
-"""Clocks follow times up to here, so that no member's claim can exhaust their range."""
+"""Highest Lamport time that clocks advance to, so that no member's claim can exhaust their range."""
 _MAX_LAYERS = 8
 
 VERSIONS = bytes((1, 5, 2, 2, 5, 4))
@@ -37,7 +37,7 @@ VERSIONS = bytes((1, 5, 2, 2, 5, 4))
 
 
 class GossipError(ValueError):
-    """Bytes that are not a message."""
+    """The data is not a valid message."""
 
 
 def pack(body: dict[str, Any]) -> bytes:
@@ -53,16 +53,16 @@ def message(kind: int, body: dict[str, Any]) -> bytes:
 
 
 def unpack(data: bytes) -> dict[str, Any]:
-    """Decode a message's body; what follows it is ignored. Raises GossipError."""
+    """Decode a message's body; trailing data is ignored. Raises GossipError."""
     try:
         body = msgpack.unpackb(data, unicode_errors="surrogateescape", strict_map_key=False)
     except (msgpack.exceptions.UnpackException, ValueError, TypeError, RecursionError):
-        body = None  # The slower way allows for what follows, and names the error.
+        body = None  # The slow path allows trailing data, and reports the error.
     return body if body.__class__ is dict else unpack_from(data)[0]
 
 
 def unpack_from(data: bytes) -> tuple[dict[str, Any], bytes]:
-    """Decode a message's body; return it and what follows it. Raises GossipError."""
+    """Decode a message's body; return it and the trailing data. Raises GossipError."""
     body, remaining = _unpack_value(data)
     if not isinstance(body, dict):
         raise GossipError("a message's body is not a map")
@@ -70,7 +70,7 @@ def unpack_from(data: bytes) -> tuple[dict[str, Any], bytes]:
 
 
 def unpack_list(data: bytes) -> list[Any]:
-    """Decode a list; what follows it is ignored. Raises GossipError."""
+    """Decode a list; trailing data is ignored. Raises GossipError."""
     value, _ = _unpack_value(data)
     if not isinstance(value, list):
         raise GossipError("not a list")
@@ -136,10 +136,10 @@ def witness(clock: int, seen: int) -> int:
 
 
 def split_packet(packet: bytes, may_decompress: Callable[[int], bool] = lambda size: True) -> list[tuple[int, bytes]]:
-    """Return type and body of the single messages of a packet. Raises GossipError.
+    """Return the type and body of each message in a packet. Raises GossipError.
 
-    Members compress a packet as a whole, and fill none beyond the size of a network frame. `may_decompress` is
-    called before so many bytes are decompressed.
+    Members compress a packet as a whole, and never exceed the size of a network frame. `may_decompress` is
+    called with the number of bytes about to be decompressed.
     """
     if len(packet) >= 5 and packet[0] == CRC:
         (checksum,) = struct.unpack_from(">I", packet, 1)
@@ -220,8 +220,8 @@ def decompress(body: bytes, max_bytes: int) -> bytes:
 def lzw_decode(data: bytes, max_bytes: int = MAX_DECOMPRESSED) -> bytes:
     """Decode LZW as in GIF: least significant bit first, 8-bit literals, codes of 9 to 12 bits. Raises GossipError.
 
-    Beyond `max_bytes` of output it stops. Every code but "clear" gives output, and that comes, as Go's writer sends
-    it, only first and after a full table: so time is bounded by the output.
+    Stops once the output exceeds `max_bytes`. Every code except "clear" produces output, and "clear" is accepted only
+    where Go's writer sends it: at the start and after a full table. So the running time is bounded by the output size.
     """
     clear, end = 256, 257
     table = list(_LITERALS)

@@ -40,10 +40,10 @@ def send(
     source: BinaryIO | None = None,
     redirects: int = 0,
 ) -> Iterator[Response]:
-    """Send a request, following up to so many `redirects`; fails after `timeout` seconds without data.
+    """Send a request, following up to `redirects` redirects; fails after `timeout` seconds without data.
 
-    With `socket_path` the server is at that socket, whatever the URL's host. The rest of the file `source` is appended
-    to the body. Raises ExchangeError when there is no response.
+    With `socket_path` it connects to that socket, regardless of the URL's host. The rest of the file `source` is
+    appended to the body. Raises ExchangeError when there is no response.
     """
     if source is not None:
         request = request._replace(extra_bytes=os.fstat(source.fileno()).st_size - source.tell())
@@ -97,7 +97,7 @@ def _wait_until_writable(connection: socket.socket, reader: ResponseReader) -> N
             raise ExchangeError("i/o timeout")
         if not events[0][1] & select.POLLIN:
             return
-        connection.setblocking(False)  # What has arrived may be a session ticket of TLS, and no data.
+        connection.setblocking(False)  # The pending bytes may be a TLS session ticket, not data.
         try:
             data = connection.recv(READ_SIZE)
         except OSError as error:
@@ -189,7 +189,7 @@ def _dial_socket(path: str, timeout: float) -> socket.socket:
 
 
 def _dial(route: Route, timeout: float, tls: Tls | None) -> socket.socket:
-    """Connect so that the request can be sent. Raises ExchangeError."""
+    """Open a connection that is ready for the request. Raises ExchangeError."""
     target, proxy = route.target, route.proxy
     if proxy is not None and proxy.secure and route.is_tunnel:
         raise ExchangeError("a proxy that is reached by https does not lead to https here: name it with http")

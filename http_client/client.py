@@ -14,7 +14,7 @@ from http_client.request import Request, Route, Tls, accepts_gzip, follow_redire
 from http_client.response import Decoder, ExchangeError, Head, ResponseReader
 
 MAX_IDLE = 16
-"""Limit of a pool's idle connections to one server."""
+"""Maximum idle connections to one server in a pool."""
 IDLE_TIMEOUT = 90.0
 """Seconds after which an idle connection is closed: a load balancer may have dropped it without notice."""
 _SAFE = ("GET", "HEAD")
@@ -45,7 +45,7 @@ class Response:
             chunk = await _receive(self._connection, self._reader)
 
     async def read(self, limit: int) -> bytes:
-        """Return the whole body. Raises ExchangeError, also when it has more than `limit` bytes."""
+        """Return the whole body. Raises ExchangeError, including when it exceeds `limit` bytes."""
         body = bytearray()
         async for chunk in self.iter_chunks():
             body += chunk
@@ -66,7 +66,7 @@ class Response:
         return bytes(body[:limit])
 
     async def iter_lines(self, max_length: int) -> AsyncIterator[bytes]:
-        """Iterate over the body's lines as they arrive. Raises ExchangeError, also for one above `max_length` bytes."""
+        """Iterate over the body's lines as they arrive. Raises ExchangeError, e.g. for one over `max_length` bytes."""
         buffer = bytearray()
         async for chunk in self.iter_chunks():
             first, *parts = chunk.split(b"\n")
@@ -83,7 +83,7 @@ class Response:
 class ConnectionPool:
     """Reuses connections for further requests to the same server; all with the same `tls`.
 
-    A new one has to be made within `connect_timeout` seconds: there may be another server to try.
+    A new connection must be established within `connect_timeout` seconds, since there may be another server to try.
     """
 
     def __init__(self, tls: Tls | None = None, connect_timeout: float = 5.0) -> None:
@@ -136,10 +136,10 @@ async def send(
     socket_path: str = "",
     pool: ConnectionPool | None = None,
 ) -> AsyncIterator[Response]:
-    """Send a request, following up to so many `redirects`. The caller bounds the time.
+    """Send a request, following up to `redirects` redirects. The caller must enforce a timeout.
 
-    With `socket_path` the server is at that socket, whatever the URL's host. The connection is from the `pool`, or
-    for this request only. Raises ExchangeError when there is no response.
+    With `socket_path` it connects to that socket, regardless of the URL's host. The connection comes from `pool`, or is
+    opened for this request only. Raises ExchangeError when there is no response.
     """
     remaining = redirects
     while True:
@@ -177,9 +177,9 @@ async def send(
 
 
 async def _receive(connection: Connection, reader: ResponseReader) -> bytes:
-    """Read the next part of the response; return its part of the body, maybe b"". Raises ExchangeError."""
+    """Read the next part of the response; return its part of the body, possibly b"". Raises ExchangeError."""
     if data := await connection.read():
-        await asyncio.sleep(0)  # All may have come already.
+        await asyncio.sleep(0)  # Yield: the whole response may already be buffered.
         return reader.receive(data)
     reader.close()
     return b""

@@ -19,11 +19,11 @@ from rpc.contexts import tls_name, trusting_context
 MAX_BUFFERED = 256 << 10
 """Bytes in the buffer above which reading is paused."""
 MAX_READ = 16 << 10
-"""Bytes that one read returns: each may be a chunk of its own, and parsing many of them blocks the event loop."""
+"""Maximum bytes per read: each byte may be a separate chunk, and parsing many chunks blocks the event loop."""
 TLS_SHUTDOWN_TIMEOUT = 1.0
-"""Seconds that a server has to close TLS."""
+"""Seconds to wait for the server's TLS shutdown."""
 DESCRIBE_TIMEOUT = 0.1
-"""Seconds for looking up a name only to describe an error."""
+"""Timeout in seconds for a name lookup that is only needed for an error message."""
 
 
 class Connection(asyncio.Protocol):
@@ -87,7 +87,7 @@ class Connection(asyncio.Protocol):
 
     async def start_tls(self, tls: Tls, host: str) -> None:
         """Start TLS. Raises ExchangeError."""
-        self._buffer.clear()  # Data that was received in clear must not count as the server's.
+        self._buffer.clear()  # Data received in plaintext must not be attributed to the server.
         try:
             transport = await asyncio.get_running_loop().start_tls(
                 self._transport,
@@ -115,7 +115,7 @@ class Connection(asyncio.Protocol):
 
 
 async def connect_socket(path: str) -> Connection:
-    """Connect to a server at a socket of this machine. Raises ExchangeError."""
+    """Connect to a server on a Unix socket. Raises ExchangeError."""
     try:
         return (await asyncio.get_running_loop().create_unix_connection(Connection, path))[1]
     except OSError as error:
@@ -123,7 +123,7 @@ async def connect_socket(path: str) -> Connection:
 
 
 async def connect(route: Route, tls: Tls | None, timeout: float | None = None) -> Connection:
-    """Connect so that the route's request can be sent, in `timeout` seconds. Raises ExchangeError."""
+    """Open a connection that is ready for the route's request, within `timeout` seconds. Raises ExchangeError."""
     target, proxy = route.target, route.proxy
     if proxy is None:
         return await _dial(route.host, route.port, (tls or _default_tls()) if target.secure else None, timeout)
@@ -151,7 +151,7 @@ async def _negotiate(connection: Connection, steps: Steps[None]) -> None:
 
 @functools.cache
 def _default_tls() -> Tls:
-    """Return TLS settings with the system's authorities, which are slow to read."""
+    """Return TLS settings with the system's CA certificates, which are slow to load."""
     return Tls(trusting_context())
 
 

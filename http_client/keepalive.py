@@ -11,7 +11,7 @@ _TIMERS = {"TCP_KEEPIDLE": IDLE_SECONDS, "TCP_KEEPINTVL": PROBE_INTERVAL_SECONDS
 
 
 def enable_keepalive(connection: socket.socket) -> None:
-    """Enable keep-alive on a TCP socket, with those timers that the system lets a socket set."""
+    """Enable keep-alive on a TCP socket, setting the timers that the platform supports."""
     with contextlib.suppress(OSError):  # The connection is already closed, which the next read reports.
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         for name, value in _TIMERS.items():

@@ -10,7 +10,7 @@ from urllib.parse import unquote, urlsplit
 _LOCAL_HOSTS = ("localhost", "metadata", "metadata.google.internal")
 """Names of the machine itself and of its cloud's metadata service."""
 _LOCAL_NETWORK = ipaddress.ip_network("fd00:ec2::/32")
-"""The IPv6 network of AWS's metadata service; with IPv4 it has link-local addresses, as in all clouds."""
+"""The IPv6 network of AWS's metadata service; over IPv4 it is link-local, as in all clouds."""
 
 _PORTS = {"http": 80, "https": 443, "socks5": 1080, "socks5h": 1080}
 
@@ -33,7 +33,7 @@ class Proxy(NamedTuple):
 
 
 class _NoProxyRule(NamedTuple):
-    """One entry of NO_PROXY: a network, or the end of a name; `port` "" is any."""
+    """One entry of NO_PROXY: a network, or a domain suffix; `port` "" matches any port."""
 
     network: ipaddress.IPv4Network | ipaddress.IPv6Network | None
     name: str

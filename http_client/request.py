@@ -28,7 +28,7 @@ _CREDENTIALS = ("authorization", "cookie", "cookie2", "x-consul-token", "x-vault
 
 
 class Tls(NamedTuple):
-    """The TLS settings for HTTPS; `server_name` "": the certificate must be for the URL's host."""
+    """The TLS settings for HTTPS; if `server_name` is "", the certificate must match the URL's host."""
 
     context: ssl.SSLContext
     server_name: str = ""
@@ -42,7 +42,7 @@ class Request(NamedTuple):
     headers: Sequence[tuple[str, str]] = ()
     body: bytes = b""
     extra_bytes: int = 0
-    """The number of further bytes of the body, which the sender appends."""
+    """The number of additional body bytes that the sender appends."""
 
 
 class Target(NamedTuple):
@@ -59,7 +59,7 @@ class Target(NamedTuple):
 class Route(NamedTuple):
     """The route of a request: `host` and `port` to dial, and the `head` to send.
 
-    With a `proxy` these are its own. With `is_tunnel`, the request goes through it to the target.
+    With a `proxy` these are the proxy's. With `is_tunnel`, the request goes through it to the target.
     """
 
     target: Target
@@ -148,7 +148,7 @@ def _encode_head(
 
 
 def accepts_gzip(request: Request) -> bool:
-    """Return whether the client requests gzip by itself, and so decodes it; not if the caller has set an encoding."""
+    """Return whether the client itself requests and decodes gzip, which it does unless the caller set an encoding."""
     names = {name.lower() for name, _ in request.headers}
     return request.method != "HEAD" and not names & {"accept-encoding", "range"}
 

@@ -1,7 +1,7 @@
 """Parses the response to one HTTP/1 request as it arrives. Sans-IO.
 
-The rules are those of Go's client, which Consul's users know: the status decides, and a framing that is odd but clear
-is no error. Where other parsers refuse such a response, a healthy service would turn critical.
+The rules are those of Go's client, which Consul's users know: the status decides, and unusual but unambiguous framing
+is not an error. With a stricter parser, such a response would make a healthy service critical.
 """
 
 import re
@@ -11,15 +11,15 @@ from enum import Enum, auto
 from typing import NamedTuple
 
 MAX_HEAD = 1 << 20
-"""Limit of the bytes before a body."""
+"""Maximum bytes before the body."""
 MAX_HEADERS = 20_000
-"""Limit of their lines."""
+"""Maximum number of header lines."""
 MAX_LINE = 4096
-"""Limit of the line before a chunk, and of each trailer."""
+"""Maximum length of a chunk-size line, and of each trailer."""
 MAX_INTERIM = 5
-"""Limit of the interim responses (1xx) before the final one."""
+"""Maximum number of interim (1xx) responses before the final one."""
 MAX_DECODED_CHUNK = 256 << 10
-"""Limit of one decompressed chunk."""
+"""Maximum size of one decompressed chunk."""
 
 _END_OF_HEAD = re.compile(rb"\n\r?\n")
 _FOLDED = re.compile(r"\r?\n[ \t]+")
@@ -94,10 +94,10 @@ class ResponseReader:
         return self.head.version != "1.0" and "close" not in ",".join(self.head.all("connection")).lower()
 
     def receive(self, data: bytes) -> bytes:
-        """Add data of the connection; return its part of the body. Raises ExchangeError.
+        """Feed received data; return the body bytes in it. Raises ExchangeError.
 
-        Returns b"" until the head is complete. Data that came with it is returned by the next call, whose `data` may be
-        empty: an invalid body does not invalidate the status.
+        Returns b"" until the head is complete. Data that arrived with the head is returned by the next call, whose
+        `data` may be empty: an invalid body does not invalidate the status.
         """
         state = self._state
         if state is _State.DONE:
@@ -116,7 +116,7 @@ class ResponseReader:
         return data if state is _State.UNTIL_CLOSE else self._read_length(data)
 
     def close(self) -> None:
-        """Handle the end of the connection. Raises ExchangeError when something is missing."""
+        """Handle the end of the connection. Raises ExchangeError if the response is incomplete."""
         if self._state is _State.HEAD:
             if self._buffer.strip():
                 self._check_status_line(bytes(self._buffer).lstrip().partition(b"\n")[0])
@@ -141,7 +141,7 @@ class ResponseReader:
             del buffer[: len(buffer) - len(buffer.lstrip(b"\r\n"))]
         end = _END_OF_HEAD.search(buffer, max(0, self._remaining - 2))
         if end is None:
-            self._remaining = len(buffer)  # The position up to which it was searched.
+            self._remaining = len(buffer)  # How far the buffer has been searched.
             if len(buffer) > MAX_HEAD:
                 raise ExchangeError(f"net/http: server response headers exceeded {MAX_HEAD} bytes; aborted")
             if not buffer.startswith(b"HTTP/"[: len(buffer)]):
@@ -238,7 +238,7 @@ class Decoder:
                 yield self._inflate.decompress(data, MAX_DECODED_CHUNK)
                 data = self._inflate.unconsumed_tail
                 if self._inflate.eof:
-                    data = self._inflate.unused_data  # A file of gzip may have several parts.
+                    data = self._inflate.unused_data  # A gzip file may have several members.
                     self._inflate = zlib.decompressobj(31)
         except zlib.error:
             raise ExchangeError("gzip: invalid header or data") from None

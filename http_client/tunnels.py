@@ -11,7 +11,7 @@ from model.go.errors import format_address
 
 T = TypeVar("T")
 Steps = Generator[bytes, bytes, T]
-"""Yields the data to send next, maybe none, and is sent the data received then, b"" at the end of the connection."""
+"""Yields the data to send next (possibly empty), and is sent the data received in reply, or b"" at EOF."""
 
 _REASONS = (
     *("succeeded", "general SOCKS server failure", "connection not allowed by ruleset", "network unreachable"),
@@ -21,7 +21,7 @@ _ADDRESS_SIZES = {1: 4, 4: 16}
 
 
 def open_tunnel(proxy: Proxy, host: str, port: int) -> Steps[None]:
-    """Have a proxy connect to a host. Raises ExchangeError when it does not."""
+    """Ask a proxy to connect to a host. Raises ExchangeError if that fails."""
     return (_socks if proxy.is_socks else _connect)(proxy, host, port)
 
 

@@ -13,14 +13,14 @@ from http_client.request import Request, Tls
 from http_client.response import ExchangeError
 
 REQUEST_TIMEOUT = 90.0
-"""Seconds for a response; longer than a blocking query may take."""
+"""Seconds to wait for a response; longer than any blocking query."""
 MAX_RESPONSE_BYTES = 1 << 30
 _Result = tuple[Any, str]
 """The JSON, and the index of its last change."""
 
 
 class ClusterError(Exception):
-    """The cluster refuses; status 0: none of the servers can be reached."""
+    """The cluster rejected a request; status 0 means that no server is reachable."""
 
     def __init__(self, status: int, text: str) -> None:
         super().__init__(text)
@@ -28,7 +28,7 @@ class ClusterError(Exception):
 
 
 class ClusterApi:
-    """Client that tries one server after the other until one responds."""
+    """Client that tries each server in turn until one responds."""
 
     def __init__(
         self,
@@ -90,5 +90,5 @@ class ClusterApi:
                     return msgspec.json.decode(content, type=kind) if content.strip() else None, index
             except (ExchangeError, TimeoutError, msgspec.DecodeError) as error:
                 problem = f"{address}: {str(error) or type(error).__name__}"
-                self._addresses.append(self._addresses.pop(0))  # The next question goes to the next one first.
+                self._addresses.append(self._addresses.pop(0))  # Start with the next server next time.
         raise ClusterError(0, problem)

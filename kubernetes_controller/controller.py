@@ -1,5 +1,4 @@
-"""The process of `lictor kubernetes controller`: serves the webhooks, and keeps the cluster and the catalog in
-step.
+"""The process of `lictor kubernetes controller`: serves the webhooks, and keeps the cluster and the catalog in sync.
 
 Every replica serves webhooks; only the one that holds the lease writes.
 """
@@ -50,7 +49,7 @@ from kubernetes_controller.webhook import (
 log = logging.getLogger("lictor.kubernetes")
 
 NAME = "lictor-controller"
-"""Of the Lease, the Secret, the Service and the webhook's configuration."""
+"""The name of the Lease, the Secret, the Service and the webhook configuration."""
 TRANSPARENT_BY_DEFAULT = "transparent-by-default"
 """A key of that Secret."""
 T = TypeVar("T")
@@ -58,7 +57,7 @@ T = TypeVar("T")
 PUBLISH_INTERVAL = 60.0
 """Seconds between two updates of the webhooks' CA."""
 RETRY_INTERVAL = 2.0
-"""Seconds between two attempts: what the controller needs may be applied with the same manifests."""
+"""Seconds between attempts; the controller's dependencies may be applied with the same manifests."""
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
@@ -68,15 +67,15 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     options: Options
     listen: tuple[str, int] = ("", 8443)
     decides_transparency: bool = False
-    """Whether no flag says if proxies are transparent: they are, unless the installation is older than that default."""
+    """True if no flag sets transparency; proxies are then transparent unless the installation predates that default."""
     show_in: str = ""
-    """Namespace where the cluster's other services are shown; "": nowhere."""
+    """The namespace into which the cluster's other services are imported; "" disables this."""
     gateways: bool = False
     """Whether Gateways of the Gateway API are run."""
     peering: bool = False
     """Whether PeeringAcceptors and PeeringDialers take effect."""
     reviewer: Reviewer | None = None
-    """How the servers verify Pods' accounts; None: somebody else has set up the auth method of the injection."""
+    """How the servers verify Pods' accounts; None if the injection's auth method is managed externally."""
 
 
 class Controller:
@@ -130,7 +129,8 @@ class Controller:
                 self._injection = msgspec.structs.replace(self._injection, auth_method="")
             await self._sources.pods.synced.wait()
             stored = await _retry(lambda: ensure_secret(self._api, namespace, NAME, self._begin_installation, KEY))
-            # Without native sidecars, a Pod's own init containers would be redirected to a proxy that does not run yet.
+            # Without native sidecars, a Pod's own init containers would be redirected to a proxy that is not running
+            # yet.
             if self._settings.decides_transparency and self._injection.minor >= NATIVE_SIDECARS:
                 is_preferred = stored.get(TRANSPARENT_BY_DEFAULT) == "true"
                 self._injection = msgspec.structs.replace(self._injection, prefers_transparent=is_preferred)
@@ -154,19 +154,20 @@ class Controller:
             await self._api.close()
 
     def _begin_installation(self) -> dict[str, str]:
-        """Return the data of our Secret. It is empty only before the first start, so upgrades never get what is new
-        here.
+        """Return the initial data of our Secret.
+
+        The Secret is empty only before the first start, so upgraded installations never get values that are added here.
         """
         return {**generate_authority(), TRANSPARENT_BY_DEFAULT: str(suits_installation(self._sources.pods)).lower()}
 
     async def _publish_webhooks(self, authority: str) -> None:
-        """Write the webhooks' CA again and again: they may be deleted and applied anew."""
+        """Rewrite the webhooks' CA periodically, since they may be deleted and reapplied."""
         while True:
             await _retry(lambda: publish_authority(self._api, NAME, authority))
             await asyncio.sleep(PUBLISH_INTERVAL)
 
     async def _cluster_uid(self) -> str:
-        """Return what identifies this Kubernetes cluster: the UID of its oldest namespace."""
+        """Return this Kubernetes cluster's identifier: the UID of its oldest namespace."""
         namespace = await self._api.get("/api/v1/namespaces/kube-system")
         return str(namespace["metadata"]["uid"])
 
@@ -237,7 +238,7 @@ class Controller:
             )
             tasks.keep("showing the cluster's services to Kubernetes", importer.run)
         try:
-            # Listeners may take routes by the labels of their namespaces, and stop at once when these change.
+            # Listeners may accept routes by namespace labels, and must react immediately when those change.
             with self._namespaces.subscribe(lambda before, after: entries.trigger()):
                 await asyncio.Event().wait()
         finally:
@@ -245,7 +246,7 @@ class Controller:
 
 
 async def _retry(work: Callable[[], Awaitable[T]]) -> T:
-    """Retry something for as long as the API server or the cluster refuses it or is unreachable."""
+    """Retry `work` for as long as the API server or the cluster rejects it or is unreachable."""
     last_error = ""
     while True:
         try:

@@ -1,6 +1,6 @@
 """Mesh, ingress and terminating gateways that the manifests install: their registrations and their permissions.
 
-Their Pods say what they are by the annotations of consul-k8s, which count in our own namespace only. Each gateway has
+Their Pods are identified by consul-k8s annotations, which are honoured only in our own namespace. Each gateway has
 the service account of its name, like any service, and a role for what it needs beyond that.
 """
 
@@ -52,14 +52,15 @@ class InstalledGateways:
         self._identities = identities
         self._home = home
         self._gateways: dict[Key, _Gateway] = {}
-        """By their Services: those that have their roles."""
+        """The gateways whose roles have been written, by Service."""
         self._lock = asyncio.Lock()
 
     async def compose_registrations(
         self, key: Key, service: Service | None, slices: Iterable[EndpointSlice], pod_of: Callable[[Key], Pod | None]
     ) -> tuple[Registrations, list[Problem]]:
-        """Return the registrations of the gateways behind a Service. Their roles are written first, since a Pod
-        logs in for good once it is registered. Raises ClusterError.
+        """Return the registrations of the gateways behind a Service. Raises ClusterError.
+
+        Their roles are written first, since a Pod keeps the login that it makes once it is registered.
         """
         registrations: Registrations = {}
         problems: list[Problem] = []
@@ -129,7 +130,7 @@ class InstalledGateways:
 
 
 def terminating_rules(services: Iterable[str]) -> str:
-    """Return the rules of a terminating gateway, which shows the certificates of the services behind it."""
+    """Return the rules of a terminating gateway, which presents the certificates of the services behind it."""
     write = {"policy": "write"}
     names = sorted(set(services))
     rules = {"service_prefix": {"": write}} if "*" in names else {"service": dict.fromkeys(names, write)}
@@ -149,7 +150,7 @@ def _gateway_pods(
 
 
 def compose_instance(service: Service, pod: Pod, endpoint: Endpoint) -> dict[str, Any]:
-    """Return a gateway's Pod as an instance. Raises LookupError while a mesh gateway has no address for others."""
+    """Return a gateway's Pod as an instance. Raises LookupError while a mesh gateway has no WAN address."""
     annotations, address = pod.metadata.annotations, pod_address(pod, endpoint)
     port = pod.resolve_port(annotations.get(PORT, "")) or DEFAULT_PORT
     instance = {

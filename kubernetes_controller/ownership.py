@@ -1,6 +1,6 @@
-"""Gives what the controller creates an owner among the installed objects: Kubernetes removes it with that one.
+"""Sets owner references on the objects that the controller creates, so that Kubernetes removes them on uninstall.
 
-Helm leaves the namespace when it uninstalls, and nobody deletes manifests with the flags that they were applied with.
+Helm leaves the namespace behind, and manifests are rarely deleted with the flags that they were applied with.
 """
 
 import logging
@@ -16,19 +16,19 @@ log = logging.getLogger("lictor.kubernetes")
 
 _RBAC = "rbac.authorization.k8s.io/v1"
 _RIGHTS = "", ROLE
-"""Stands for the Role and its binding, among the keys of Services."""
+"""The key for the Role and its binding, alongside the keys of Services."""
 Owners = list[dict[str, str]]
 
 
 def owned_by(account: ServiceAccount | None) -> Owners:
-    """Return the owner references to a service account; none without it."""
+    """Return the owner references to a service account; empty if there is no account."""
     if account is None:
         return []
     return [{"apiVersion": "v1", "kind": "ServiceAccount", "name": account.metadata.name, "uid": account.metadata.uid}]
 
 
 class Ownership:
-    """Gateways belong to their service account, and what is ours in the namespace `show_in` to our ClusterRole."""
+    """Gateways are owned by their service account, and our objects in the namespace `show_in` by our ClusterRole."""
 
     def __init__(
         self,
@@ -62,7 +62,7 @@ class Ownership:
             self._queue.add(after.metadata.key)
 
     def _is_gateway(self, service: Service) -> bool:
-        """Return whether a Service is that of a Gateway whose Deployment is there, too."""
+        """Return whether a Service belongs to a Gateway whose Deployment is in the same namespace."""
         return service.metadata.namespace == self._home and deployments.APPLIED in service.metadata.annotations
 
     def _is_alias(self, service: Service) -> bool:
@@ -79,7 +79,7 @@ class Ownership:
             elif service is not None and self._is_alias(service):
                 await self._set(await self._owned_by_role(), f"/api/v1/namespaces/{key[0]}/services/{key[1]}")
         except KubernetesError as error:
-            if error.status not in (403, 404):  # Rights may come from earlier manifests, or from others.
+            if error.status not in (403, 404):  # The RBAC rules may be older, or third-party.
                 raise
             log.info("an object will stay when lictor is removed: error=%s", error)
 

@@ -1,4 +1,4 @@
-"""Asks a Kubernetes cluster whether lictor can be installed there: its version, its nodes, and the user's rights."""
+"""Checks whether lictor can be installed in a Kubernetes cluster: its version, nodes, and the user's permissions."""
 
 import asyncio
 from collections.abc import Iterable, Mapping
@@ -18,7 +18,7 @@ class ClusterReport(NamedTuple):
 
 
 async def inspect_cluster(api: KubernetesApi, documents: Iterable[Mapping[str, Any]]) -> ClusterReport:
-    """Inspect a cluster for the installation of some documents. Raises KubernetesError."""
+    """Inspect a cluster before installing `documents`. Raises KubernetesError."""
     kinds = sorted({(document["apiVersion"].rpartition("/")[0], document["kind"]) for document in documents})
     version, nodes, *rights = await asyncio.gather(
         api.get("/version"), api.get("/api/v1/nodes"), *(_may_create(api, group, kind) for group, kind in kinds)

@@ -14,10 +14,9 @@ MAX_ATTEMPTS = 20
 async def ensure_secret(
     api: KubernetesApi, namespace: str, name: str, generate: Callable[[], dict[str, str]], required_key: str
 ) -> dict[str, str]:
-    """Return the data of a Secret; it is generated now if `required_key` is missing. Concurrent callers get the
-    same.
+    """Return the data of a Secret, generating it if `required_key` is missing.
 
-    Raises KubernetesError, also when there is no such Secret.
+    Concurrent callers get the same data. Raises KubernetesError, including when the Secret does not exist.
     """
     path = f"/api/v1/namespaces/{namespace}/secrets/{name}"
     for attempt in range(MAX_ATTEMPTS):

@@ -35,7 +35,7 @@ class PodIdentity(NamedTuple):
 
 
 def create_server_certificate(secrets: dict[str, str], pod: PodIdentity, datacenter: str) -> CertificateAndKey:
-    """Issue a server's certificate for all names at which it is reached; done anew at each start."""
+    """Issue a server's certificate for all names at which it is reached; reissued at each start."""
     names = (f"{SERVER}.{pod.namespace}.svc", f"{SERVER}.{pod.namespace}", SERVER)
     request = CertificateSpec("server", datacenter, dns_names=names, addresses=(pod.address,), days=VALIDITY_DAYS - 1)
     return issue_certificate(CertificateAndKey(secrets[CA], secrets[CA_KEY]), request, time.time())
@@ -57,7 +57,7 @@ def agent_config(
         "data_dir": data,
         "bind_addr": pod.address,
         "client_addr": "0.0.0.0",
-        # Without TLS for `kubectl exec` and `kubectl port-forward` only.
+        # Plain HTTP is only for `kubectl exec` and `kubectl port-forward`.
         "addresses": {"http": "127.0.0.1"},
         "ports": {"http": 8500, "https": DATA_PORT, "grpc": -1, "grpc_tls": XDS_PORT, "dns": 8600},
         "retry_join": [f"{peer}.{HEADLESS_SERVICE}.{pod.namespace}.svc" for peer in peers if peer != pod.name],
@@ -77,7 +77,7 @@ def agent_config(
             "default_policy": "deny",
             "tokens": {"initial_management": secrets[TOKEN], "agent": secrets[TOKEN]},
         },
-        # Agents on other hosts get their certificates by it.
+        # This is how agents on other hosts get their certificates.
         "auto_encrypt": {"allow_tls": True},
         "connect": {"enabled": True},
         "ui_config": {"enabled": True},

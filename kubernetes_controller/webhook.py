@@ -1,6 +1,6 @@
 """The admission webhooks: one injects the proxy into Pods, one validates configuration entries.
 
-A Pod is never refused. One that cannot be read is admitted unchanged, with a warning that `kubectl` shows.
+A Pod is never rejected. One that cannot be read is admitted unchanged, with a warning that `kubectl` shows.
 """
 
 import asyncio
@@ -28,7 +28,7 @@ from rpc.contexts import server_context, use_certificate
 log = logging.getLogger("lictor.kubernetes")
 
 MAX_REVIEW_BYTES = 4 << 20
-"""Bytes of a request; an object has 1.5 MB at most, and may be in it twice."""
+"""Maximum bytes per request; an object is at most 1.5 MB, and may be included twice."""
 VALIDITY_DAYS = 3650
 AUTHORITY, KEY = "ca.crt", "ca.key"
 
@@ -69,7 +69,7 @@ def review_pod(request: AdmissionRequest, injection: Injection, labels: Mapping[
 
 
 def review_entry(request: AdmissionRequest) -> dict[str, Any]:
-    """Return the response for a document of a configuration entry or a peering: refused if it could never be one."""
+    """Return the response for a configuration entry or peering document; rejected if it could never be valid."""
     text = _document_problems(request.object)
     response: dict[str, Any] = {"uid": request.uid, "allowed": not text}
     if text:
@@ -125,7 +125,7 @@ class WebhookServer:
 
 
 async def _serve_review(request: web.Request, review: Callable[[AdmissionRequest], dict[str, Any]]) -> web.Response:
-    """Review in a thread: a large object takes long, and the lease has to be renewed meanwhile."""
+    """Review in a thread: a large object is slow, and the lease has to be renewed meanwhile."""
     return await asyncio.to_thread(_decode_and_review, await request.read(), review)
 
 

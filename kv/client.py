@@ -23,7 +23,7 @@ SEMAPHORE_KEY = ".lock"
 
 
 class LockError(Exception):
-    """The lock or semaphore cannot be used as asked; the text says why."""
+    """The lock or semaphore cannot be used as requested; the message gives the reason."""
 
 
 class KvApi(Protocol):
@@ -42,7 +42,7 @@ class KvApi(Protocol):
         """Return a key and its index; with an `index`, wait up to `wait` seconds for a change."""
 
     async def list(self, prefix: str, index: int = 0, wait: float = 0.0) -> tuple[list[DirEntry], int]:
-        """Return all keys under a prefix and their index, likewise."""
+        """Return all keys under a prefix and their index; blocks like `get`."""
 
     async def acquire(self, key: str, value: bytes, flags: int, session: str) -> bool:
         """Lock a key; False when another session holds it or its lock delay is not over."""
@@ -58,8 +58,10 @@ class KvApi(Protocol):
 
 
 class Timing(NamedTuple):
-    """Times in seconds: of one blocking read, and the pauses before a key with a lock delay is tried again,
-    before a session is renewed, and before a failed renewal is repeated, as while servers elect a leader.
+    """Timings in seconds: the length of a blocking read, and three delays.
+
+    The delays come before retrying a key with a lock delay, before renewing a session, and before retrying a failed
+    renewal, as during a leader election.
     """
 
     wait: float = 15.0
@@ -69,7 +71,7 @@ class Timing(NamedTuple):
 
 
 class _SessionLock:
-    """Base of locks and semaphores: a session that is kept alive, and the event that it, or the lock, is lost."""
+    """Base of locks and semaphores: keeps a session alive, and sets an event when the session or the lock is lost."""
 
     def __init__(self, api: KvApi, name: str, ttl: str, timing: Timing) -> None:
         self._api = api
@@ -94,8 +96,9 @@ class _SessionLock:
         self._tasks.append(asyncio.get_running_loop().create_task(self._watch_ownership(ownership)))
 
     async def _keep_alive(self, session: str, renewed_at: float) -> None:
-        """Renew the session; without a response for its TTL the lock is lost, as another client may soon acquire
-        it.
+        """Keep renewing the session.
+
+        If there is no response for a whole TTL, the lock counts as lost, as another client may soon acquire it.
         """
         loop, ttl = asyncio.get_running_loop(), parse_duration(self._ttl) / SECOND
         pause = self._timing.renew
@@ -140,7 +143,7 @@ class _SessionLock:
 class Lock(_SessionLock):
     """Mutual exclusion by one key. Use `acquire` and `release`; `lost` is set when it is lost in between.
 
-    With the `value` None, the key keeps the value that its last holder left.
+    If `value` is None, the key keeps the value that its last holder left.
     """
 
     def __init__(
@@ -187,7 +190,8 @@ class Lock(_SessionLock):
                 self.value = (entry.value if entry is not None else None) or b""
             if await self._api.acquire(self.key, self.value, LOCK_FLAG, self._session):
                 return
-            # It is free, so its lock delay is not over; or another client was quicker, which the next read shows.
+            # The key is free, so its lock delay is still running; or another client was faster, which the next read
+            # will show.
             entry, index = await self._api.get(self.key)
             if entry is None or not entry.session:
                 await asyncio.sleep(self._timing.retry)

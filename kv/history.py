@@ -1,8 +1,8 @@
-"""The history of keys: for each change the entries as they were before it, within a bound of bytes.
+"""The history of keys: for each change, the entries as they were before it, up to a limit in bytes.
 
-The present keys and the changes since an index together give the keys as they were at that index. So a change costs
-one row, however many keys it deletes, and a write does not wait for an index of the history: reads go through all of
-it, off the event loop if it is long.
+The current keys and the changes since an index together give the keys as they were at that index. A change thus costs
+one row, however many keys it deletes. Writes maintain no index of the history: reads scan all of it, off the event loop
+if it is long.
 """
 
 from bisect import bisect_left
@@ -18,7 +18,7 @@ from model.structs.operator import Retention
 
 HISTORY: Topic = ("kv-history",)
 ROW_BYTES = 400
-"""What an entry of the history takes in memory beside its key and value, about."""
+"""Approximate memory of a history entry in bytes, excluding its key and value."""
 _KEY = attrgetter("key")
 
 
@@ -31,14 +31,14 @@ class KvHistory:
         self._author: tuple[int, Author | None] = (0, None)
         self.prefixes: tuple[str, ...] = ()
         self.max_bytes = 0
-        """0: there is no history."""
+        """0 disables the history."""
         self.size = 0
         self.oldest_index = 0
 
     # Settings and snapshots
 
     def configure(self, index: int, settings: Retention) -> None:
-        """Apply the settings. Only a higher bound keeps what there is: else the history begins at `index`."""
+        """Apply the settings. New prefixes or a lower limit clear the history, which then begins at `index`."""
         prefixes = tuple(settings.key_history_prefixes or ("",))
         if prefixes != self.prefixes or not 0 < self.max_bytes <= settings.key_history_bytes:
             self._clear(index)
@@ -46,12 +46,12 @@ class KvHistory:
         self._journal.touch(HISTORY)
 
     def resume(self, index: int, settings: Retention) -> None:
-        """Go on after a snapshot was loaded. An archive has no history, which then begins at `index`."""
+        """Resume after a snapshot was loaded. An archive has no history, which then begins at `index`."""
         self.prefixes, self.max_bytes = tuple(settings.key_history_prefixes or ("",)), settings.key_history_bytes
         self.oldest_index = self.oldest_index or index
 
     def records(self) -> list[Record]:
-        """Return the snapshot record; the first row has no entries, and tells where the history begins."""
+        """Return the snapshot record; the first row has no entries, and marks where the history begins."""
         return [Record(CommandType.KV_HISTORY, HistoryRecord, self._capture, self._load)]
 
     def _capture(self) -> list[HistoryRecord]:
@@ -67,7 +67,7 @@ class KvHistory:
     # Writes
 
     def attribute(self, index: int, author: Author | None) -> None:
-        """Name the author of the command with this index."""
+        """Record the author of the command with this index."""
         self._author = index, author
 
     def add(self, index: int, before: list[DirEntry]) -> None:

@@ -19,7 +19,7 @@ TOMBSTONES = "tombstones"
 KEYS = "kvs"
 _PRUNE_DELAYS_AT = 1024
 _MAX_SINGLE_WAKEUPS = 1000
-"""Deleted keys up to which only the watches on these keys are woken."""
+"""Up to this many deleted keys, only the watches on those keys are woken."""
 
 
 class KvTable:
@@ -42,7 +42,7 @@ class KvTable:
             expiry=lambda row: (row.expiration_time.seconds,) if row.expiration_time else (),
         )
         self._expiries: Table[int] = Table(journal, lambda second: second)
-        """The seconds in which keys expire, in order; also some of keys that were deleted with their tree."""
+        """The Unix seconds at which keys expire, in order; may include those of keys deleted with their tree."""
         self.history = KvHistory(journal)
         self.tombstones: Table[DirEntry] = Table(journal, lambda row: row.key)
         self.lock_delays: dict[str, float] = {}
@@ -106,7 +106,7 @@ class KvTable:
         self.reap(request.reap_index)
 
     def expire(self, index: int, request: ExpireKeysRequest) -> None:
-        """Delete keys whose time to live is over, the earliest first."""
+        """Delete keys whose TTL has expired, the earliest first."""
         self.history.attribute(index, Author(time=request.time, is_expiry=True))
         remaining = request.limit
         while remaining > 0 and (second := self.next_expiry) is not None and second <= request.time.seconds:
@@ -144,7 +144,7 @@ class KvTable:
     ) -> tuple[list[DirEntry], int]:
         """Return the entries whose keys begin with `prefix`, and the index of their last change.
 
-        With `may_read`, both are as if only the keys existed for which it is true.
+        With `may_read`, both are computed as if only the keys that it accepts existed.
         """
         if watch is not None:
             watch.track(("kv/", prefix))
@@ -161,10 +161,10 @@ class KvTable:
         index = max(entry.modify_index for entry in entries)
         return entries, max(index, max((row.modify_index for row in deleted), default=0))
 
-    # Operations; each returns what KVS.Apply reports
+    # Operations; each returns the result of KVS.Apply
 
     def set(self, index: int, entry: DirEntry, keep_session: bool = True) -> DirEntry:
-        """Write a key. Session and creation stay; the lock index is reset unless the caller gives one."""
+        """Write a key, keeping its session and create index; the lock index is reset unless the caller gives one."""
         old = self.entries.get(entry.key)
         new = msgspec.structs.replace(
             entry,
@@ -220,7 +220,7 @@ class KvTable:
         if deleted:
             self._put_tombstone(index, prefix)
             if self.history.max_bytes:
-                self.history.add(index, deleted.copy())  # The table's own list is emptied bit by bit.
+                self.history.add(index, deleted.copy())  # The table's own list is emptied gradually.
 
     def _put_tombstone(self, index: int, key: str) -> None:
         if key:
@@ -247,9 +247,9 @@ class KvTable:
         return self.set(index, locked, keep_session=False)
 
     def require_not_freed(self, key: str, judged_at: int) -> None:
-        """Raise StaleCommand if a key may have lost its holder since the leader looked for a lock delay.
+        """Raise StaleCommand if a key may have lost its holder since the leader checked for a lock delay.
 
-        Delays go by each server's own clock, so only the leader can apply them, before the log.
+        Delays use each server's own clock, so only the leader can enforce them, before it appends to the log.
         """
         row = self.entries.get(key) or self.tombstones.get(key)
         if judged_at and row is not None and not row.session and row.modify_index >= judged_at:
@@ -281,17 +281,17 @@ class KvTable:
             self._prune_delays_at = max(_PRUNE_DELAYS_AT, 2 * len(self.lock_delays))
 
     def remaining_lock_delays(self) -> dict[str, float]:
-        """Return the seconds for which keys are still held back."""
+        """Return the remaining lock delay of each key, in seconds."""
         now = self._clock()
         return {key: until - now for key, until in self.lock_delays.items() if until > now}
 
     def resume_lock_delays(self, remaining: dict[str, float]) -> None:
-        """Hold keys back for so many seconds from now."""
+        """Restart the lock delays, each with its `remaining` seconds from now."""
         now = self._clock()
         self.lock_delays = {key: now + seconds for key, seconds in remaining.items()}
 
     def may_lock(self, key: str, now: float) -> bool:
-        """Return whether no lock delay holds a key back."""
+        """Return whether a key is free of any lock delay."""
         until = self.lock_delays.get(key)
         if until is None:
             return True

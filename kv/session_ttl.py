@@ -1,7 +1,6 @@
-"""When sessions expire: twice their TTL after the last renewal. The decision is pure; the leader's loop drives
-it.
+"""Session expiry, at twice the TTL after the last renewal. Pure; the leader's loop drives it.
 
-A new leader gives every session its full time again, because it does not know when the last renewal was.
+A new leader restarts every session's timer, because the time of the last renewal is not replicated.
 """
 
 import heapq
@@ -30,26 +29,26 @@ class SessionTimers:
         self._deadlines: dict[str, float] = {}
         self._heap: list[tuple[float, str]] = []
         self._expired: dict[str, None] = {}
-        """Sessions whose end may be on its way into the log."""
+        """Expired sessions whose destruction may not be in the log yet."""
 
     def __len__(self) -> int:
         return len(self._deadlines)
 
     def reset(self, sessions: Iterable[Session]) -> None:
-        """Clear all deadlines and give these sessions their full time."""
+        """Clear all deadlines, and start a full timer for each of these sessions."""
         self._deadlines.clear()
         self._heap.clear()
         self._expired.clear()
         self.add_missing(sessions)
 
     def add_missing(self, sessions: Iterable[Session]) -> None:
-        """Give those of these sessions their full time that have no deadline."""
+        """Start a full timer for each of these sessions that has no deadline."""
         for session in sessions:
             if session.ttl and session.id not in self._deadlines:
                 self.renew(session)
 
     def renew(self, session: Session) -> bool:
-        """Restart a session's time; False if it has expired."""
+        """Restart a session's timer; False if it has expired."""
         if session.id in self._expired:
             return False
         ttl = ttl_seconds(session)

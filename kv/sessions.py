@@ -29,7 +29,7 @@ class CatalogLookup(Protocol):
 
 
 class Sessions:
-    """All sessions. `clock` returns seconds and only serves lock delays, which are not replicated."""
+    """All sessions. `clock` returns seconds and is only used for lock delays, which are not replicated."""
 
     def __init__(
         self, journal: Journal, indexes: Indexes, health: CatalogLookup, keys: KvTable, clock: Callable[[], float]

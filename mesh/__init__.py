@@ -1,14 +1,14 @@
-"""The logic of the service mesh: identities, certificates, intentions, discovery chains, and what proxies must know.
+"""The logic of the service mesh: identities, certificates, intentions, discovery chains, and proxy configuration.
 Pure.
 
     intentions     `decide`: who may call whom, for endpoints, proxies, the topology and `explain` alike
-    entry_rules    judges one configuration entry; the module of its kind has the rules
-    entry_graph    judges whether all entries fit together, before a change is proposed
+    entry_rules    validates one configuration entry; the module of its kind has the rules
+    entry_graph    checks that all entries are consistent, before a change is proposed
     chains         compiles the discovery chain of a service
-    snapshot/      composes everything that one proxy must know; envoy/ translates it
+    snapshot/      composes the full configuration of one proxy; envoy/ translates it
     extensions/    the arguments of `EnvoyExtensions`
-    documents/     makes configuration entries from documents of Istio, SMI, the Gateway API and consul-k8s
-    explain/       says why a call works or fails
+    documents/     generates configuration entries from documents of Istio, SMI, the Gateway API and consul-k8s
+    explain/       explains why a call works or fails
 
 Servers, agents and proxies share it; nothing here touches a socket, a clock or a file.
 """

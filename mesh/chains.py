@@ -1,7 +1,7 @@
 """The discovery-chain compiler: from configuration entries to the graph that a service's name stands for.
 
 Routers lead to splitters, splitters to resolvers, resolvers to targets. Compiling is pure: entries come through a
-look-up function, and what cannot be compiled raises RpcError with the reason.
+look-up function, and a chain that cannot be compiled raises RpcError with the reason.
 
 Source: recorded chains and error texts of Consul 1.16.
 """
@@ -65,7 +65,7 @@ class Overrides(NamedTuple):
 
     @property
     def fingerprint(self) -> str:
-        """Consul's short text for these overrides, which its clients put into names; "" for none."""
+        """Consul's short hash of these overrides, which its clients put into names; "" for none."""
         if not any(self):
             return ""
         fields = {
@@ -110,7 +110,7 @@ def protocol_of(lookup: Lookup, service: str, port: str = "") -> str:
 
 
 def common_protocol(lookup: Lookup) -> str:
-    """Return the protocol of services that do not define theirs."""
+    """Return the protocol of services that do not define one."""
     common = lookup("proxy-defaults", "global")
     if isinstance(common, ProxyConfigEntry):
         protocol = (common.config or {}).get("protocol")
@@ -132,7 +132,7 @@ def compile_chain(
     """Return the chain of a service as `datacenter` sees it. Raises RpcError for contradictory entries.
 
     For a named `port` it has that port's protocol. Splitters and resolvers choose instances, so they apply to every
-    port; routes know the paths of one port, so they apply to the one that they name, or else to the default one.
+    port; routes match the paths of one port, so they apply to the port that they name, or else to the default port.
     """
     return _Compiler(name, lookup, datacenter, trust_domain, overrides, port).compile()
 
@@ -166,14 +166,14 @@ class _Destination(NamedTuple):
 
 
 def _suffix(port: str | None) -> str:
-    """Return what sets a node apart that leads to another port than its chain is for."""
+    """Return the name suffix of a node that leads to a different port than its chain's."""
     return "" if port is None else f":{port}"
 
 
 MAX_SPLITTER_DEPTH = 100
 """Maximum depth of nested splitters."""
 MAX_SPLITS = 2000
-"""Parts into which nested splitters may divide traffic: with every level they multiply."""
+"""Maximum number of splits after flattening nested splitters, which multiply at each level."""
 
 
 class _Compiler:
@@ -372,7 +372,7 @@ class _Compiler:
         """Follow redirects and fill in the default subset; returns the destination and its service-resolver."""
         visited: list[str] = []
         while True:
-            if destination.peer:  # The peer resolves it further; only how it is called is defined here.
+            if destination.peer:  # The peer resolves it further; only the connection settings are local.
                 entry = self.lookup("service-resolver", destination.service)
                 return destination, entry if isinstance(entry, ServiceResolverConfigEntry) else None
             if destination.id in visited:
@@ -430,7 +430,7 @@ class _Compiler:
             datacenter="" if destination.peer else destination.datacenter,
             peer=destination.peer,
             port=destination.port,
-            # Gateways identify services by their names in the mesh, and this one has another.
+            # Gateways identify services by their mesh names, and this one has a different name.
             mesh_gateway=MeshGatewayConfig(mode="" if external else self.gateway_mode(destination)),
             subset=subset_definition,
             transparent_proxy=TransparentProxyConfig(
@@ -453,7 +453,7 @@ class _Compiler:
         return override or default
 
     def locality_policy(self, entry: ServiceResolverConfigEntry | None) -> PrioritizeByLocality | None:
-        """Return the policy that prefers near instances, from the service's entry or that for all proxies."""
+        """Return the policy that prefers nearby instances, from the service's entry or that for all proxies."""
         for config in (entry, self.lookup("proxy-defaults", "global")):
             policy = config.prioritize_by_locality if config is not None else None
             if policy is not None and policy.mode:
@@ -544,7 +544,7 @@ def _combine_splits(outer: ServiceSplit, inner: DiscoverySplit) -> DiscoverySpli
 def merge_header_modifiers(
     outer: HTTPHeaderModifiers | None, inner: HTTPHeaderModifiers | None
 ) -> HTTPHeaderModifiers | None:
-    """Merge two changes of headers; the inner one wins where both set the same."""
+    """Merge two header modifiers; the inner one wins where both set the same header."""
     if outer is None or inner is None:
         return inner or outer
     return HTTPHeaderModifiers(

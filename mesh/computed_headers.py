@@ -15,7 +15,7 @@ from model.structs.intentions import IntentionHTTPHeaderPermission
 
 
 class Claim(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
-    """A valid token of a provider has a claim that matches one of the `values`, or a list with such an item.
+    """The condition that a provider's valid token has a claim, or a list item in it, matching one of `values`.
 
     Values are patterns, see `parse_pattern`. With `split`, a string counts as the list of its words.
     """
@@ -27,7 +27,7 @@ class Claim(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fiel
 
 
 class Port(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The request is for a port of the service with one of these numbers."""
+    """The condition that a request is for one of these port numbers of the service."""
 
     numbers: tuple[int, ...]
 
@@ -43,14 +43,14 @@ class Computed(NamedTuple):
 
 
 class Pattern(NamedTuple):
-    """A pattern: `kind` is "exact", "prefix", "suffix", or "any" for every string but the empty one."""
+    """A pattern: `kind` is "exact", "prefix", "suffix", or "any" for any non-empty string."""
 
     kind: str
     text: str
 
 
 def parse_pattern(value: str) -> Pattern:
-    """Parse `abc`, `abc*`, `*abc` or `*`, as Istio does: any other asterisk stands for itself."""
+    """Parse `abc`, `abc*`, `*abc` or `*`, as Istio does: any other asterisk is literal."""
     if value == "*":
         return Pattern("any", "")
     if value.startswith("*"):
@@ -86,5 +86,5 @@ def parse_header(header: _HeaderMatch) -> Computed | None:
     except (msgspec.DecodeError, UnicodeError):
         return None
     if condition is None or (isinstance(condition, Claim) and not (condition.values and all(condition.path))):
-        return None  # Envoy would reject all rules of the service for it.
+        return None  # Envoy would reject all of the service's rules.
     return Computed(condition, word.startswith("no-") == header.invert)

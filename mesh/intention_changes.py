@@ -1,8 +1,8 @@
-"""Changes of single intentions, applied to the service-intentions entries that hold them. Pure.
+"""Changes to single intentions, applied to the service-intentions entries that hold them. Pure.
 
-They are made when the log is applied, on the current entries, so concurrent writes are not lost. The leader has
-checked before whether the outcome is valid (`check_change`). An intention that was made with an ID keeps it, with its
-times and meta data ("legacy"), until it is written by names.
+They are applied to the current entries when the log is applied, so concurrent writes are not lost. The leader has
+already checked that the outcome is valid (`check_change`). An intention that was created with an ID keeps it, along
+with its times and metadata ("legacy"), until it is written by name.
 """
 
 from collections.abc import Callable, Iterable
@@ -19,14 +19,14 @@ from model.structs.intentions import IntentionMutation, SourceIntention
 KIND = "service-intentions"
 Entry = ServiceIntentionsConfigEntry
 Check = Callable[[str, bool, Entry], None]
-"""Checks the entry that a change leads to: its operation, whether it goes by names, and the entry. Raises RpcError."""
+"""Validates the entry that a change produces, given the operation and whether it is by name. Raises RpcError."""
 
 
 def apply_change(entries: Iterable[Entry], op: str, change: IntentionMutation, check: Check) -> Entry | None:
     """Return the entry after a change.
 
-    One without sources has to be removed, None means that nothing changes. `op` is create, update, upsert or delete.
-    Raises RpcError when the change does not fit the current entries.
+    An entry without sources has to be removed; None means that nothing changes. `op` is create, update, upsert or
+    delete. Raises RpcError when the change does not fit the current entries.
     """
     if op == "create":
         entry = _find_entry(entries, change.destination.name)
@@ -47,7 +47,7 @@ def apply_change(entries: Iterable[Entry], op: str, change: IntentionMutation, c
 
 
 def check_change(op: str, by_names: bool, entry: Entry) -> None:
-    """Raise RpcError unless the entry that a change leads to is valid."""
+    """Raise RpcError unless the entry that a change produces is valid."""
     if by_names and any(source.legacy_meta for source in entry.sources or ()):
         raise RpcError("Sources[0].LegacyMeta must be omitted")
     if op != "delete":
@@ -88,7 +88,7 @@ def _apply_update(entries: Iterable[Entry], change: IntentionMutation) -> Entry:
 
 
 def _apply_upsert(entries: Iterable[Entry], change: IntentionMutation) -> Entry:
-    # Consul's leader sends empty times along.
+    # Consul's leader sends zero times.
     value = msgspec.structs.replace(
         _require_value(change), legacy_id="", legacy_create_time=None, legacy_update_time=None
     )
@@ -109,9 +109,9 @@ def _apply_delete(entries: Iterable[Entry], change: IntentionMutation) -> Entry 
 
 
 def _without_ids(entry: Entry, written: str) -> Entry:
-    """Return the entry as one that is written by names.
+    """Return the entry as if it were written by name.
 
-    IDs and their times vanish, as does the meta data of the source that is written.
+    IDs and their times are dropped, as is the metadata of the source that is written.
     """
     sources = [
         msgspec.structs.replace(

@@ -16,7 +16,7 @@ from model.structs.intentions import Intention, IntentionJWTRequirement, Intenti
 
 WILDCARD = "*"
 PLAIN_CALLERS = "plain.callers"
-"""The source by which an intention means callers without TLS, and no others."""
+"""The source name that matches only callers without TLS."""
 DEFAULT_NAMESPACE = "default"
 
 
@@ -75,8 +75,9 @@ def sort_key(intention: Intention) -> tuple[int, str, str, str]:
 def for_destination(intentions: Iterable[Intention], name: str) -> list[Intention]:
     """Return the intentions that apply to calls to `name`, in order.
 
-    Names of services ignore case: an intention for `web` also applies to a service that is registered as `Web`, unless
-    there is one for that very name. It gets that name here, by which proxies of every version look for it.
+    Service names are case-insensitive: an intention for `web` also applies to a service that is registered as `Web`,
+    unless there is one for that exact name. It is returned under that name, which is what proxies of every version look
+    for.
     """
     folded = name.lower()
     matches = [
@@ -141,7 +142,7 @@ def decide(ordered: Iterable[J], source: str, destination: str, default_allow: b
 
 
 def plain_intention(ordered: Iterable[J], destination: str) -> J | None:
-    """Return the intention that decides about callers without TLS; without one they are allowed."""
+    """Return the intention that applies to callers without TLS; without one they are allowed."""
     return decide(ordered, PLAIN_CALLERS, destination, default_allow=True).by
 
 
@@ -161,7 +162,7 @@ def rules_of(ordered: Iterable[Intention]) -> tuple[Rule, ...]:
 
 
 def jwt_requirements(requirement: IntentionJWTRequirement | None) -> tuple[JwtRequirement, ...]:
-    """Return the tokens of which a request must have one."""
+    """Return the accepted tokens, one of which a request must have."""
     providers = (requirement.providers if requirement is not None else None) or ()
     return tuple(
         JwtRequirement(

@@ -1,7 +1,7 @@
-"""One Envoy for all Pods of a node: the messages of the relay beside it to the agent that configures it.
+"""One Envoy for all Pods of a node: the messages from its relay to the agent that configures it.
 
-The relay forwards Envoy's messages, and declares between them for which proxies that Envoy stands. The first byte of a
-message tells both kinds apart. The agent's responses are for Envoy, and forwarded as they are.
+The relay forwards Envoy's messages, and in between declares which proxies that Envoy hosts. The first byte of a message
+distinguishes the two kinds. The agent's responses are for Envoy, and are forwarded unchanged.
 """
 
 from typing import NamedTuple
@@ -10,7 +10,7 @@ import msgspec
 
 METHOD = "/lictor.mesh.PodProxies/DeltaAggregatedResources"
 MAX_PROXIES = 2000
-"""Proxies of one Envoy; Kubernetes is made for 110 Pods on a node."""
+"""Maximum proxies per Envoy; Kubernetes is designed for 110 Pods per node."""
 _ENVOY, _PROXIES = b"E", b"P"
 
 
@@ -24,15 +24,15 @@ class Network(NamedTuple):
 
 
 class PodProxy(msgspec.Struct, frozen=True):
-    """The proxy of one Pod, as the catalog has it."""
+    """The proxy of one Pod, as registered in the catalog."""
 
     proxy_id: str
     node: str
-    """The node that it belongs to there."""
+    """Its node in the catalog."""
     token: str
-    """Authorizes the proxy: it gets no more data than the bearer of this token may read."""
+    """Authorizes the proxy: it gets no more data than this token may read."""
     network: Network
-    """The Pod's, in which the proxy listens and connects."""
+    """The Pod's network namespace, in which the proxy listens and connects."""
 
     def __repr__(self) -> str:  # Without the token.
         return f"PodProxy({self.proxy_id!r}, {self.node!r}, {self.network.path!r})"
@@ -44,12 +44,12 @@ def wrap_envoy_message(message: bytes) -> bytes:
 
 
 def encode_proxies(proxies: list[PodProxy]) -> bytes:
-    """Encode the list of proxies for which the Envoy stands from now on."""
+    """Encode the list of proxies that the Envoy hosts from now on."""
     return _PROXIES + msgspec.json.encode(proxies)
 
 
 def decode_message(message: bytes) -> bytes | list[PodProxy]:
-    """Decode either of the two. Raises ValueError for anything else."""
+    """Decode either kind of message. Raises ValueError for anything else."""
     kind, payload = message[:1], message[1:]
     if kind == _ENVOY:
         return payload

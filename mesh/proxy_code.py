@@ -2,9 +2,9 @@
 
 Access logs to files count as code, and so do formats that read the Envoy's environment, files or secrets.
 
-Writing it needs `mesh:write` while the feature gate `restrict-proxy-code` is enabled, and always for gateways with the
-keys of others. Which sidecars share an Envoy is not known when code is written. So code that is accepted without that
-right gets a mark, and no Envoy with the keys of others serves a marked proxy.
+Writing it needs `mesh:write` while the feature gate `restrict-proxy-code` is enabled, and always for gateways that hold
+other services' keys. Which sidecars share an Envoy is not known when code is written. So code that is accepted without
+that permission is marked, and no Envoy that holds other services' keys serves a marked proxy.
 """
 
 import json
@@ -63,7 +63,7 @@ def code_of_entry(entry: object) -> frozenset[Code]:
 
 
 def is_raw_setting(key: str) -> bool:
-    """Return whether a key is one of raw Envoy configuration, in any spelling that a proxy or its launcher accepts."""
+    """Return whether a key sets raw Envoy configuration, in any spelling that a proxy or its launcher accepts."""
     folded = key.casefold().replace("_", "")
     return folded.startswith("envoy") and folded.endswith(("json", "jsontpl"))
 

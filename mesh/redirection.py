@@ -1,6 +1,6 @@
 """nftables rules that redirect a host's connections to a transparent proxy. Pure: settings in, one script out.
 
-The script is one transaction: either all of it applies, in place of whatever an earlier one left, or nothing changes.
+The script is one transaction: it either replaces all earlier rules, or nothing changes.
 """
 
 import ipaddress
@@ -20,8 +20,8 @@ _CONSUL_CHAIN_PREFIXES = ("CONSUL_PROXY_", "CONSUL_DNS_REDIRECT")
 class Redirection(NamedTuple):
     """The settings of a redirection: the connections that go through the proxy, and the exceptions.
 
-    The proxy's own connections are known by its user. It covers IPv4 and IPv6 alike: connections by the other one
-    would bypass the proxy.
+    The proxy's own connections are recognized by its user ID. It covers IPv4 and IPv6 alike: connections over an
+    uncovered family would bypass the proxy.
     """
 
     proxy_user: str
@@ -78,7 +78,7 @@ def _chain(name: str, hook: str, rules: Iterable[str]) -> Iterable[str]:
     yield "  }"
 
 
-# What Consul left
+# Cleaning up after Consul
 
 
 def compose_consul_removal(listed: Sequence[Mapping[str, Any]]) -> str:
@@ -107,7 +107,7 @@ def _jumps_to_consul(part: Mapping[str, Any]) -> bool:
 
 
 def compose_legacy_removal(saved: str) -> str:
-    """Do the same for tables that nftables does not see.
+    """Like `compose_consul_removal`, for tables that nftables does not see.
 
     The input is that of `iptables-legacy-save`, the output for `iptables-legacy-restore`.
     """

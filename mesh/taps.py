@@ -16,7 +16,7 @@ class TapError(ValueError):
 
 
 class TapFilter(Wire, frozen=True):
-    """A filter for requests; "" and 0 match all. `status` may end in xx: `5xx` are all from 500 on."""
+    """A filter for requests; "" and 0 match all. `status` may end in xx: `5xx` matches all from 500 up."""
 
     method: str = ""
     path: str = ""
@@ -40,7 +40,7 @@ class TapFilter(Wire, frozen=True):
 
 
 class TappedRequest(Wire, frozen=True):
-    """One request. `status` is 0 where the caller left before the response; `time` is in seconds (Unix time)."""
+    """One request. `status` is 0 if the caller disconnected before the response; `time` is in seconds (Unix time)."""
 
     time: float
     proxy: str
@@ -57,7 +57,7 @@ def parse_filter(parts: Mapping[str, str], slower: float = 0.0) -> TapFilter:
     for name, text in parts.items():
         if len(text) > MAX_LENGTH:
             raise TapError(f"{name}: must have {MAX_LENGTH} characters at most")
-        if not text.isprintable():  # Envoy's messages carry no bytes that are not UTF-8.
+        if not text.isprintable():  # Envoy's messages must be valid UTF-8.
             raise TapError(f"{name}: must have printable characters only")
     method, path, status = parts.get("method", "").upper(), parts.get("path", ""), parts.get("status", "").lower()
     if method and not method.isalpha():

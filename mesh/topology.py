@@ -70,7 +70,7 @@ def downstreams(mesh: CallGraph, name: str) -> Edges:
 
 
 def registered_calls(mesh: CallGraph) -> Iterator[tuple[str, str, IntentionDecisionSummary]]:
-    """Yield every registered call, by caller, with the decision of intentions about it."""
+    """Yield every registered call, by caller, with its intention decision."""
     relevant: dict[str, CallGraph] = {}
     for source, targets in sorted(mesh.calls.items()):
         for destination in sorted(targets - {source}):

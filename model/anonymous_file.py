@@ -1,4 +1,4 @@
-"""Files for secrets that a library or another program wants to read by a path."""
+"""Files for secrets that a library or another program can only read from a path."""
 
 import os
 import tempfile
@@ -9,4 +9,4 @@ def open_anonymous_file() -> IO[bytes]:
     """Open a file that has no name and is never on a disk."""
     if hasattr(os, "memfd_create"):
         return os.fdopen(os.memfd_create("secret", os.MFD_CLOEXEC), "w+b")
-    return tempfile.TemporaryFile(dir="/dev/shm")  # Pythons that were built for old systems, such as conda's, lack it.
+    return tempfile.TemporaryFile(dir="/dev/shm")  # Python builds for old systems, such as conda's, lack it.

@@ -1,8 +1,8 @@
-"""Limit the work of a question on the event loop.
+"""Limit the work of a query on the event loop.
 
-Code that goes through many rows calls `charge(len(rows))` first. Only `eventloop.offload` sets a limit; elsewhere, in a
-thread as in a command of the log, charging has no effect. So a long question is recognized before its work begins, by
-the sizes of the tables that it reads and of the strings that it parses.
+Code that iterates over many rows calls `charge(len(rows))` first. Only `eventloop.offload` sets a limit; elsewhere,
+such as in a thread or in a log command, charging has no effect. An expensive query is thus recognized before its work
+begins, from the sizes of the tables that it reads and the strings that it parses.
 """
 
 import math
@@ -13,11 +13,11 @@ from typing import TypeVar
 T = TypeVar("T")
 
 BUDGET = 10_000
-"""What a question on the event loop may spend: 1 for each 1 to 2 us."""
+"""The budget of a query on the event loop, in units of 1 to 2 us."""
 
 
 class BudgetExceeded(BaseException):
-    """The question must be answered elsewhere. Not an Exception, so that error handlers do not catch it."""
+    """The query must run elsewhere. Not an Exception, so that error handlers do not catch it."""
 
 
 class _Account(threading.local):
@@ -37,7 +37,7 @@ def charge(amount: float) -> None:
 def run_within_budget(question: Callable[[], T], budget: float = BUDGET) -> T:
     """Return the result of `question()`, which must change nothing. Raises BudgetExceeded."""
     if _account.left != math.inf:
-        return question()  # Part of a longer question, which has one budget.
+        return question()  # Nested in a larger query, whose budget it shares.
     _account.left = budget
     try:
         return question()

@@ -55,27 +55,27 @@ class CommandType(IntEnum):
     PEERING_SECRET = 40
     MANUAL_VIRTUAL_IPS = 43
     RESTORE = 100
-    """Ours alone: the archive's index as u64 (big-endian), then the records of a snapshot that replace the state."""
+    """lictor only: the archive's index as u64 (big-endian), then the records of a snapshot that replace the state."""
     CONSUL_PEERING = 101
-    """Ours alone: a command of Consul about peerings, for which ours have other contents under the same types."""
+    """lictor only: wraps a peering command from Consul, as ours use the same types with different contents."""
     KV_EXPIRY = 102
-    """Ours alone: deletes keys whose time to live is over."""
+    """lictor only: deletes keys whose TTL has expired."""
     KV_HISTORY = 103
-    """Ours alone: a record in the snapshots that servers keep, and never in archives, which Consul must read."""
+    """lictor only: a record in the servers' own snapshots; never in archives, which Consul must be able to read."""
 
 
 SNAPSHOT_ORDER: tuple[int, ...] = (
     *(32, 33, 0, 6, 3, 17, 19, 23, 25, 27, 2, 5, 7, 9, 12, 13, 14, 15, 22, 30, 31, 16, 35, 38, 40),
     *(103, 29),
 )
-"""The types of records in their order in a snapshot."""
+"""The record types, in snapshot order."""
 
 
 class Command(NamedTuple):
     """A command that a part of the state applies: `apply(index, request)` returns the result or raises RpcError.
 
-    While `is_slow()`, a thread calls `precompute(request)` first, which changes no state, and whose errors are
-    ignored: its results are there when `apply` needs them.
+    While `is_slow()` is true, a thread first calls `precompute(request)`, so that its results are ready when `apply`
+    needs them. It changes no state, and its errors are ignored.
     """
 
     kind: CommandType
@@ -92,7 +92,7 @@ def _to_builtins(row: Any) -> Any:
 class Record(NamedTuple):
     """The records of one type that a part of the state has in a snapshot.
 
-    `rows` captures them quickly (rows are immutable: `Table.snapshot` has only to copy lists); a thread iterates over
+    `rows` captures them quickly (rows are immutable: `Table.snapshot` only has to copy lists); a thread iterates over
     the result, and `value` converts each row to msgpack builtins. `load` restores one struct `cls`, with the indexes
     that it carries.
     """

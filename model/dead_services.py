@@ -1,4 +1,4 @@
-"""When a critical check makes its service dead. Agents apply this to their services, the leader to all others."""
+"""When a critical check gets its service removed. Agents apply this to their own services, the leader to the rest."""
 
 from collections.abc import Callable, Container
 from typing import NamedTuple
@@ -20,10 +20,10 @@ class NodeState(NamedTuple):
 def removal_timeout(
     service: NodeService, check: CheckType | HealthCheckDefinition, default: int, node: NodeState
 ) -> int:
-    """Return for how many nanoseconds a check may be critical before its service is removed; 0: for ever.
+    """Return how long a check may be critical before its service is removed, in nanoseconds; 0 means forever.
 
-    `default` is for checks without a timeout of their own. It spares sidecars, which go with their services, and
-    whatever may only be critical because of maintenance.
+    `default` applies to checks without a timeout of their own. It exempts sidecars, which are removed with their
+    services, and checks that may be critical only because of maintenance.
     """
     if check.deregister_critical_service_after > 0:
         return max(MIN_TIMEOUT, check.deregister_critical_service_after)
@@ -31,13 +31,13 @@ def removal_timeout(
         service.locally_registered_as_sidecar
         or is_in_maintenance(service.id, node)
         or (check.alias_service and is_in_maintenance(check.alias_service, node))
-        or (check.alias_node and check.alias_node.lower() not in node.names)  # Agents do not know of its maintenance.
+        or (check.alias_node and check.alias_node.lower() not in node.names)  # Agents cannot see its maintenance.
     )
     return 0 if is_spared or not default else max(MIN_TIMEOUT, default)
 
 
 def is_in_maintenance(service_id: str, node: NodeState) -> bool:
-    """Return whether a service, its node, or the service whose proxy it is, is in maintenance mode."""
+    """Return whether a service, its node, or the service that it proxies is in maintenance mode."""
     service = node.find_service(service_id)
     destination = service.proxy.destination_service_id if service is not None else ""
     return node.has_check("_node_maintenance") or any(

@@ -12,14 +12,14 @@ _draft_numbers = itertools.count(1)
 
 
 class StorageError(Exception):
-    """A change was not made because it could not be stored. The text names the disk's error, and is for the client."""
+    """A change was not made because it could not be stored. The message, meant for the client, has the disk error."""
 
 
 def write_atomically(path: Path, data: bytes, mode: int = 0o600) -> None:
     """Replace a file; once this returns the new content is on the disk.
 
-    It syncs twice, which may take long on a slow disk: do not call it in an event loop that others wait for. Raises
-    OSError; then the file is unchanged.
+    It syncs twice, which may take a while on a slow disk: do not call it in an event loop that serves other work.
+    Raises OSError; then the file is unchanged.
     """
     draft = path.with_name(f"{path.name}.{os.getpid()}-{next(_draft_numbers)}.tmp")
     descriptor = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, mode)

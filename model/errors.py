@@ -1,6 +1,6 @@
 """Errors that cross the wire as text, and the well-known texts that clients look for.
 
-A follower puts a prefix before the leader's text and a client its own, so texts nest: always compare with `in`.
+Followers and clients each add a prefix to the leader's text, so texts nest: always compare with `in`.
 """
 
 
@@ -17,12 +17,12 @@ class RpcError(Exception):
 
     @property
     def is_denied(self) -> bool:
-        """Whether the token lacks a right, or is unknown."""
+        """Whether the token lacks a permission, or is unknown."""
         return self.contains(PERMISSION_DENIED) or self.contains(ACL_NOT_FOUND)
 
 
 class UnreadableCommand(RpcError):
-    """A command of the log that this version cannot apply as its author meant it."""
+    """A log command that this version cannot apply as intended."""
 
 
 class StaleCommand(RpcError):
@@ -34,11 +34,11 @@ NO_LEADER = "No cluster leader"
 NOT_READY_FOR_CONSISTENT_READS = "Not ready to serve consistent reads"
 NO_SERVERS = "No known Consul servers"
 UNKNOWN_METHOD = "rpc: can't find "
-"""The beginning of the error for a method that a server of another release does not have."""
+"""The start of the error for a method that a server of another release does not have."""
 NO_PATH_TO_DATACENTER = "No path to datacenter"
 RATE_LIMITED = "RPC rate limit exceeded"
 RETRY_IN = "retry in "
-"""Stands before the seconds after which a limited call may succeed."""
+"""Precedes the seconds after which a rate-limited call may succeed."""
 TOO_MANY_READS = "rate limit exceeded, try again later or against a different server"
 TOO_MANY_WRITES = "rate limit exceeded for operation that can only be performed by the leader, try again later"
 ACL_NOT_FOUND = "ACL not found"

@@ -1,16 +1,16 @@
-"""The features that operators can switch for a datacenter. What was there before gates is enabled by default."""
+"""The features that operators can toggle per datacenter. Features that predate gates are enabled by default."""
 
 from typing import Final, NamedTuple
 
 
 class Feature(NamedTuple):
-    """A feature with a gate; `owner` is the part of lictor that has it."""
+    """A feature with a gate; `owner` is the part of lictor that implements it."""
 
     description: str
     owner: str
     can_be_disabled: bool = True
     is_default: bool = True
-    """Whether it is enabled until an operator decides."""
+    """Whether it is enabled unless an operator has set it."""
     stage: str = "stable"
     is_default_when_new: bool = False
     """Whether it is also enabled by default in datacenters that a release with this feature has bootstrapped."""

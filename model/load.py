@@ -1,8 +1,8 @@
-"""Accounts for the load of an agent: which caller makes which calls, and the CPU time and bytes that they take.
+"""Tracks the load on an agent: which caller makes which calls, and the CPU time and bytes that they take.
 
-Each request adds to one row: its caller, method and target. There are at most `MAX_ROWS` of them: the small
-ones are merged, into the row of their caller or into that of their target, whichever is heavier. So a caller that reads
-a million keys stays visible, and also a key that a million callers read, and the sums are right.
+Each request is added to one row, keyed by caller, method and target. There are at most `MAX_ROWS` rows: small ones are
+merged into the row of their caller or of their target, whichever is heavier. A caller that reads a million keys thus
+stays visible, as does a key that a million callers read, and the totals stay correct.
 """
 
 import heapq
@@ -13,12 +13,12 @@ from contextvars import ContextVar
 from typing import NamedTuple
 
 WINDOW = 5.0
-"""Seconds for which requests are added up; a report covers the last complete window and the present one."""
+"""Length of an accounting window in seconds; a report covers the last complete window and the current one."""
 ALL_TIMED, SAMPLED = 500, 8
-"""Requests in a window that are all timed, and of how many later ones one is timed and stands for the others."""
+"""The first `ALL_TIMED` requests of a window are all timed; after that, one in `SAMPLED` represents the rest."""
 MAX_ROWS = 2048
 KEPT_ROWS = 256
-"""Rows that stay as they are when there are too many, and rows for callers and targets into which others are merged."""
+"""Rows kept unmerged when there are too many; also the number of caller and target rows that the rest merge into."""
 ANY = "*"
 """Stands for many callers or targets in a merged row."""
 LOCAL = "local"
@@ -26,7 +26,7 @@ LOCAL = "local"
 
 
 Key = tuple[str, str, str]
-"""What requests have in common: the caller, which is the secret of their token or their address; method; and target."""
+"""Groups requests by caller (the token's secret, or the address), method and target."""
 
 
 class Row:
@@ -56,7 +56,7 @@ Rows = dict[Key, Row]
 
 
 class Report(NamedTuple):
-    """The load of the last `seconds`; `cpu_seconds` is all that the process used, also for itself."""
+    """The load of the last `seconds`; `cpu_seconds` is the process's total, including its own work."""
 
     seconds: float
     cpu_seconds: float
@@ -64,7 +64,7 @@ class Report(NamedTuple):
 
 
 class Usage:
-    """A request while it is handled: where it came from, its first call to the cluster, its CPU time and bytes."""
+    """A request in progress: where it came from, its first call to the cluster, its CPU time and bytes."""
 
     __slots__ = ("address", "is_forwarded", "is_settled", "method", "seconds", "size", "target", "token", "weight")
 
@@ -77,12 +77,12 @@ class Usage:
         self.is_settled = False
         """Whether its call is counted, or its response sent: later calls of its tasks are the agent's own work."""
         self.weight = 1
-        """For how many requests its CPU time stands; 0: it is not measured."""
+        """The number of requests that its CPU time represents; 0 if it is not measured."""
         self.seconds = 0.0
         self.size = 0
 
     def name(self, method: str, target: str, token: str) -> None:
-        """Set what the request asks for, and the secret of its token."""
+        """Set the request's method and target, and the secret of its token."""
         self.method, self.target, self.token = method, target, token
         self.is_settled = True
 
@@ -94,7 +94,7 @@ USAGE: ContextVar[Usage | None] = ContextVar("usage", default=None)
 class Load:
     """The load of this process. `clock` and `cpu_clock` return seconds.
 
-    Callers are told apart by their tokens while `uses_tokens` is set, those without one by their addresses.
+    While `uses_tokens` is set, callers are identified by token; those without one are identified by address.
     """
 
     def __init__(
@@ -104,11 +104,11 @@ class Load:
         self._clock = clock
         self._cpu_clock = cpu_clock
         self._tasks = 0
-        """Requests that tasks have handled in the present window."""
+        """Requests that tasks have handled in the current window."""
         self._offloaded = 0.0
         """CPU seconds of child processes."""
         self.rows: Rows = {}
-        """Those of the present window; another object after it, and after small ones were merged."""
+        """The current window's rows. Replaced by a new object when the window ends, and when small rows are merged."""
         self._previous: Rows = {}
         self._began = self._previous_began = clock(), cpu_clock()
         self.ends = self._began[0] + WINDOW
@@ -122,12 +122,12 @@ class Load:
         row.size += usage.size
 
     def next_weight(self) -> int:
-        """Return the weight of the next request of a task: of many in a window, only some are timed."""
+        """Return the weight of the next request handled by a task; in a busy window only a sample is timed."""
         self._tasks += 1
         return 1 if self._tasks <= ALL_TIMED else 0 if self._tasks % SAMPLED else SAMPLED
 
     def add_sample(self, address: str, method: str, seconds: float, size: int, count: int) -> None:
-        """Add a request that stands for `count` of them."""
+        """Add a request that represents `count` requests."""
         row = self.find("", address or LOCAL, method, "")
         row.requests += count
         row.seconds += seconds * count
@@ -139,7 +139,7 @@ class Load:
         self.find(usage.token, usage.address, usage.method, usage.target).seconds += seconds
 
     def find(self, token: str, address: str, method: str, target: str) -> Row:
-        """Return the row to which a request adds."""
+        """Return the row that a request is added to."""
         if self._clock() >= self.ends:
             self._rotate()
         key = (token if token and self.uses_tokens else address, method, target)
@@ -151,7 +151,7 @@ class Load:
         return row
 
     def _rotate(self) -> None:
-        """Begin another window."""
+        """Start a new window."""
         now = self._clock(), self._cpu_clock() + self._offloaded
         if now[0] < self.ends + WINDOW:
             self._previous, self._previous_began = self.rows, self._began
@@ -199,11 +199,11 @@ def _groups(key: Key) -> tuple[Key, Key]:
 
 
 LOAD = Load()
-"""That of this process."""
+"""The process-wide instance."""
 
 
 class Source:
-    """Adds requests that all make the same call. It remembers the last row, as a look-up costs more than the rest."""
+    """Records requests that all make the same call. Caches the last row, as the lookup is the most expensive step."""
 
     __slots__ = ("_address", "_method", "_row", "_rows", "_target", "_token")
 
@@ -216,13 +216,13 @@ class Source:
         self._row = Row("")
 
     def usage(self, address: str) -> Usage:
-        """Return the account of a request that a task handles."""
+        """Return the `Usage` for a request that a task handles."""
         usage = Usage(address)
         usage.name(self._method, self._target, self._token)
         return usage
 
     def add(self, address: str, began: float, seconds: float, size: int) -> None:
-        """Add a request that began at a time of `time.perf_counter` and took so many seconds of CPU time."""
+        """Add a request that started at `began` (by `time.perf_counter`) and took `seconds` of CPU time."""
         if address != self._address or self._rows is not LOAD.rows or began >= LOAD.ends:
             self._row = LOAD.find(self._token, address or LOCAL, self._method, self._target)
             self._address, self._rows = address, LOAD.rows

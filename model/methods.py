@@ -203,7 +203,7 @@ class Method(NamedTuple):
 
     @property
     def is_urgent(self) -> bool:
-        """Whether it goes before reads: all that changes something, and what servers ask each other's health by."""
+        """Whether it has priority over reads: true for all writes, and for the servers' health probes of each other."""
         return not issubclass(self.args, Query) or self.name == "Session.Renew"
 
 

@@ -17,13 +17,13 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 INTERVAL = 10.0
-"""Seconds of an interval."""
+"""Length of an interval, in seconds."""
 MAX_INTERVALS = 6
-"""Finished intervals in memory."""
+"""Finished intervals kept in memory."""
 MAX_SERIES = 4096
-"""Maximum series of a process, as names may contain data of users."""
+"""Maximum series per process, as names may contain user data."""
 MAX_RECENT = 128
-"""Values of a series that are stored one by one."""
+"""Maximum values of a series that are stored individually."""
 
 Labels = tuple[tuple[str, str], ...]
 
@@ -40,12 +40,11 @@ class Summary:
 
     @property
     def mean(self) -> float:
-        """The mean."""
         return self.sum / self.count if self.count else 0.0
 
     @property
     def deviation(self) -> float:
-        """The standard deviation of the sample."""
+        """The sample standard deviation."""
         if self.count < 2:
             return 0.0
         variance = (self.count * self.squares - self.sum * self.sum) / (self.count * (self.count - 1))
@@ -58,7 +57,7 @@ _NO_VALUES = Summary(0, 0.0, math.inf, -math.inf, 0.0)
 class Counter:
     """Adds up values. `count` and `sum` are the current interval's, `total_count` and `total` those of finished ones.
 
-    Values are collected in a list, and summed up by the hundred: that takes a quarter of the time.
+    Values are collected in a list, and summed in batches, which takes a quarter of the time.
     """
 
     __slots__ = ("_new", "_summary", "labels", "name", "total", "total_count", "used")
@@ -114,7 +113,7 @@ class Counter:
 
 
 class Sample(Counter):
-    """Collects values, mostly milliseconds; the latest are stored one by one."""
+    """Collects values, mostly milliseconds; the latest are stored individually."""
 
     __slots__ = ("_recent",)
     kind = "sample"

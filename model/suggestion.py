@@ -8,11 +8,11 @@ _SYNONYMS = (
     ("list", "get", "read", "ls", "show", "cat"),
     ("delete", "deregister", "remove", "rm", "del"),
 )
-"""Words for the same, the usual ones first."""
+"""Groups of synonyms, the most common first."""
 
 
 def suggest(word: str, candidates: Iterable[str], prefix: str = "") -> str:
-    """Return " (did you mean …?)" for an unknown word, or "" if no candidate is close or means the same."""
+    """Return " (did you mean …?)" for an unknown word, or "" if no candidate is similar or a synonym."""
     candidates = list(candidates)
     matches = difflib.get_close_matches(word, candidates, 1, 0.7)
     matches += [item for group in _SYNONYMS if word in group for item in group if item in candidates]

@@ -1,4 +1,4 @@
-"""What a call is about: the keys or the service in its arguments."""
+"""The target of a call: the keys or the service in its arguments."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -11,12 +11,12 @@ from model.structs.queries import PreparedQueryExecuteRequest
 from model.structs.txn import TxnReadRequest, TxnRequest
 
 MAX_TARGET = 100
-"""Characters of a target: callers without any right choose it, and operators read it."""
+"""Maximum length of a target: unauthorized callers can choose it, and operators read it."""
 ELLIPSIS = "…"
 
 
 def find_keys(args: Any) -> Sequence[str]:
-    """Return the keys, or the prefix, that a call is about."""
+    """Return the keys, or the prefix, that a call targets."""
     if isinstance(args, KVSRequest):
         return (args.dir_ent.key,)
     if isinstance(args, KeyRequest | KeyHistoryRequest):
@@ -42,7 +42,7 @@ def find_prefixes(method: str, args: Any) -> Sequence[str]:
 
 
 def find_service(args: Any) -> str:
-    """Return the service that a call is about, or the prepared query; "" if it is about something else."""
+    """Return the service or prepared query that a call targets; "" if it targets something else."""
     if isinstance(args, ServiceSpecificRequest):
         return args.service_name
     if isinstance(args, RegisterRequest):
@@ -53,9 +53,9 @@ def find_service(args: Any) -> str:
 
 
 def describe_target(args: Any) -> str:
-    """Return what a call is about: `key=app/` for whatever is below that folder, `service=web`, or "".
+    """Describe the target of a call: `key=app/` for anything below that folder, `service=web`, or "".
 
-    Long names are cut off, and end with `ELLIPSIS`.
+    Long names are truncated, and end with `ELLIPSIS`.
     """
     keys = find_keys(args)
     if keys:

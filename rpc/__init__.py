@@ -7,5 +7,5 @@
     pool       connections to servers, and calls over them
     router     the choice of a server for a client, and retries
 
-`server/` and `agent/` use it; it knows the model and nothing above.
+`server/` and `agent/` use it; it depends on the model and on no higher layer.
 """

@@ -1,4 +1,4 @@
-"""Listening at addresses as Go does it, and the addresses of clients."""
+"""Binding listeners as Go does, and parsing client addresses."""
 
 from __future__ import annotations
 
@@ -51,9 +51,9 @@ def listen_hosts(bind: str, *advertised: str) -> list[str]:
 
 
 def peer_host(peer: Any) -> str:
-    """Return the host in an address of the system's; "" for those of unix sockets.
+    """Return the host of a socket address; "" for Unix sockets.
 
-    A client with IPv4 is reported by that address, whatever kind of socket accepted it.
+    An IPv4 client is reported with its IPv4 address, whatever kind of socket accepted it.
     """
     if not isinstance(peer, tuple) or not peer:
         return ""

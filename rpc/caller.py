@@ -6,7 +6,7 @@ from typing import Any, Protocol
 from model.codec.wire import Wire
 
 Finish = Callable[[Any], Any]
-"""Makes something of a reply where that does not hold up others: it changes nothing, and pickle knows its result."""
+"""Post-processes a reply where that blocks no other work. It must change nothing, and its result must be picklable."""
 
 
 class Caller(Protocol):

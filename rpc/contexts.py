@@ -1,8 +1,8 @@
-"""The one place that makes TLS contexts: they behave as Go's TLS does, which Consul's users know.
+"""The one place that creates TLS contexts; they behave like Go's TLS, as Consul's users expect.
 
-Every certificate of an operator's file is an anchor of trust, an intermediate authority without its root as well; those
-that home-made authorities sign need not have every extension that RFC 5280 wants; and servers that know only the older
-ciphers of TLS 1.2 are supported. Python's own defaults refuse all three, each version of it more.
+Every certificate in an operator's file is a trust anchor, even an intermediate CA without its root; certificates signed
+by home-made CAs need not have every extension that RFC 5280 requires; and servers that only have the older TLS 1.2
+ciphers are supported. Python's defaults reject all three, more strictly with each version.
 """
 
 import contextlib
@@ -25,18 +25,18 @@ _LEGACY_SERVER_CONNECT = 0x4
 """OpenSSL's option for servers without RFC 5746; Python names it from 3.12 on."""
 
 _CURVES = {"X25519": "X25519", "P-256": "prime256v1", "P-384": "secp384r1", "P-521": "secp521r1"}
-"""OpenSSL's names of the groups that are curves."""
+"""OpenSSL's names for the elliptic-curve groups."""
 
 _SYSTEM_DIRECTORIES = ("/etc/ssl/certs", "/etc/pki/tls/certs")
-"""Where Go looks for authorities unless SSL_CERT_DIR is set."""
+"""Where Go looks for CA certificates unless SSL_CERT_DIR is set."""
 _SYSTEM_BUNDLES = ("ca-certificates.crt", "ca-bundle.crt", "ca-bundle.trust.crt")
-"""Files in those directories that repeat what OpenSSL finds by itself."""
+"""Files in those directories that duplicate what OpenSSL finds by itself."""
 _HASHED_NAME = re.compile(r"[0-9a-f]{8}\.\d+")
 _CERTIFICATE = re.compile(r"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----")
 
 
 class AuthorityError(ValueError):
-    """Authorities that cannot be used. `key` is ca_file or ca_path, the text names the path and the reason."""
+    """Unusable CA certificates. `key` is ca_file or ca_path; the message gives the path and the reason."""
 
     def __init__(self, key: str, text: str) -> None:
         super().__init__(text)
@@ -49,7 +49,7 @@ def server_context() -> ssl.SSLContext:
 
 
 def client_context() -> ssl.SSLContext:
-    """Create a context for connections to servers. It trusts no authority yet."""
+    """Create a context for connections to servers. It trusts no CA yet."""
     context = _configure_like_go(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
     context.set_ciphers(f"{_CLIENT_CIPHERS}:@SECLEVEL=1")
     context.options |= _LEGACY_SERVER_CONNECT
@@ -57,7 +57,7 @@ def client_context() -> ssl.SSLContext:
 
 
 def trusting_context(ca_file: str = "", ca_path: str = "", pem: str = "") -> ssl.SSLContext:
-    """Create a client's context that trusts these authorities, or the system's when there are none.
+    """Create a client context that trusts these CAs, or the system's when there are none.
 
     Raises AuthorityError for files, ssl.SSLError or ValueError for a string without certificates.
     """
@@ -76,7 +76,7 @@ def tls_name(host: str) -> str:
 
 
 def can_choose_groups(groups: Sequence[str]) -> bool:
-    """Return whether this Python can limit the key exchange to some groups: before 3.15 only to a single, older one."""
+    """Return whether this Python can restrict the key exchange to `groups`; before 3.15, only to one older group."""
     return hasattr(ssl.SSLContext, "set_groups") or (len(groups) == 1 and _can_choose_curve(groups[0]))
 
 
@@ -91,9 +91,9 @@ def _can_choose_curve(group: str) -> bool:
 
 
 def choose_groups(context: ssl.SSLContext, groups: Sequence[str]) -> None:
-    """Limit the key exchange to groups, the preferred one first, if there are any and this Python can.
+    """Restrict the key exchange to `groups`, in order of preference, if any are given and this Python supports it.
 
-    Raises ssl.SSLError for one that OpenSSL does not have.
+    Raises ssl.SSLError for a group that OpenSSL does not have.
     """
     if not groups or not can_choose_groups(groups):
         return
@@ -104,19 +104,19 @@ def choose_groups(context: ssl.SSLContext, groups: Sequence[str]) -> None:
 
 
 def skip_verification(context: ssl.SSLContext) -> None:
-    """Let a client's context accept any certificate, and the weakest signature algorithms with it."""
+    """Make a client context accept any certificate, and even the weakest signature algorithms."""
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     context.set_ciphers(f"{_CLIENT_CIPHERS}:@SECLEVEL=0")
 
 
 def use_certificate(context: ssl.SSLContext, cert_file: str, key_file: str = "") -> None:
-    """Let a context present a certificate; its key may be in the same file. Raises OSError or ValueError."""
+    """Make a context present a certificate; its key may be in the same file. Raises OSError or ValueError."""
     context.load_cert_chain(cert_file, key_file or None, password=_refuse_password)
 
 
 def add_authorities(context: ssl.SSLContext, ca_file: str, ca_path: str) -> None:
-    """Let a context trust a file's certificates, and those of every file in a directory. Raises AuthorityError."""
+    """Make a context trust a file's certificates, and those of every file in a directory. Raises AuthorityError."""
     if ca_file:
         _add_authority_file(context, "ca_file", Path(ca_file))
     if ca_path:

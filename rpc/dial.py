@@ -14,7 +14,7 @@ INSECURE_TLS = b"\x07"
 RAFT_TLS_FOLLOWS = b"\x83"
 RAFT, MULTIPLEXED, SNAPSHOT = b"\x01", b"\x04", b"\x05"
 ALPN_PROTOCOLS = {MULTIPLEXED: RPC_PROTOCOL, SNAPSHOT: SNAPSHOT_PROTOCOL}
-"""The names in ALPN of what a first byte selects elsewhere."""
+"""The ALPN names of the protocols that the first byte selects on other connections."""
 
 StreamPair = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
@@ -33,8 +33,8 @@ class Dialer:
     Args:
     source: the local address to dial from, if one is needed.
     security: the rules.
-    datacenter_of: returns the other datacenter of the server at an address; "" for this agent's own.
-    through_gateways: connects to a server by `node.datacenter`, protocol and seconds, if mesh gateways lead to any.
+    datacenter_of: returns the datacenter of the server at an address; "" for this agent's own.
+    through_gateways: connects to a server, given `node.datacenter`, protocol and timeout, if mesh gateways are used.
     """
 
     def __init__(
@@ -50,10 +50,10 @@ class Dialer:
         self._through_gateways = through_gateways
 
     async def dial(self, address: str, first: bytes, seconds: float) -> StreamPair:
-        """Connect to the server at `ip:port`, or through gateways to that at `node.datacenter/ip:port`.
+        """Connect to the server at `ip:port`, or through gateways to the one at `node.datacenter/ip:port`.
 
         `first` selects the protocol: RAFT, MULTIPLEXED or SNAPSHOT. Raises ConnectionRefusedError when the server does
-        not respond in time, or has another identity.
+        not respond in time, or has the wrong identity.
         """
         server = address.rpartition("/")[0]
         if server and self._through_gateways is not None:
@@ -63,11 +63,11 @@ class Dialer:
         return reader, writer
 
     async def dial_raft(self, address: str, seconds: float) -> StreamPair:
-        """Connect for Raft, with a byte by which the server's port recognizes that before it decrypts; as `dial`.
+        """Connect for Raft, like `dial`, with a first byte that identifies Raft to the server before decryption.
 
-        The first releases take that byte for plain text and close. They expect TLS announced as for all else, which
-        every release serves. That is not cached: a connection lasts as long as its server runs, and the one that
-        follows may be a later release.
+        The first releases treat that byte as plain text and close the connection. They expect TLS to be announced as
+        for other protocols, which every release supports. The outcome is not cached: a connection lasts as long as its
+        server runs, and the next server may be a later release.
         """
         try:
             return await self._dial(address, self.security.rules.dial, RAFT_TLS_FOLLOWS, seconds)
@@ -75,7 +75,7 @@ class Dialer:
             return await self._dial(address, self.security.rules.dial, TLS_FOLLOWS, seconds)
 
     async def dial_insecure(self, address: str, context: ssl.SSLContext, seconds: float) -> StreamPair:
-        """Connect without a client certificate, for very few methods. Raises as `dial`."""
+        """Connect without a client certificate, for the few methods that allow it. Raises as `dial`."""
         return await self._dial(address, context, INSECURE_TLS, seconds)
 
     async def _dial(self, address: str, context: ssl.SSLContext | None, first: bytes, seconds: float) -> StreamPair:
@@ -110,9 +110,10 @@ async def dial_tls(
     first: bytes = b"",
     source: tuple[str, int] | None = None,
 ) -> StreamPair:
-    """Connect with TLS to the server named `name` at `host:port`; `first` is sent before it in clear.
+    """Connect with TLS to the server named `name` at `host:port`; `first` is sent before it in plain text.
 
-    Raises ConnectionRefusedError when there is no response in time, or another identity; ClosedByServer is one, too.
+    Raises ConnectionRefusedError (or its subclass ClosedByServer) on a timeout, or if the server has the wrong
+    identity.
     """
     host, port = _split_address(address)
     loop = asyncio.get_running_loop()

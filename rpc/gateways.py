@@ -24,9 +24,9 @@ class GatewayDialer:
     """Dials servers by `node.datacenter`.
 
     Args:
-        security: the rules; their `through_gateways` has the TLS contexts.
-        find_gateways: returns for a datacenter groups of gateways as `host:port`: a group is tried if those before lead
-            nowhere.
+        security: the TLS rules; their `through_gateways` has the TLS contexts.
+        find_gateways: returns a datacenter's gateways as groups of `host:port`; a group is tried only if all earlier
+        groups failed.
     """
 
     def __init__(self, security: Security, find_gateways: Callable[[str], list[list[str]]]) -> None:
@@ -38,7 +38,7 @@ class GatewayDialer:
     async def connect(self, server: str, protocol: str, seconds: float) -> StreamPair:
         """Connect to a server with `protocol`.
 
-        Raises ConnectionRefusedError when no gateway leads to it in time, or it has another identity.
+        Raises ConnectionRefusedError when no gateway reaches it in time, or it has the wrong identity.
         """
         node, _, datacenter = server.rpartition(".")
         rules = self._security.rules
@@ -69,7 +69,7 @@ class GatewayDialer:
         raise ConnectionRefusedError(f"no mesh gateway leads to {server}: {'; '.join(reasons)}")
 
     def _ordered_gateways(self, datacenter: str) -> list[str]:
-        """Return each gateway once, those that failed last."""
+        """Return each gateway once, with the failed ones at the end."""
         gateways = dict.fromkeys(
             gateway for group in self._find_gateways(datacenter) for gateway in random.sample(group, len(group))
         )

@@ -1,7 +1,7 @@
 """The first byte of a connection to the servers' port, and TLS if that byte announces it.
 
-Raft's connections are not for the event loop that listens. Their byte marks them in clear (one of our own announces TLS
-and then Raft), so they can be handed over before anything is decrypted.
+Raft connections are not served by the listening event loop. Their first byte identifies them in plain text (one of our
+own announces TLS and then Raft), so they can be handed over before anything is decrypted.
 """
 
 import asyncio
@@ -28,7 +28,7 @@ TLS_FOLLOWS = 3
 INSECURE_TLS = 7
 GRPC = 8
 TLS_RECORD = 0x16
-"""TLS at once, as through mesh gateways: ALPN selects the protocol inside."""
+"""TLS without a preceding byte, as through mesh gateways: ALPN selects the inner protocol."""
 GOSSIP_PACKETS, GOSSIP_STREAM = 0x100, 0x101
 """Protocols that have no byte, only a name in ALPN."""
 ALPN_PURPOSES = {
@@ -47,11 +47,12 @@ MakeGrpcProtocol = Callable[["IncomingConnection"], asyncio.Protocol | None]
 
 
 class IncomingConnection(asyncio.Protocol):
-    """A connection whose protocol is not known yet. Once its first byte has come, `on_protocol` gets it, with streams.
+    """A connection whose protocol is not known yet. After its first byte it is passed to `on_protocol`, with streams.
 
-    Inside TLS the same happens again, with `tls` set; `on_close` is called once when the connection is lost, or by
-    its receiver. With `hand_over` a connection for Raft goes there, with its first bytes; `make_grpc_protocol` returns
-    the protocol for a gRPC connection, or None to refuse it. `uses_alpn`: inside TLS, ALPN replaces the byte.
+    Inside TLS the same happens again, with `tls` set. `on_close` is called once: when the connection is lost, or by its
+    receiver. If `hand_over` is given, Raft connections are passed to it with their first bytes. `make_grpc_protocol`
+    returns the protocol for a gRPC connection, or None to refuse it. With `uses_alpn`, ALPN replaces the byte inside
+    TLS.
     """
 
     def __init__(
@@ -76,7 +77,7 @@ class IncomingConnection(asyncio.Protocol):
         self._timer: asyncio.TimerHandle | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Wait for the first byte, with a time-out."""
+        """Wait for the first byte, with a timeout."""
         self._transport = cast(asyncio.Transport, transport)
         self.client = peer_address(transport)
         if self._uses_alpn:
@@ -102,7 +103,7 @@ class IncomingConnection(asyncio.Protocol):
         if self._hand_over is not None and self.tls is None and data[0] in (RAFT, RAFT_TLS_FOLLOWS):
             self._transport.pause_reading()
             self._hand_over(self._transport.get_extra_info("socket").dup(), data)
-            self._transport.abort()  # Ends this loop's part in it; the duplicated socket keeps the connection.
+            self._transport.abort()  # Detaches this loop; the duplicated socket keeps the connection open.
             return
         if data[0] in (TLS_FOLLOWS, RAFT_TLS_FOLLOWS, TLS_RECORD) and self.tls is None:
             if rules.accept is None:
@@ -154,7 +155,7 @@ class IncomingConnection(asyncio.Protocol):
         self._on_protocol(self, first, reader, asyncio.StreamWriter(self._transport, stream_protocol, reader, loop))
 
     def _start_insecure_tls(self, context: ssl.SSLContext, remaining: bytes) -> None:
-        """Start TLS without a certificate of the client, and without another byte."""
+        """Start TLS without a client certificate, and without another byte."""
         loop = asyncio.get_running_loop()
 
         def on_connected(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

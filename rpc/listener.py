@@ -1,7 +1,7 @@
 """The server's port: the first byte of a connection selects the protocol.
 
 00 calls one after another, 01 Raft, 03 TLS and then one of the others, 04 yamux with calls on every stream, 05 one
-snapshot request, 08 gRPC, 16 TLS through mesh gateways, where ALPN names what follows, 83 TLS and then Raft. Other
+snapshot request, 08 gRPC, 16 TLS through mesh gateways, where ALPN selects the protocol, 83 TLS and then Raft. Other
 bytes, and connections that send nothing in time, are closed.
 """
 
@@ -61,21 +61,23 @@ WRITE_TIMEOUT = 60.0
 READ_BYTES = 256 << 10
 MAX_REQUEST = 8 << 20
 MAX_DECODED_BYTES = 128 << 20
-"""Limit of a call's size in memory once it is decoded."""
+"""Maximum size in memory of a decoded call."""
 WRITE_GRACE = 5.0
 """Seconds that writes get to finish before the port is closed."""
 LARGE_CALL = 64 << 10
 MAX_BUFFERED = 256 << 20
-"""Limit of the bytes of all incomplete calls above `LARGE_CALL`."""
+"""Maximum total bytes of incomplete calls that are larger than `LARGE_CALL`."""
 
 GossipHandler = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 Dispatch = Callable[[str, Any, Callable[[Any], Any], ForwardingInfo], Awaitable[Any]]
 
 
 class Listener:
-    """Serves one port. `dispatch(method, args, finish, passed)` handles calls and returns what `finish`, which changes
-    nothing, makes of the reply; `raft(socket, data)` gets Raft's connections unread; `snapshot(request, archive)`
-    handles snapshot requests; `security` has the rules for clients.
+    """Serves one port.
+
+    `dispatch(method, args, finish, passed)` handles a call and returns the result of applying `finish`, which changes
+    nothing, to the reply. `raft(socket, data)` receives Raft connections unread; `snapshot(request, archive)` handles
+    snapshot requests; `security` has the rules for clients.
     """
 
     def __init__(
@@ -89,11 +91,11 @@ class Listener:
     ) -> None:
         self.security = security or Security()
         self.max_per_client = MAX_CONNECTIONS_PER_CLIENT
-        """Limit of the concurrent connections of one address; 0 is none."""
+        """Maximum concurrent connections per address; 0 means no limit."""
         self._check_snapshot_request = check_snapshot_request
-        """Raises RpcError for snapshot requests to refuse before their archives are stored."""
+        """Raises RpcError to refuse a snapshot request before its archive is stored."""
         self.max_request = MAX_REQUEST
-        """Limit of a call's bytes."""
+        """Maximum size of a call, in bytes."""
         self._buffered = 0
         """Bytes of large calls that are incomplete."""
         self._grpc = grpc
@@ -110,10 +112,10 @@ class Listener:
         self._pending_writes = 0
         """The number of writes whose replies are not sent yet."""
         self._writes_finished: asyncio.Event | None = None
-        """Set once there are none; None while new ones are accepted."""
+        """Set once no writes are pending; None while new ones are accepted."""
 
     async def start(self, bind: str, port: int, *advertised: str) -> int:
-        """Listen, also in the families of the `advertised` addresses; return the port. Raises CannotOpen."""
+        """Listen, including in the families of the `advertised` addresses; return the port. Raises CannotOpen."""
         for host in listen_hosts(bind, *advertised):
             with opening("RPC", host, port):
                 self._servers.append(await asyncio.get_running_loop().create_server(self._make_connection, host, port))
@@ -123,9 +125,9 @@ class Listener:
     async def finish_writes(self) -> None:
         """Accept no more connections and writes, and wait for the writes that have begun.
 
-        Clients whose connection ends cannot know the outcome of their write, and must not repeat it. So all are
-        asked to begin nothing new here; calls that still arrive get the error for a missing leader, which every agent
-        retries. Reads are retried anyway.
+        Clients whose connection ends cannot know the outcome of their write, and must not repeat it. All clients are
+        therefore told not to start new calls here; calls that still arrive get the error for a missing leader, which
+        every agent retries. Reads are retried anyway.
         """
         for server in self._servers:
             server.close()
@@ -222,8 +224,8 @@ class Listener:
     ) -> None:
         """Relay a connection for Raft whose byte came inside TLS, as from Consul's servers, to the Raft engine.
 
-        Only that byte tells it from other connections, so it is decrypted here; the engine gets a socket of this
-        machine, whose other end this server vouches for.
+        Only that byte distinguishes it from other connections, so it is decrypted here; the engine gets a local socket,
+        whose other end this server vouches for.
         """
         if not self.security.may_speak_raft(connection.tls):
             log.warning(
@@ -255,7 +257,7 @@ class Listener:
         allowed: frozenset[str] | None = None,
         cancel_scope: Callable[[], AbstractContextManager[None]] = contextlib.nullcontext,
     ) -> None:
-        """Serve the calls of a client's stream, one after another, until it ends or sends something that is no call.
+        """Serve the calls of a client's stream, one after another, until it ends or sends invalid data.
 
         With `allowed`, no other methods exist, and calls are small. Reads run within `cancel_scope()`: they may block
         for ten minutes, and end when the client disconnects. A write that has begun is carried out.
@@ -304,7 +306,7 @@ class Listener:
                             handling = self._handle_call(sequence, method, body, passed, allowed)
                             reply, is_open = await account_for(usage, handling, lambda result: len(result[0]))
                     await write(reply)
-                del reply, body  # The next call may come, or return, only in minutes, on each of thousands of streams.
+                del reply, body  # The next call may be minutes away, on each of thousands of streams.
                 if not is_open:
                     return
         except EOFError:
@@ -316,7 +318,7 @@ class Listener:
 
     @contextlib.contextmanager
     def _track_write(self, method: str) -> Iterator[bool]:
-        """Track a call from its header until its reply is sent; yields whether it is a write that comes too late."""
+        """Track a call from its header until its reply is sent; yields whether it is a write that arrived too late."""
         if method not in METHODS or _is_read(method):
             yield False
             return
@@ -401,7 +403,7 @@ class _CountedConnection(IncomingConnection):
 
 
 async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    """Copy data until the reader's end."""
+    """Copy data until the reader reaches EOF."""
     while data := await reader.read(READ_BYTES):
         await _write(writer, data)
 

@@ -1,8 +1,8 @@
-"""Keep a reply of the cluster fresh: query, wait for a change, query again.
+"""Keep a reply from the cluster fresh: query, wait for a change, query again.
 
-All code that depends on the cluster's state for longer than one query uses this, so what every such loop must get right
-is right once: an index that falls back, a server that does not block, and failures, which are reported once and retried
-with growing, randomized pauses.
+All code that depends on the cluster's state for longer than one query uses this, so the pitfalls of such a loop are
+handled in one place: an index that goes backwards, a server that does not block, and failures, which are reported once
+and retried with jittered backoff.
 """
 
 import asyncio
@@ -31,9 +31,9 @@ R = TypeVar("R")
 class Pace(NamedTuple):
     """When a follower queries; all times in seconds.
 
-    The servers hold a query for `wait` until there is another reply; those that cannot be held are sent every `poll`.
-    `least` is between two queries, however fast the replies change. After failures there are pauses, each twice as long
-    as the one before, from `first_pause` to `longest_pause`.
+    Servers block a query for up to `wait`, until the reply changes; queries that cannot block are sent every `poll`.
+    `least` is the minimum interval between queries, however fast the replies change. After failures the delay doubles
+    each time, from `first_pause` up to `longest_pause`.
     """
 
     wait: float = 300.0
@@ -44,7 +44,7 @@ class Pace(NamedTuple):
 
 
 class Done(Exception):
-    """Raised by the callbacks for replies and failures to stop following."""
+    """Raised by a reply or failure callback to stop following."""
 
 
 def _stop(*args: object) -> NoReturn:
@@ -55,8 +55,8 @@ class Follower(Generic[T]):
     """One reply, kept fresh for all its readers.
 
     `request()` returns the arguments of each query, so a token in them may change. `take(reply)` converts a reply to
-    what is kept; when it fails the reply counts as not received. `failed(error)` is called on every failure. Both may
-    be coroutines. `what` names the reply in the log.
+    the stored value; if it fails, the reply counts as not received. `failed(error)` is called on every failure. Both
+    may be coroutines. `what` names the reply in the log.
     """
 
     def __init__(
@@ -77,35 +77,35 @@ class Follower(Generic[T]):
         self._failed = failed
         self.pace = pace
         self.answer: T | None = None
-        """What was taken last."""
+        """The latest result of `take`."""
         self.version = 0
-        """Counts the answers that were unlike the one before; 0: there was none yet."""
+        """Incremented whenever the answer changes; 0 until there is one."""
         self.error: Exception | None = None
         """Why there is no fresh answer at the moment."""
         self._index = 0
-        """That of the answer that was taken last."""
+        """The index of the latest answer."""
         self._needs_leader = False
-        """Whether the last reply was older than that answer, so that only the leader can say what is true."""
+        """Whether the last reply was older than the current answer, so that only the leader can settle it."""
         self._failing_since: float | None = None
         self.on_change: list[Callable[[], None]] = []
-        """Called after another answer, and when the first question fails."""
+        """Called when the answer changes, and when the first query fails."""
         self._changed = asyncio.Event()
         self._scope: asyncio.Timeout | None = None
         self._is_outdated = False
-        """Whether `ask_again` was called while no question was under way."""
+        """Whether `ask_again` was called while no query was in flight."""
         self._task: asyncio.Task[None] | None = None
 
     def start(self, index: int = 0) -> None:
         """Follow in a background task until `close`; a second start has no effect.
 
-        `index` is that of a reply which the caller has already.
+        `index` is the index of a reply that the caller already has.
         """
         if not self.running:
             self._task = asyncio.get_running_loop().create_task(self.run(index))
 
     @property
     def seconds_without(self) -> float:
-        """The time for which queries have failed to get a fresh reply."""
+        """Seconds for which queries have been failing to get a fresh reply."""
         return 0.0 if self._failing_since is None else asyncio.get_running_loop().time() - self._failing_since
 
     @property
@@ -114,7 +114,7 @@ class Follower(Generic[T]):
         return self._task is not None and not self._task.done()
 
     def close(self) -> None:
-        """Stop following for good; the last reply stays."""
+        """Stop following permanently; the last reply is kept."""
         if self._task is not None:
             self._task.cancel()
             self._task = None
@@ -126,7 +126,7 @@ class Follower(Generic[T]):
             self.error.__traceback__ = None
 
     def ask_again(self) -> None:
-        """Query at once, as after a change of the token. A query under way is cancelled."""
+        """Query at once, as after a change of the token. A query in flight is cancelled."""
         if self._scope is not None:
             self._scope.reschedule(asyncio.get_running_loop().time())
         else:
@@ -162,7 +162,7 @@ class Follower(Generic[T]):
                     return
                 max_pause = min(self.pace.longest_pause, self.pace.first_pause * 2 ** min(failures, 16))
                 if isinstance(error, RpcError) and error.contains(NO_SERVERS):
-                    max_pause = self.pace.first_pause  # Retrying costs no server anything, and a new one may appear.
+                    max_pause = self.pace.first_pause  # Retrying puts no load on any server, and a new one may appear.
                 index, failures, pause = 0, failures + 1, max_pause * random.uniform(0.5, 1.0)
             if pause > 0:
                 try:
@@ -187,8 +187,8 @@ class Follower(Generic[T]):
         reply = await self._interruptible(self._caller.call(self._method, args))
         reply_index = index_of(reply)
         if args.allow_stale and reply_index < self._index:
-            # A server that has just started knows less than the one that was asked before. If the state has really gone
-            # back, because a snapshot was restored, the leader says the same.
+            # A server that has just started may lag behind the one queried before. If the state really has gone back,
+            # because a snapshot was restored, the leader will confirm it.
             self._needs_leader = True
             return 0, pace.least
         self._needs_leader = False
@@ -197,7 +197,7 @@ class Follower(Generic[T]):
         self._index = reply_index
         if pace.poll:
             return 0, pace.poll * random.uniform(0.9, 1.1)
-        # An unchanged reply is from a server that does not hold queries, unless it took its time.
+        # An unchanged reply that came back quickly is from a server that does not block queries.
         min_interval = 1.0 if reply_index == index else pace.least
         return reply_index if reply_index >= index else 0, min_interval - (loop.time() - started)
 

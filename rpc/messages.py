@@ -19,17 +19,17 @@ from model.structs.catalog_rpc import IndexedCheckServiceNodes
 
 MAX_MESSAGE = 64 << 20
 MAX_CLIENT = 64
-"""Characters of a client's address."""
+"""Maximum length of a client's address."""
 ESTIMATE_THRESHOLD = 64 << 10
 """Bytes above which the size of a value in memory is estimated."""
 MAX_HEADER = 80
 _METHOD_KEY = pack_builtins("ServiceMethod")
 _URGENT = frozenset(name.encode() for name, method in METHODS.items() if method.is_urgent)
 VALUES_PER_CHARGE = 16
-"""Values of a reply that are decoded for one unit of a budget."""
+"""Decoding this many values of a reply costs one unit of budget."""
 MIN_SAMPLED_ROWS = 100
 MAX_SAMPLED = 500
-"""Rows from which on the size of the first is looked at, and how many of its values."""
+"""From this many rows the first is sampled for its size; also the maximum number of its values to inspect."""
 MAX_SHARED_ROWS = 2000
 _NO_NODES = pack_builtins({"Nodes": None})[1:]
 _recent_instances: deque[tuple[list[CheckServiceNode], bytes]] = deque(maxlen=4)
@@ -38,8 +38,8 @@ _recent_instances: deque[tuple[list[CheckServiceNode], bytes]] = deque(maxlen=4)
 class ForwardingInfo(NamedTuple):
     """The path of a call from server to server, which prevents loops.
 
-    `final`: it was sent to a server that can handle it, mostly the leader, and goes no further. `datacenters`:
-    how often it was forwarded to another datacenter. `client`: the address from which the first server got it.
+    `final`: it was sent to a server that can handle it, usually the leader, and goes no further. `datacenters`:
+    how many times it was forwarded to another datacenter. `client`: the address from which the first server got it.
     `is_own`: an agent makes the call for itself, such as for its DNS and its proxies, and not for a client of its API.
     """
 
@@ -69,8 +69,8 @@ def parse_forwarding(header: dict[Any, Any]) -> ForwardingInfo:
 class ValueReader:
     """Splits a stream of bytes into msgpack values.
 
-    `limit` bounds the bytes of a value, `max_size` its size in memory: maps and arrays take many times what they
-    are on the wire. With `raw` strings stay bytes.
+    `limit` bounds the bytes of a value, `max_size` its size in memory: maps and arrays take many times their size on
+    the wire. With `raw` strings stay bytes.
     """
 
     def __init__(self, limit: int = MAX_MESSAGE, max_size: int | None = None, raw: bool = False) -> None:
@@ -81,7 +81,7 @@ class ValueReader:
         """Bytes received for an incomplete value."""
         self._size = 0
         self._unpacker: Any = None
-        """None between two values: it takes 40 KB and its buffer, and thousands of streams are idle."""
+        """None between values: an unpacker takes 40 KB plus its buffer, and thousands of streams are idle."""
         self._fed = 0
 
     def _make_unpacker(self, size: int) -> Any:
@@ -141,7 +141,7 @@ def encode_body(value: Any) -> bytes:
 
 
 def _encode_instances(reply: IndexedCheckServiceNodes, rows: list[CheckServiceNode]) -> bytes:
-    """Encode the instances of a service once for all agents that a change of them wakes: these get the same list."""
+    """Encode a service's instances once for all the agents that a change wakes, as they all get the same list."""
     encoded = next((data for recent, data in _recent_instances if recent is rows), None)
     if encoded is None:
         encoded = pack_builtins([to_wire(row) for row in rows])
@@ -152,7 +152,7 @@ def _encode_instances(reply: IndexedCheckServiceNodes, rows: list[CheckServiceNo
 
 
 def is_urgent(message: bytearray) -> bool:
-    """Return whether the beginning of a call or a reply is that of an urgent method, without parsing it."""
+    """Return whether a call or reply belongs to an urgent method, from its first bytes and without parsing it."""
     _, _, rest = message[:MAX_HEADER].partition(_METHOD_KEY)
     return bool(rest) and bytes(rest[1 : 1 + (rest[0] & 0x1F)]) in _URGENT
 
@@ -178,11 +178,11 @@ def encode_reply(sequence: int, method: str, error: str, reply: Any) -> bytes:
 
 
 def _estimate_cost(rows: list[Any] | dict[Any, Any]) -> float:
-    """Return what decoding rows costs of a budget, if all are like the first: an instance takes as long as 20 keys."""
+    """Estimate the budget cost of decoding rows from the first one: an instance takes as long as 20 keys."""
     if len(rows) < MIN_SAMPLED_ROWS:
         return len(rows)
     values = list(islice(rows.values() if isinstance(rows, dict) else rows, 1))
-    for value in islice(values, MAX_SAMPLED):  # The list grows by what its values contain.
+    for value in islice(values, MAX_SAMPLED):  # Nested values are appended to the list as it is read.
         if isinstance(value, dict | list):
             values.extend(islice(value.values() if isinstance(value, dict) else value, MAX_SAMPLED))
     return len(rows) * max(1.0, len(values) / VALUES_PER_CHARGE)

@@ -1,4 +1,4 @@
-"""Calls over connections to servers: yamux sessions, one each until it is full, with reused streams."""
+"""Calls to servers over pooled yamux sessions: one per server until it is full, with reused streams."""
 
 import asyncio
 import contextlib
@@ -30,12 +30,12 @@ from rpc.streams import set_acknowledgement_timeout
 DIAL_TIMEOUT = 10.0
 CALL_TIMEOUT = 60.0
 LIVENESS_DELAY = 2.0
-"""Seconds without a reply to a call that does not block, after which the server's liveness is checked."""
+"""Seconds without a reply to a non-blocking call after which the server's liveness is checked."""
 UNACKNOWLEDGED_TIMEOUT = 5.0
 """Seconds after which a connection without TCP acknowledgements is closed."""
 IDLE_STREAMS = 32
 PER_CHARGE = 25
-"""Characters of a reply that came as one string, as lists of configuration entries do, that cost as much as a row."""
+"""For replies sent as one string, such as lists of configuration entries: characters that cost as much as a row."""
 _SECOND = 1_000_000_000
 DEFAULT_QUERY_TIME = 300.0
 _Route = tuple[str, bool]
@@ -57,7 +57,7 @@ class Pool:
     """Calls to servers by `ip:port`, over connections that `dialer` makes."""
 
     def __init__(self, dialer: Dialer | None = None, separates_writes: bool = False) -> None:
-        """With `separates_writes` these have connections of their own, where no thousand replies are before them."""
+        """With `separates_writes`, writes get their own connections, so they never queue behind many replies."""
         self._separates_writes = separates_writes
         self.dialer = dialer or Dialer()
         self.call_timeout = CALL_TIMEOUT
@@ -77,7 +77,7 @@ class Pool:
         """Call a method. Raises RpcError when the server refuses, ConnectionError when it cannot be reached.
 
         With `finish`, which changes nothing, its result is returned instead of the reply. `passed` has the path of the
-        call so far, when it is forwarded.
+        call so far, if it is being forwarded.
         """
         definition = METHODS[method]
         if passed is NOT_FORWARDED and ((usage := USAGE.get()) is None or usage.is_settled):

@@ -1,7 +1,7 @@
 """The interface of cached replies, the same on servers and on client agents.
 
 A server caches what it reads from its own state (`server.query.state_cache`), a client agent what it follows on its
-servers (`agent.cluster.cache`). Both detect by themselves when a reply is no longer valid.
+servers (`agent.cluster.cache`). Each detects on its own when a reply is no longer valid.
 """
 
 import functools
@@ -19,13 +19,13 @@ T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
 
 QUERIES = METRICS.counter("rpc.query")
-"""Counts the reads that a server was asked for."""
+"""Counts the read requests that a server received."""
 ROW_BYTES = 1024
-"""About what a row of a reply takes in memory, beside the values of keys."""
+"""Approximate memory of one row of a reply, excluding the values of keys."""
 
 
 class WouldBlock(Exception):
-    """There is no reply in this turn of the event loop: make the call instead."""
+    """No reply is available in this loop iteration; make the call instead."""
 
 
 class CachedReply(Protocol):
@@ -33,19 +33,19 @@ class CachedReply(Protocol):
 
     value: Any
     encoded: dict[Any, Any]
-    """What was made of the value, and goes with it."""
+    """Encodings derived from the value, which are discarded with it."""
     used: bool
 
     @property
     def is_valid(self) -> bool:
-        """Whether the cluster would still return the same."""
+        """Whether the cluster would still return the same reply."""
 
 
 class Encoder(Protocol[T_co]):
     """Converts a reply to something that is valid as long as the reply itself, such as an HTTP response."""
 
     def encode(self, reply: Any) -> tuple[T_co, int]:
-        """Return the result and its size in bytes. Must change nothing, and charge for what takes long."""
+        """Return the result and its size in bytes. Must change nothing, and must charge for expensive work."""
 
 
 class Waiter(Protocol):
@@ -63,10 +63,10 @@ class CachedQuery(Protocol):
         """Whether this agent may answer at this moment."""
 
     def encode(self, encoder: Encoder[T]) -> T:
-        """Return the present reply as encoded by `encoder`, once for each encoder. Raises RpcError, WouldBlock."""
+        """Return the current reply as encoded by `encoder`, once for each encoder. Raises RpcError, WouldBlock."""
 
     async def encode_long(self, encoder: Encoder[T]) -> T:
-        """Like `encode`, for what takes longer than a turn of the event loop. Raises RpcError."""
+        """Like `encode`, for replies that take longer than one loop iteration. Raises RpcError."""
 
     def wait(self, index: int, max_query_time: int, wake: Callable[[], None]) -> Waiter | None:
         """Call `wake` when there is a reply with a later index, or after `max_query_time` nanoseconds.
@@ -79,18 +79,22 @@ class ReadBarrier(Protocol):
     """Lets consistent reads use cached replies."""
 
     def wait(self, wake: Callable[[bool], None]) -> Waiter:
-        """Call `wake(True)` once the cache reflects all that is committed now, or `wake(False)`: make the call."""
+        """Call `wake(True)` once the cache reflects everything committed so far.
+
+        `wake(False)` means that the caller has to make the call.
+        """
 
 
 class FollowerReads(Protocol):
-    """Lets a server that does not lead answer blocking reads in the default mode."""
+    """Lets a follower answer blocking reads in the default consistency mode."""
 
     def serve(
         self, query: CachedQuery, encoder: Encoder[T], index: int, max_query_time: int, done: Callable[[T | None], None]
     ) -> Waiter | None:
-        """Wait as `CachedQuery.wait` does, then call `done` with the encoded reply, or None: make the call, at once.
+        """Wait as `CachedQuery.wait` does, then call `done` with the encoded reply.
 
-        Returns None if the read cannot wait here. Raises RpcError, WouldBlock.
+        If `done` gets None, the caller has to make the call immediately. Returns None if the read cannot wait here.
+        Raises RpcError, WouldBlock.
         """
 
 
@@ -99,7 +103,7 @@ class ReplyCache(Protocol):
 
     @property
     def barrier(self) -> ReadBarrier | None:
-        """None where consistent reads have to be calls."""
+        """None if consistent reads must be made as calls."""
 
     @property
     def follower(self) -> FollowerReads | None:
@@ -112,7 +116,7 @@ class ReplyCache(Protocol):
         """Return whether cached replies may be used now by a client that accepts replies of this age in seconds."""
 
     async def read(self, method: str, args: Query) -> CachedReply | None:
-        """Return the reply to a call, cached if it is frequent; None: make the call. Raises RpcError."""
+        """Return the reply to a call, cached if frequent; None if the caller has to make the call. Raises RpcError."""
 
 
 def bare_query(args: Query) -> Query:

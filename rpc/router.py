@@ -1,7 +1,7 @@
 """Chooses the server for a client's calls, and decides on retries. No I/O: `agent.cluster.client` makes the calls.
 
 The list is shuffled once; its first server is used for everything until a call to it fails, then it moves to the end.
-Now and then the list is shuffled again, so that load spreads over servers that were added later.
+The list is reshuffled periodically, so that load spreads over servers that were added later.
 """
 
 from collections.abc import Iterable
@@ -21,7 +21,7 @@ _CLOSED_ERRORS = ("EOF", "stream closed", "session shutdown", "stream reset")
 
 
 class Router:
-    """The servers that a client knows, by `ip:port`."""
+    """The servers known to a client, by `ip:port`."""
 
     def __init__(self, random: Random) -> None:
         self._random = random
@@ -34,7 +34,7 @@ class Router:
         return list(self._servers)
 
     def update(self, addresses: Iterable[str]) -> None:
-        """Replace the servers: existing ones keep their places, new ones enter at random behind the first."""
+        """Replace the servers: existing ones keep their places, new ones go to random places after the first."""
         current = set(addresses)
         self._servers = [address for address in self._servers if address in current]
         for address in sorted(current - set(self._servers)):
@@ -59,7 +59,7 @@ class Router:
 
 
 def is_retryable(error: Exception, is_read: bool) -> bool:
-    """Return whether to retry a failed call: while there is no leader, and reads whose connection broke."""
+    """Return whether to retry a failed call: yes while there is no leader, and for reads whose connection broke."""
     if isinstance(error, RpcError):
         if error.contains(NO_LEADER):
             return True
@@ -72,8 +72,8 @@ def is_retryable(error: Exception, is_read: bool) -> bool:
 def reset_index(args: W, error: Exception) -> W:
     """Return the arguments for the retry of a failed call.
 
-    After a lost connection the server may have another state, for instance without its disk. An index
-    of the old state means nothing there, and could have a read wait while everything is different.
+    After a lost connection the server may have a different state, for instance after losing its disk. An index
+    of the old state means nothing there, and could make a read block although everything has changed.
     """
     state_may_differ = isinstance(error, ConnectionError) or (
         isinstance(error, RpcError) and not error.contains(NO_LEADER)

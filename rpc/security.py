@@ -25,8 +25,8 @@ class TlsRules:
     only TLS is accepted. `server_name` is the name in servers' certificates, if `verify_server_hostname`; then
     only clients with such a certificate may use Raft.
 
-    `authorities` are the operator's (certificates as DER): they alone make servers. `mesh_authorities` sign for client
-    agents and services; `accept` trusts them, too, where servers give certificates to agents.
+    `authorities` are the operator's CA certificates (DER); only they can certify servers. `mesh_authorities` sign for
+    client agents and services; `accept` trusts them too if servers issue certificates to agents.
     """
 
     accept: ssl.SSLContext | None = None
@@ -38,17 +38,19 @@ class TlsRules:
     authorities: frozenset[bytes] = frozenset()
     mesh_authorities: frozenset[bytes] = frozenset()
     through_gateways: Mapping[str, ssl.SSLContext] = field(default_factory=dict)
-    """By what is spoken inside (ALPN), with which servers of other datacenters are dialled through mesh gateways; empty
-    where they are reached directly."""
+    """By ALPN protocol, the contexts for dialling servers of other datacenters through mesh gateways.
+
+    Empty if those servers are reached directly.
+    """
     certificate_files: tuple[str, str] = ("", "")
     """The files of the certificate that `accept` and `dial` present, and of its key."""
     certificate_expiry: float = 0.0
     """When that certificate expires, in seconds since 1970; 0 without one."""
     groups: tuple[str, ...] = ()
-    """The groups for the key exchange to which `accept` and `dial` are limited; they do not tell."""
+    """The key exchange groups that `accept` and `dial` are limited to; SSL contexts do not expose them."""
 
     def server_name_in(self, datacenter: str) -> str:
-        """Return the name in servers' certificates of another datacenter; for "" that of this agent's own."""
+        """Return the name in the server certificates of a datacenter; "" means this agent's own."""
         first, dot, suffix = self.server_name.partition(".")
         if not datacenter or not dot:
             return self.server_name
@@ -79,7 +81,7 @@ class Security:
     def may_speak_raft(self, tls: TlsProtocol | None) -> bool:
         """Return whether the client of an accepted connection may be a server.
 
-        Raft controls everything, permissions included, so a certificate has three conditions: the operator's authority
+        Raft controls everything, permissions included, so a certificate must meet three conditions: the operator's CA
         signed it, not the mesh's; it is not the identity of an agent or a service; and it has the name of a server.
         """
         rules = self.rules
@@ -102,7 +104,7 @@ class Security:
         return any(name.startswith("server.") and name.endswith(f".{domain}") for name in hosts)
 
     def _operator_signed_hosts(self, tls: TlsProtocol) -> set[str] | None:
-        """Return the host names in a certificate of the operator's authority; None for an agent's or a service's."""
+        """Return the host names in a certificate from the operator's CA; None for an agent's or a service's."""
         rules, names = self.rules, _subject_names(tls.tls.object.getpeercert())
         if any(kind == "URI" and ("/svc/" in value or "/agent/client/" in value) for kind, value in names):
             return None
@@ -115,7 +117,7 @@ class Security:
     def may_call(self, tls: TlsProtocol | None) -> bool:
         """Return whether the client of an accepted connection may be an agent.
 
-        Servers that issue certificates to agents trust the mesh's authority, but a service of the mesh is not an agent.
+        Servers that issue certificates to agents trust the mesh's CA, but a service of the mesh is not an agent.
         """
         if tls is None or not self.rules.verify_incoming:
             return True

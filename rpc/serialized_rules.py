@@ -1,6 +1,6 @@
 """The rules of the servers' port as plain data, for another process of the same agent that uses them.
 
-OpenSSL's contexts cannot leave the process that they were made in. Authorities are copied; the certificate and
+OpenSSL's contexts cannot leave the process that they were made in. CA certificates are copied; the certificate and
 its key are read again from their files.
 """
 
@@ -25,7 +25,7 @@ class _SerializedContext(msgspec.Struct, array_like=True, frozen=True):
 
 
 class SerializedRules(msgspec.Struct, array_like=True, frozen=True):
-    """The data from which `load_rules` makes the rules again."""
+    """The data from which `load_rules` rebuilds the rules."""
 
     accept: _SerializedContext | None
     dial: _SerializedContext | None

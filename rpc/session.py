@@ -11,12 +11,12 @@ from rpc.yamux import Yamux, YamuxError
 PING_INTERVAL = 30.0
 PING_TIMEOUT = 10.0
 DOUBT_TIMEOUT = 5.0
-"""Seconds for the reply to a ping where the other side may hang."""
+"""Seconds to wait for the reply to a ping when the other side may be hung."""
 FINAL_PING = 0
 """The number of the ping after a go-away; others count from 1."""
 WRITE_TIMEOUT = 30.0
 EVENTS_PER_TURN = 32
-"""Events that are handled in one turn of the event loop: a packet may hold hundreds, each for another task."""
+"""Events handled per loop iteration: a packet may hold hundreds, each for a different task."""
 
 
 class Stream:
@@ -34,7 +34,7 @@ class Stream:
 
     @contextlib.contextmanager
     def cancel_on_reset(self) -> Iterator[None]:
-        """Run work that is only for the other side: if that resets the stream, the current task is cancelled."""
+        """Run work that only the other side needs: if it resets the stream, the current task is cancelled."""
         self._cancellable_task = asyncio.current_task()
         try:
             yield
@@ -53,7 +53,7 @@ class Stream:
                 return b""
             self._readable.clear()
             await self._readable.wait()
-        await checkpoint(is_urgent(self._buffer))  # One packet may have brought hundreds of calls or answers.
+        await checkpoint(is_urgent(self._buffer))  # One packet may have brought hundreds of calls or replies.
         data = bytes(self._buffer)
         self._buffer.clear()
         self.session.acknowledge(self.number, len(data))
@@ -153,7 +153,7 @@ class Session:
         return stream
 
     def send(self, number: int, data: memoryview) -> int:
-        """Send data of a stream."""
+        """Send data on a stream."""
         try:
             count = self._yamux.send(number, data)
         except YamuxError as error:
@@ -178,12 +178,12 @@ class Session:
         self._flush_soon()
 
     async def drain(self) -> None:
-        """Wait until the connection takes more."""
+        """Wait until the connection accepts more data."""
         async with asyncio.timeout(WRITE_TIMEOUT):
             await self._writer.drain()
 
     def _flush_soon(self) -> None:
-        """Send the output at the end of this turn of the event loop: one packet for the frames of many calls."""
+        """Send the output at the end of this loop iteration: one packet for the frames of many calls."""
         if not self._flushing:
             self._flushing = True
             asyncio.get_running_loop().call_soon(self._flush)

@@ -2,7 +2,7 @@
 
 The client sends one msgpack request and, for a restore, the archive, then half-closes. The server sends
 one msgpack reply and, for a successful save, the archive until the end of the connection. Archives are spooled: small
-ones in memory, large ones in a file without a name.
+ones in memory, large ones in an anonymous file.
 
 Source: the public protocol of Consul's server port.
 """
@@ -26,12 +26,12 @@ from rpc.streams import send
 SAVE, RESTORE = 0, 1
 MAX_HEADER = 64 << 10
 MAX_ARCHIVE = 4 << 30
-"""Limit of an archive's bytes in transit."""
+"""Maximum size in bytes of an archive in transit."""
 DIAL_TIMEOUT = 10.0
 IDLE_TIMEOUT = 60.0
 """Seconds without data after which a transfer is aborted."""
 REPLY_TIMEOUT = 600.0
-"""Seconds that a server may take until its reply."""
+"""Seconds that a server may take to reply."""
 _MEMORY = 8 << 20
 _CHUNK = 256 << 10
 
@@ -64,7 +64,7 @@ async def serve_request(
 ) -> None:
     """Serve the one request of a connection whose protocol byte has been read.
 
-    `check` raises RpcError for a request to refuse before its archive is stored.
+    `check` raises RpcError to refuse a request before its archive is stored.
     Raises OSError, TimeoutError, WireError when the client disconnects, is silent or sends invalid data.
     """
     header, remaining = await _read_header(reader, IDLE_TIMEOUT)
@@ -92,7 +92,7 @@ async def serve_request(
             await _send(writer, reply_archive)
         await _drain(writer)
     if not has_archive:
-        # The end of the request may not be read yet, and then closing would take what is under way with it.
+        # The end of the request may still be unread, and closing then would discard the data in flight.
         writer.write_eof()
         await _receive(reader, _DiscardingWriter(), b"", 0)
 
@@ -111,7 +111,7 @@ async def send_request(
             send(writer, encode_body(request))
             await _send(writer, archive)
             if request.op == RESTORE or "/" not in address:
-                writer.write_eof()  # Consul does not read it after a request to save: a gateway then breaks off.
+                writer.write_eof()  # Consul does not read it after a save request; a gateway then disconnects.
             header, remaining = await _read_header(reader, REPLY_TIMEOUT)
             response = from_wire(SnapshotResponse, header)
             if response.error:
@@ -141,7 +141,7 @@ async def _read_header(reader: asyncio.StreamReader, seconds: float) -> tuple[An
             if not received:
                 raise ConnectionResetError("EOF")
             data += received
-            # Lengths are bounded by the buffer's size, and what is there may be the first byte only.
+            # Lengths are bounded by the buffer's size, and only the first byte may have arrived.
             room = max(len(data), MAX_HEADER)
             unpacker = msgpack.Unpacker(raw=False, unicode_errors="surrogateescape", max_buffer_size=room)
             unpacker.feed(data)

@@ -10,7 +10,7 @@ import socket
 def send(writer: asyncio.StreamWriter, data: bytes) -> None:
     """Queue bytes on a stream.
 
-    uvloop raises RuntimeError for a transport that is closed already, where asyncio's own loop says nothing; both are
+    uvloop raises RuntimeError for a transport that is closed already, where asyncio's own loop stays silent; both are
     the ordinary end of a connection, and callers handle that as OSError.
 
     Raises:
@@ -22,11 +22,11 @@ def send(writer: asyncio.StreamWriter, data: bytes) -> None:
 
 
 def set_acknowledgement_timeout(writer: asyncio.StreamWriter, seconds: float) -> None:
-    """Close a connection once the other side has acknowledged nothing of what was sent for that long.
+    """Close a connection if sent data stays unacknowledged by the other side for `seconds`.
 
-    Otherwise the kernel keeps repeating what was sent, at intervals that double: after a minute's failure of the
-    network the connection stands still for up to another minute, although a new one would work at once. An idle
-    connection is left alone. Without effect where the system does not know the option (it is Linux's).
+    Otherwise the kernel keeps retransmitting at doubling intervals: after a one-minute network outage the connection
+    stalls for up to another minute, although a new one would work immediately. An idle connection is left alone. Has no
+    effect on systems without the option, which is specific to Linux.
     """
     option = getattr(socket, "TCP_USER_TIMEOUT", None)
     connection = writer.get_extra_info("socket")
@@ -35,5 +35,5 @@ def set_acknowledgement_timeout(writer: asyncio.StreamWriter, seconds: float) ->
     with (
         contextlib.suppress(OSError),
         connection.dup() as duplicate,
-    ):  # The event loop lends its socket without its options.
+    ):  # The event loop exposes its socket without its options.
         duplicate.setsockopt(socket.IPPROTO_TCP, option, round(seconds * 1000))

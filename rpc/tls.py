@@ -1,9 +1,9 @@
 """TLS on a connection of the event loop, for any protocol above it.
 
 The loop's own TLS lacks two things that the server port needs: TLS begins after a byte that was read
-already, and one side may close its direction (close_notify) and go on reading, which is how a snapshot request
-ends. So `Tls` is a small machine around OpenSSL's memory buffers, and `TlsProtocol` drives it. The HTTP server uses the
-same, so that both choose certificates at each handshake and can reload them.
+already, and one side may close its direction (close_notify) and keep reading, which is how a snapshot request
+ends. So `Tls` is a small state machine around OpenSSL's memory buffers, and `TlsProtocol` drives it. The HTTP server
+uses them too, so that both choose certificates at each handshake and can reload them.
 """
 
 import asyncio
@@ -20,7 +20,7 @@ from model.go.errors import accept_text, format_address
 log = logging.getLogger("lictor.tls")
 
 _MAX_RECORD = 16 << 10
-"""Maximum bytes of a record, and so of one read; a larger buffer would be wasted."""
+"""Maximum size of a record, and thus of one read; a larger buffer would be wasted."""
 
 
 class Tls:
@@ -46,7 +46,7 @@ class Tls:
         self._closed = False
 
     def receive(self, data: bytes) -> bytes:
-        """Process bytes of the connection; return their plaintext. Raises ssl.SSLError for invalid TLS."""
+        """Process bytes from the connection; return their plaintext. Raises ssl.SSLError for invalid TLS."""
         if self.has_ended:
             return b""  # Data after close_notify is ignored.
         self._incoming.write(data)
@@ -56,7 +56,7 @@ class Tls:
                 return b""
         plaintext, incoming = b"", self._incoming
         while incoming.pending:
-            # Mostly there is one record. Reading another one is expensive, as it raises an exception.
+            # Usually there is one record. Reading another one is expensive, as it raises an exception.
             try:
                 record = self._read(_MAX_RECORD)
             except ssl.SSLWantReadError:
@@ -78,13 +78,13 @@ class Tls:
         self.is_open = True
 
     def verified_chain(self) -> frozenset[bytes]:
-        """Return the certificates (DER) from the other side's up to a trusted authority.
+        """Return the chain (DER) from the other side's certificate up to a trusted CA.
 
         Empty without a certificate, and on a resumed session, where OpenSSL does not have them.
         """
         ssl_object: Any = self.object
         if sys.version_info < (3, 13):
-            ssl_object = ssl_object._sslobj  # Public from Python 3.13 on, and there since 3.10.
+            ssl_object = ssl_object._sslobj  # Public since Python 3.13, but present since 3.10.
         chain = ssl_object.get_verified_chain() or ()
         return frozenset(
             certificate if isinstance(certificate, bytes) else ssl.PEM_cert_to_DER_cert(certificate.public_bytes())
@@ -115,7 +115,7 @@ class TlsTransport(asyncio.Transport):
         self._tls_protocol = tls_protocol
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """Return `ssl_object`, `peercert`, or information of the connection below."""
+        """Return `ssl_object`, `peercert`, or information about the underlying connection."""
         if name == "ssl_object":
             return self._tls_protocol.tls.object
         if name == "peercert":
@@ -175,7 +175,7 @@ class TlsTransport(asyncio.Transport):
         return self._tls_protocol.raw_transport.get_write_buffer_limits()
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
-        """Set these limits."""
+        """Set the limits that `get_write_buffer_limits` returns."""
         self._tls_protocol.raw_transport.set_write_buffer_limits(high, low)
 
 
@@ -183,8 +183,8 @@ class TlsProtocol(asyncio.Protocol):
     """Runs TLS on a connection; the protocol above is connected once the handshake is done.
 
     `ready` is resolved then, or with the ssl.SSLError or OSError that ended it. A handshake that takes longer than
-    `handshake_timeout` seconds is aborted. `preamble` is sent in clear before it, `on_close` is called at the end.
-    A `session` of an earlier connection with the same context makes the handshake short, if the other side remembers.
+    `handshake_timeout` seconds is aborted. `preamble` is sent in plain text before it, `on_close` is called at the end.
+    A `session` of an earlier connection with the same context shortens the handshake, if the other side can resume it.
     """
 
     def __init__(
@@ -220,7 +220,7 @@ class TlsProtocol(asyncio.Protocol):
             self.data_received(b"")
 
     def data_received(self, data: bytes) -> None:
-        """Process bytes. Handshakes of many simultaneous clients are spread over several turns of the loop."""
+        """Process bytes. Handshakes of many simultaneous clients are spread over several loop iterations."""
         if self.tls.is_open or not self._server_side or is_time_left():
             self._process(data)
         else:

@@ -1,4 +1,4 @@
-"""What becomes of fields that a newer client agent sends and this version does not have."""
+"""Handling of fields that a newer client agent sends and this version does not have."""
 
 import logging
 from typing import Any
@@ -15,14 +15,14 @@ GRANTING = frozenset(
         *("ConfigEntry.Apply", "Intention.Apply"),
     )
 )
-"""Calls that write who may do what. Without a field of theirs something else would be allowed than was meant."""
+"""Calls that write permissions. Dropping one of their fields would grant something other than intended."""
 _MAX_REPORTED = 64
 _reported: set[tuple[str, str]] = set()
-"""Methods and fields that a warning was logged about. Bounded, as anybody can make up names."""
+"""Methods and fields that were already warned about. Bounded, as any client can make up names."""
 
 
 def judge_unknown_fields(method: Method, body: Any) -> None:
-    """Raise WireError for a field without which a call would grant something else; log others, each once."""
+    """Raise WireError if dropping a field would change what a call grants; log other unknown fields once each."""
     if method.name in GRANTING:
         for path in unknown_fields(method.args, body):
             raise WireError(f'unknown field "{path[:64]}": this server is older than the agent that sent it')

@@ -1,9 +1,9 @@
-"""yamux as a sans-IO machine: bytes in, events and bytes out.
+"""yamux as a sans-IO state machine: bytes in, events and bytes out.
 
     frame    version 0 | type | flags u16 | stream u32 | length u32, big endian; data frames carry `length` bytes
 
 The side that connected opens odd streams, the other even ones. Each direction of a stream has a window of 256 KiB that
-the receiver gives back as it reads. What breaks the rules ends the session with a go-away.
+the receiver gives back as it reads. A protocol violation ends the session with a go-away.
 
 Source: the published yamux specification, and frames recorded from Consul 1.16.
 """
@@ -19,7 +19,7 @@ NORMAL, PROTOCOL_ERROR, INTERNAL_ERROR = range(3)
 WINDOW = 256 * 1024
 _HEADER = struct.Struct(">BBHII")
 _WORDS = struct.Struct(">III")
-"""The same three words; the first is 0 in a frame that is nothing but data."""
+"""The header as three words; the first is 0 in a plain data frame."""
 MAX_STREAMS = 4096
 _LAST_STREAM = 0xFFFF_FFFF
 
@@ -98,9 +98,9 @@ class Yamux:
     is_client: bool
     out: bytearray = field(default_factory=bytearray)
     max_window: int = WINDOW
-    """Bytes to which the window of a busy stream may grow: with a long round trip a small one makes it slow."""
+    """Maximum window of a busy stream in bytes: with a long round trip, a small window limits throughput."""
     max_streams: int = MAX_STREAMS
-    """Limit of the open streams, beyond which the other side's new ones are reset."""
+    """Maximum open streams; beyond it, the other side's new streams are reset."""
     accepts_at_once: bool = True
     """False if the other side's new streams wait for `accept`."""
 
@@ -130,7 +130,7 @@ class Yamux:
         return number
 
     def accept(self, stream: int) -> None:
-        """Accept a stream of the other side, if it is still there."""
+        """Accept a stream opened by the other side, if it is still there."""
         if stream in self._streams:
             self._frame(WINDOW_UPDATE, ACK, stream, 0)
 
@@ -150,7 +150,7 @@ class Yamux:
         return count
 
     def acknowledge(self, stream: int, count: int) -> None:
-        """Note that the reader took so many bytes: return the window once half of it is due."""
+        """Record that the reader consumed `count` bytes; sends a window update once half of the window is due."""
         state = self._streams.get(stream)
         if state is None:
             return

@@ -1,7 +1,7 @@
-"""Cluster bootstrap: `bootstrap_expect` servers have found each other, and none of them knows of a cluster.
+"""Cluster bootstrap: `bootstrap_expect` servers have found each other, and none of them is in a cluster.
 
 No server begins before every other server that the pool shows alive has confirmed that: two new servers beside an old
-one would otherwise elect a leader over nothing, and accept writes. The one with the lowest ID writes the first
+one would otherwise elect a leader with an empty log, and accept writes. The one with the lowest ID writes the first
 configuration and requests the others' votes; those get everything else from it.
 """
 
@@ -25,11 +25,11 @@ log = logging.getLogger("lictor.server")
 
 CALL_TIMEOUT = 3.0
 MIN_RETRY_DELAY, MAX_RETRY_DELAY = 0.25, 5.0
-"""Seconds between two rounds of calls: doubled while nothing changes."""
+"""Seconds between rounds of calls; doubled while nothing changes."""
 
 
 class PeerReport(NamedTuple):
-    """A server's report: the members of its cluster (none while it is new), and its disk's name ("": it is Consul)."""
+    """A server's report: the members of its cluster (none while it is new), and its disk's name ("" for Consul)."""
 
     peers: Sequence[str]
     disk: str
@@ -46,7 +46,7 @@ def find_mismatch(servers: Iterable[ServerInfo], expect: int) -> str:
 
 
 def find_obstacle(servers: Iterable[ServerInfo], reports: dict[str, PeerReport | Exception]) -> str:
-    """Return why no cluster may begin, given the servers' reports by ID; "" when nothing prevents it."""
+    """Return why bootstrapping is not possible, given the servers' reports by ID; "" when nothing prevents it."""
     for info in servers:
         peer_report = reports[info.id]
         if isinstance(peer_report, Exception):
@@ -71,14 +71,14 @@ def _is_clustered(peer_report: PeerReport | Exception) -> bool:
 
 
 class Forwarder(Protocol):
-    """The way to call other servers."""
+    """The interface for calling other servers."""
 
     async def forward(self, method: str, args: Wire, address: str) -> object:
         """Call a method of the server at an address."""
 
 
 class Bootstrap:
-    """Bootstraps a cluster when it is time; `check` starts an attempt. `servers` lists those that the pool knows.
+    """Bootstraps a cluster when it is time; `check` starts an attempt. `servers` lists the servers in the gossip pool.
 
     With an `expect` of 0 this server only joins: it looks for a cluster and creates none.
     """
@@ -95,21 +95,21 @@ class Bootstrap:
         self._pool_changed = False
         """True if the pool has changed since the servers were last listed."""
         self.survivors: list[str] = []
-        """`ip:port` of the servers that last reported to be in a cluster."""
+        """`ip:port` of the servers that last reported being in a cluster."""
 
     def check(self) -> None:
-        """Start an attempt, unless one is under way."""
+        """Start an attempt, unless one is in progress."""
         self._pool_changed = True
         if self._raft.is_new and (self._task is None or self._task.done()):
             self._task = supervise("the bootstrap", self._run)
 
     def stop(self) -> None:
-        """Cancel the attempt that is under way."""
+        """Cancel the attempt in progress."""
         if self._task is not None:
             self._task.cancel()
 
     def _warn_once(self, text: str) -> None:
-        """Log a warning, once while it stays the same."""
+        """Log a warning, unless it repeats the previous one."""
         if text != self._last_warning:
             self._last_warning = text
             log.warning("%s", text)

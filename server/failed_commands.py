@@ -1,9 +1,9 @@
 """Commands that failed unexpectedly, and how servers treat them consistently.
 
-Every server applies the same log, so what a command gives must be the same on each. Errors that a command may have are
-`RpcError`s. Any other may be this server's alone, because its memory is full, say; to go on would let the servers'
-states differ. So the server notes the command and stops, and makes its state anew from its disk when it starts again. A
-command that then fails once more in the same way fails on every server: from then on that is its result.
+Every server applies the same log, so a command must have the same result on each. Expected errors are `RpcError`s. Any
+other may be local to this server, such as running out of memory, and continuing would let the servers' states diverge.
+The server therefore records the command and stops, and rebuilds its state from disk when it restarts. A command that
+then fails again in the same way fails on every server, and from then on the failure is its result.
 """
 
 import json
@@ -17,12 +17,15 @@ log = logging.getLogger("lictor.fsm")
 LOCAL_ERRORS = (MemoryError, OSError)
 """Errors that do not depend on the command, however often they occur."""
 MAX_COMMANDS = 64
-"""Limit of the commands that are stored."""
+"""Maximum commands that are stored."""
 
 
 class FailedCommands:
-    """The commands that failed here, by their place in the log. Without a file there is no other server to differ from
-    (the state is in memory only), and every failure is the command's result."""
+    """The commands that failed here, by log index.
+
+    Without a file (the state is in memory only) there is no other server to diverge from, and every failure is the
+    command's result.
+    """
 
     def __init__(self, path: Path | None = None) -> None:
         self._path = path

@@ -35,9 +35,9 @@ __all__ = ["Fsm", "encode_command"]
 log = logging.getLogger("lictor.fsm")
 
 MAX_RECORD = 512 << 20
-"""Bytes that one record of a snapshot may take."""
+"""Maximum size of one snapshot record, in bytes."""
 MAX_INDEX = 1 << 62
-"""Above all indexes that a restored state may have: further ones follow them."""
+"""Upper bound on the indexes of a restored state, which leaves room for later ones."""
 _CHUNK = 32 << 10
 """Bytes of a snapshot that are written at a time."""
 _TIMES = {
@@ -76,7 +76,7 @@ def restore_command(archive_index: int, records: bytes) -> bytes:
 
 
 class Fsm:
-    """Owns the store; `store` is another object after a restore. Implements `server.raft.driver.StateMachine`.
+    """Owns the store; `store` is replaced by a restore. Implements `server.raft.driver.StateMachine`.
 
     `on_restore` callbacks run when a snapshot has replaced the store, before the watches of the old one fire.
     """
@@ -85,7 +85,7 @@ class Fsm:
         self.store = store or Store()
         self.on_restore: list[Callable[[], None]] = []
         self.index_offset = 0
-        """The offset from the log's indexes to the state's, which never fall below those of a restored one."""
+        """The offset from log indexes to state indexes, which must never fall below those of a restored state."""
         self.replaced_at = -math.inf
         """When a snapshot replaced the store, by its clock."""
         self.entries_since = 0
@@ -103,7 +103,7 @@ class Fsm:
     def apply(self, index: int, term: int, command: bytes) -> Any:
         """Apply a command and return its result. Raises RpcError when it fails; then nothing has changed.
 
-        Any other exception means that this server must not go on (see `server.failed_commands`).
+        Any other exception means that this server must not continue (see `server.failed_commands`).
         """
         if command[:1] == _RESTORE:
             return self._apply_restore(index, command)
@@ -188,7 +188,10 @@ class Fsm:
         return _make_writer(self.store, {}, _records_of(self.store), _ARCHIVE_ORDER)
 
     def export_archive(self) -> Callable[[BinaryIO], None]:
-        """Like `export`, with records that Consul 1.16 can restore (`server.state.stash`). The function works once."""
+        """Like `export`, with records that Consul 1.16 can restore (`server.state.stash`).
+
+        The returned function can only be called once.
+        """
         return _make_writer(self.store, {}, stash.archive_records(self.store, _records_of(self.store)), _ARCHIVE_ORDER)
 
     def restore(self, source: BinaryIO) -> None:
@@ -254,7 +257,7 @@ class Fsm:
                 self._prepared_command = (command, self.decode(io.BytesIO(command[_ARCHIVE_INDEX.size :]))[0])
 
     def _pop_prepared(self, command: bytes) -> Any:
-        """Return the request of this very command if `prepare` has decoded it, or None."""
+        """Return the request of this exact command if `prepare` has decoded it, or None."""
         prepared, self._prepared_command = self._prepared_command, None
         return prepared[1] if prepared is not None and prepared[0] is command else None
 
@@ -269,7 +272,7 @@ class Fsm:
         highest = max(archive_index, store.indexes.highest())
         self.index_offset = max(self.index_offset, highest + 1 - index)
         self.entries_since = index
-        store.kv.history.oldest_index = index + self.index_offset  # What the restore changes is not in it.
+        store.kv.history.oldest_index = index + self.index_offset  # The restore's changes are not in it.
         self._install_store(store)
         return index + self.index_offset
 

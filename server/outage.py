@@ -1,9 +1,9 @@
-"""Assesses the servers when there is no leader, and whether to go on without the lost ones.
+"""Assesses the servers when there is no leader, and whether to continue without the lost ones.
 
-A voter is alive with its data, came back without it, or is gone; the cluster recovers by itself as soon as a
-majority is alive. Where the lost disks can't be recovered, the survivor with the most recent log may go on alone: what
-only lost servers had is lost either way. Pure functions; `server.endpoints.operator.recovery` calls the servers and
-acts.
+A voter is alive with its data, came back without it, or is gone; the cluster recovers by itself as soon as a majority
+is alive. If the lost disks cannot be recovered, the survivor with the most recent log may continue alone: entries that
+only the lost servers had are gone either way. Pure functions; `server.endpoints.operator.recovery` calls the servers
+and acts.
 """
 
 import enum
@@ -24,7 +24,7 @@ class VoterState(enum.Enum):
 
 
 class LiveServer(NamedTuple):
-    """A server that the gossip pool shows alive; `stats` None: it does not respond."""
+    """A server that the gossip pool shows alive; `stats` is None if it does not respond."""
 
     id: str
     name: str

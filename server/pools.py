@@ -93,7 +93,7 @@ class GossipPools:
         return to_vector(coordinate) if coordinate is not None else None
 
     def find_remote_datacenter(self, address: str) -> str:
-        """Return the other datacenter of the server at `ip:port`; "" for the own one and for unknown servers."""
+        """Return the datacenter of the remote server at `ip:port`; "" for local and unknown servers."""
         if self.wan is None or not self.wan.gossip.is_started:
             return ""
         datacenters = (info.datacenter for info in self.wan.servers() if info.address == address)

@@ -1,8 +1,8 @@
-"""Limits the rate of calls to this server: of all, and of those that operators want to slow down.
+"""Limits the rate of calls to this server: overall, and for calls that operators single out.
 
-`limits.request_limits` of the server's own configuration counts all calls, also between servers. The `rate-limit`
-entries, which all servers share, count the requests of clients where they enter the cluster: those for all calls
-(`global`), and those that match a caller, a method, a prefix of keys or a service.
+`limits.request_limits` of the server's own configuration counts all calls, including those between servers. The
+`rate-limit` entries, which all servers share, count the requests of clients where they enter the cluster: those for all
+calls (`global`), and those that match a caller, a method, a prefix of keys or a service.
 """
 
 import logging
@@ -27,14 +27,14 @@ KIND = "rate-limit"
 _BURST_SECONDS = 10
 """Seconds of the rate that a burst may use."""
 _LONGEST_WAIT = 60
-"""Seconds after which clients are told to retry at the latest."""
+"""Maximum retry delay that is sent to clients, in seconds."""
 _EXCEEDED = METRICS.counter("rpc.rate_limit.exceeded")
 _EXEMPT_PREFIXES = ("Status.",)
 """The methods with which servers and operators find out a server's status."""
 
 
 class EntryLimit:
-    """The part of a `rate-limit` entry that this server allows; `now` returns seconds of one clock."""
+    """This server's share of a `rate-limit` entry; `now` returns seconds on a single clock."""
 
     def __init__(self, entry: GlobalRateLimitConfigEntry, now: Callable[[], float]) -> None:
         config = entry.config or GlobalRateLimitConfig()
@@ -55,7 +55,7 @@ class EntryLimit:
         return end is not None and (end.seconds, end.nanoseconds) <= divmod(time_of_day, SECOND)
 
     def concerns(self, method: str, args: Any, is_read: bool) -> bool:
-        """Return whether the limit is for such calls, whoever makes them."""
+        """Return whether the limit applies to such calls, regardless of the caller."""
         match, method = self.match, method.removesuffix("Expiring")  # A write of a key, with or without a TTL.
         return (
             (self._reads if is_read else self._writes) is not None
@@ -72,17 +72,17 @@ class EntryLimit:
         )
 
     def concerns_caller(self, accessor: str, address: str) -> bool:
-        """Return whether the limit is for a caller: the accessor ID of its token, and its address."""
+        """Return whether the limit applies to a caller: the accessor ID of its token, and its address."""
         return self.match.caller in ("", accessor, address)
 
     def acquire(self, is_read: bool) -> float:
-        """Count a call; return 0, or in how many seconds to retry."""
+        """Count a call; return 0, or the seconds after which to retry."""
         bucket, now = self._reads if is_read else self._writes, self._now()
         return 0.0 if bucket is None or bucket.try_acquire(now) else bucket.time_to_wait(now)
 
 
 class RequestLimits:
-    """All limits of a server. `now` returns seconds of one clock, `time_of_day` nanoseconds since the Unix epoch."""
+    """All limits of a server. `now` returns seconds on one clock, `time_of_day` nanoseconds since the Unix epoch."""
 
     def __init__(
         self,
@@ -108,7 +108,7 @@ class RequestLimits:
         self._reads, self._writes = (_make_bucket(rate, self._now()) for rate in (read_rate, write_rate))
 
     def apply_entries(self, entries: Iterable[GlobalRateLimitConfigEntry]) -> None:
-        """Replace the entries; one that is the same goes on counting."""
+        """Replace the entries; an unchanged one keeps its counters."""
         present = {limit.entry.name: limit for limit in self.entries}
         self.entries = [
             limit if (limit := present.get(entry.name)) and limit.entry == entry else EntryLimit(entry, self._now)
@@ -126,7 +126,7 @@ class RequestLimits:
         )
 
     def count_call(self, method: str, is_read: bool, is_leader: bool) -> None:
-        """Count a call. Raises RpcError when there were too many; clients retry later what only the leader can do."""
+        """Count a call. Raises RpcError if there were too many; clients retry leader-only calls later."""
         bucket = self._reads if is_read else self._writes
         if (
             self.mode == DISABLED
@@ -142,7 +142,7 @@ class RequestLimits:
             raise RpcError(TOO_MANY_WRITES if is_leader and not is_read else TOO_MANY_READS)
 
     def count_request(self, method: str, args: Any, is_read: bool, accessor: Callable[[], str], address: str) -> None:
-        """Count the request of a client for each entry that is for it. Raises RpcError when there were too many."""
+        """Count a client's request against each entry that applies. Raises RpcError if there were too many."""
         if is_vital(method, args):
             return
         for limit in self.entries:
@@ -158,7 +158,7 @@ class RequestLimits:
 
 
 def is_vital(method: str, args: Any) -> bool:
-    """Return whether no entry may limit a call."""
+    """Return whether a call is exempt from all entries."""
     if method in VITAL_METHODS:
         return True
     if isinstance(args, ConfigEntryRequest):

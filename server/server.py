@@ -79,9 +79,9 @@ _CALLS = METRICS.counter("client.rpc")
 
 
 TOKEN_REPLICATION_DELAY = 1.0
-"""Seconds after which a follower has received a token that was created before."""
+"""Seconds within which a follower is assumed to have received a new token."""
 RECONCILE_TIMEOUT = 5.0
-"""Limit of the seconds for which registrations wait while a new leader starts its tasks."""
+"""Maximum seconds that registrations wait while a new leader starts its tasks."""
 
 
 class Server(GossipPools):
@@ -347,7 +347,7 @@ class Server(GossipPools):
 
     @functools.cached_property
     def credentials(self) -> "Verifier":
-        """Verifies logins; loaded with the first one, as what reads tokens takes 2 MB."""
+        """Verifies logins; loaded on first use, as the token parsers take 2 MB."""
         from server.acl.login.verifier import Verifier
 
         return Verifier()
@@ -424,10 +424,10 @@ class Server(GossipPools):
 
     def _find_log_format(self, address: str) -> int | None:
         members = [*self.lan_servers(), *(self.wan.gossip.members() if self.wan is not None else ())]
-        return find_log_format(members, address.rpartition("/")[2])  # Without the name that a detour adds.
+        return find_log_format(members, address.rpartition("/")[2])  # Without the name prefix of a gateway route.
 
     async def _require_snapshot_right(self, request: SnapshotRequest) -> None:
-        """Check the right to save or restore, before an archive fills the disk. Raises RpcError."""
+        """Check the permission to save or restore, before an archive fills the disk. Raises RpcError."""
         if request.datacenter.lower() != self.datacenter.lower():
             return  # Only the servers there have all of their tokens.
         await self._wait_until_serving()
@@ -463,7 +463,7 @@ class Server(GossipPools):
             await asyncio.sleep(self.limits.hold_timeout / 64)
 
     async def wait_until_reconciled(self) -> None:
-        """Wait, for a moment at most, until the members are in the catalog."""
+        """Wait briefly until the members are in the catalog."""
         if self._leader_loop is not None:
             await self._leader_loop.wait_until_reconciled(RECONCILE_TIMEOUT)
 
@@ -506,11 +506,11 @@ class Server(GossipPools):
         return str(uuid.uuid4())
 
     def random(self) -> float:
-        """Return a random number from 0 up to 1."""
+        """Return a random number in [0, 1)."""
         return random.random()
 
     def now_nanoseconds(self) -> int:
-        """Return the time of day."""
+        """Return the wall-clock time."""
         return time.time_ns()
 
     def server_members(self) -> list[ServerMember]:
@@ -550,7 +550,7 @@ class Server(GossipPools):
         return self.fsm.store.metadata.value(MANAGEMENT_SECRET_KEY) if self.acl.enabled else ""
 
     def set_limits(self, connections: int, call_timeout: float, largest_write: int = 0) -> None:
-        """Set limits: connections per address, seconds for calls of other servers, and bytes of a client's write."""
+        """Set limits: connections per address, seconds for calls to other servers, and bytes of a client's write."""
         self.listener.max_request = max(MAX_REQUEST, 2 * largest_write)
         self.listener.max_per_client = connections
         self.pool.call_timeout = call_timeout
@@ -560,7 +560,7 @@ class Server(GossipPools):
         return await self.gossip.query(name, payload, members)
 
     def stats(self) -> dict[str, dict[str, str]]:
-        """Return figures in the format of `consul info`."""
+        """Return statistics in the format of `consul info`."""
         leader = self.raft.leader
         return {
             "consul": {

@@ -26,9 +26,9 @@ class SnapshotTiming(NamedTuple):
 
 @dataclass
 class ServerConfig:
-    """A server's settings. Ports of 0 take any free port; `data_dir` None keeps nothing on disk.
+    """A server's settings. A port of 0 picks any free port; with `data_dir` None nothing is kept on disk.
 
-    Without a `wan_port` above -1 the server is in no WAN pool. `lan` and `wan` None take the defaults of the pools.
+    With a negative `wan_port` the server joins no WAN pool. If `lan` or `wan` is None, the pool's defaults apply.
     """
 
     node_name: str

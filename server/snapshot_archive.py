@@ -1,8 +1,8 @@
 """The snapshot archive of `snapshot save` and `snapshot restore`: gzip around a tar of three files.
 
 Source: the public form of Consul's archives: `meta.json`, `state.bin` and `SHA256SUMS`, in this order, and not one byte
-after the tar's two closing blocks. Reading checks names, sums, sizes and that nothing is left over, before it returns
-a record; sizes are bounded, so that a small archive cannot unpack into a huge one.
+after the tar's two closing blocks. Reading checks names, checksums, sizes and that nothing is left over, before it
+returns a record; sizes are bounded, so that a small archive cannot unpack into a huge one.
 """
 
 import base64
@@ -25,9 +25,9 @@ META, STATE, SUMS = "meta.json", "state.bin", "SHA256SUMS"
 MAX_META = 1 << 20
 MAX_SUMS = 64 << 10
 MAX_STATE = 16 << 30
-"""Bytes that a state may take when unpacked."""
+"""Maximum size in bytes of an unpacked state."""
 MAX_NUMBER = 1 << 62
-"""Above all valid indexes: those of the state continue from a restored one, and must not run out."""
+"""Upper bound on valid indexes: the state's indexes continue from a restored one, and must not run out."""
 MAX_EXPANSION = 1024
 """The maximum ratio of the state's size to the archive's, beyond the first `FREE_EXPANSION` bytes."""
 FREE_EXPANSION = 64 << 20
@@ -69,7 +69,7 @@ def write_archive(
 ) -> ArchiveMeta:
     """Write an archive to `target`; `write_state` writes the records. Return the meta with size and ID set.
 
-    The state is spooled to disk when it is large, because its size stands before it. `now` is in seconds since the
+    The state is spooled to disk when it is large, because its size is written before it. `now` is in seconds since the
     Unix epoch.
     """
     now = time.time() if now is None else now
@@ -259,7 +259,7 @@ def _check_sums(sums: bytes, computed: dict[str, str]) -> None:
 
 
 _GZIP_HEADER = 10
-"""Bytes of a gzip header without a name."""
+"""Size in bytes of a gzip header without a file name."""
 
 
 def _find_damage(packed: bytes) -> int:

@@ -12,7 +12,7 @@ from model.structs.operator import RaftStats
 from server.raft.node_config import Server
 
 MAX_MISSING_ENTRIES = 1000
-"""Log entries that a server may lack: it receives them in a moment."""
+"""Maximum log entries that a server may lack: it can catch up on these quickly."""
 
 
 class MemberKind(enum.Enum):
@@ -56,7 +56,7 @@ def describe_members(
 
 
 def find_obstacles(all_members: Sequence[Member]) -> list[str]:
-    """Return what has to be done before lictor's servers can take over; nothing when they can."""
+    """Return what has to be done before lictor's servers can take over; empty if they are ready."""
     reasons = []
     furthest = max((member.last_index for member in all_members), default=0)
     for member in all_members:

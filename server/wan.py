@@ -1,7 +1,7 @@
 """The WAN pool: the servers of all datacenters, each named `node.datacenter`.
 
 It lists the datacenters and the addresses of their servers. Servers of one datacenter join each other to
-the pool: it is enough to join one of them from afar.
+the pool: it is enough to join one of them from another datacenter.
 """
 
 import asyncio
@@ -117,8 +117,10 @@ class WanPool:
         ]
 
     def route(self, datacenter: str) -> list[str]:
-        """Return the live servers of a datacenter, in the order in which to try them, as `rpc.dial.Dialer` takes
-        them: `ip:port`, behind the server's name if there is a detour to it.
+        """Return the live servers of a datacenter, in the order in which to try them.
+
+        The form is that of `rpc.dial.Dialer`: `ip:port`, prefixed with the server's name if it is reached through
+        gateways.
         """
         gateway_transport = self._config.gateway_transport
         addresses = [

@@ -31,7 +31,7 @@ UNACKNOWLEDGED_TIMEOUT = 5.0
 CONNECTION_LIFETIME = 30.0
 """Seconds after which packets use a new connection: a remote gateway may be gone unnoticed."""
 MAX_QUEUED_PACKETS = 64
-"""Limit of the packets that wait for a connection; more are dropped, as on any network."""
+"""Maximum packets that wait for a connection; more are dropped, as on any network."""
 MAX_SERVERS = 1024
 IDLE_TIMEOUT = 300.0
 """Seconds after which a connection without packets is closed."""
@@ -41,11 +41,11 @@ MAX_PACKET = 65536
 
 
 class MeshGatewayTransport:
-    """Connects to the servers of other datacenters than `datacenter`; see `gossip.transport.GatewayTransport`.
+    """Connects to the servers of datacenters other than `datacenter`; see `gossip.transport.GatewayTransport`.
 
     Args:
     primary: the primary datacenter.
-    security: trusted authorities and own certificates.
+    security: trusted CAs and this server's certificates.
     store: returns the state, which has the gateways.
     """
 

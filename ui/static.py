@@ -46,7 +46,7 @@ def _read_bundled(name: str) -> tuple[bytes, str] | None:
 
 
 def _read(root: Path, name: str) -> bytes | None:
-    """Read a file below a directory; None if it does not exist, lies elsewhere, or is of no known type."""
+    """Read a file below a directory; None if it does not exist, is outside the directory, or has an unknown type."""
     try:
         path = (root / name).resolve()
         if not path.is_relative_to(root.resolve()) or not path.is_file() or path.suffix not in _TYPES:
@@ -57,7 +57,7 @@ def _read(root: Path, name: str) -> bytes | None:
 
 
 def _read_custom(directory: str, name: str) -> tuple[bytes, str] | None:
-    """Read a file of a custom UI, each time anew, so that changes to it show at once."""
+    """Read a file of a custom UI without caching, so that changes show up immediately."""
     data = _read(Path(directory), name)
     return (data, hashlib.sha256(data).hexdigest()[:20]) if data is not None else None
 
@@ -80,7 +80,7 @@ def _render_preloads() -> bytes:
 
 @cache
 def _hash_modules() -> bytes:
-    """Return a hash of these modules: tabs of different versions share no worker."""
+    """Return a hash of these modules, so that tabs of different versions do not share a worker."""
     return (
         hashlib.sha256(b"".join((ROOT / name).read_bytes() for name in list_initial_modules()))
         .hexdigest()[:12]
@@ -95,11 +95,12 @@ def _has_tag(header: str, tag: str) -> bool:
 
 
 def serve_file(path: str, base: str, known_tags: str = "", directory: str = "", datacenter: str = "") -> StaticResponse:
-    """Return the file for a path below the UI's base; for the application's own paths, without a dot, the page.
+    """Return the file for a path below the UI's base, or the index page for an application route (no dot).
 
-    Paths with directories get it, too, as our own files have none: names of nodes and services in them may have dots.
-    The page contains the agent's `datacenter`; `known_tags` is the browser's `If-None-Match` header.
-    With a `directory` its files are the UI: served as they are, and without our policy, which is not made for them.
+    Paths with directories also get the page, since our own files are not in directories, and node and service names may
+    contain dots. The page contains the agent's `datacenter`; `known_tags` is the browser's `If-None-Match` header. With
+    a `directory`, its files are the UI: they are served unchanged and without our content security policy, which is not
+    designed for them.
     """
     is_file = "." in path.rpartition("/")[2] and (bool(directory) or "/" not in path)
     name = path if is_file else "index.html"

@@ -25,7 +25,7 @@ class Local(Protocol):
         """Return the checks of a service ("" for the node's own)."""
 
     async def wait_for_change(self, seconds: float) -> None:
-        """Return after a change, or after the given time."""
+        """Wait for a change, at most `seconds`."""
 
 
 class AliasContext(NamedTuple):
@@ -76,7 +76,7 @@ def evaluate_local(check_id: str, check: CheckType, local: Local) -> Result:
 def _node_checks(checks: Iterable[HealthCheck]) -> list[HealthCheck]:
     """Return the node's checks that also apply to each of its services.
 
-    These exclude other aliases: two of them would keep each other critical for ever.
+    Other aliases are excluded: two of them would keep each other critical forever.
     """
     return [check for check in checks if not check.service_id and check.type != "alias"]
 

@@ -11,7 +11,7 @@ from rpc.contexts import tls_name
 
 
 class DialError(Exception):
-    """No connection; the text is that of Go's `net` package. `tls` marks a failed handshake."""
+    """The connection failed; the message matches Go's `net` package. `tls` marks a failed handshake."""
 
     def __init__(self, text: str, tls: bool = False) -> None:
         super().__init__(text)

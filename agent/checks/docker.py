@@ -23,7 +23,7 @@ from rpc.contexts import skip_verification, trusting_context, use_certificate
 
 DEFAULT_HOST = "unix:///var/run/docker.sock"
 MAX_RESPONSE = 1 << 20
-"""Bytes of a JSON response."""
+"""Maximum size of a JSON response, in bytes."""
 MAX_OUTPUT = 16 << 20
 """Bytes of output after which a command is aborted."""
 
@@ -43,7 +43,7 @@ class Demultiplexer:
         self._remaining = 0
 
     def feed(self, data: bytes) -> bytes:
-        """Return the payload bytes in the next chunk of the stream."""
+        """Decode the next chunk of the stream and return its payload."""
         payload = bytearray()
         while data:
             if self._remaining:

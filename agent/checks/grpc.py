@@ -126,7 +126,7 @@ class HealthCall:
             self.is_finished, self.problem = True, problem
 
     def _evaluate_response(self) -> str:
-        """Return the problem in the complete response; "" if the service is healthy."""
+        """Return the error in the complete response; "" if the service is healthy."""
         http_status, content_type = (
             self._response_headers.get(":status", ""),
             self._response_headers.get("content-type", ""),

@@ -12,7 +12,7 @@ from model.structs.catalog import CheckType
 
 USER_AGENT = "Consul Health Check"
 MAX_BODY = 4 << 20
-"""Bytes of a response that are read at most; the last ones are the check's output."""
+"""Maximum bytes read from a response; the last of them become the check's output."""
 MAX_REDIRECTS = 10
 
 

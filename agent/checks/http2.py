@@ -8,7 +8,7 @@ from agent.checks.dial import dial
 from http_client.response import ExchangeError
 
 MAX_RECEIVED = 1 << 20
-"""Bytes that a server may send in one exchange."""
+"""Maximum bytes that a server may send in one exchange."""
 
 
 class Exchange(Protocol):

@@ -96,11 +96,11 @@ class OutputTail:
             del self._buffer[: len(self._buffer) - self._limit]
 
     def text(self) -> str:
-        """Return the remaining output."""
+        """Return the retained output."""
         return self._buffer.decode("utf-8", "replace")
 
     def text_with_note(self) -> str:
-        """Return the remaining output, after a note on the total length if some is missing."""
+        """Return the retained output, preceded by a note on the total length if it was truncated."""
         if self.total <= self._limit:
             return self.text()
         return f"Captured {self._limit} of {self.total} bytes\n...\n{self.text()}"

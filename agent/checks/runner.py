@@ -26,12 +26,12 @@ from model.structs.catalog import CheckType
 log = logging.getLogger("lictor.agent.checks")
 
 INITIAL_SPREAD = 0.25
-"""Seconds over which the first runs of immediate checks are spread, at least."""
+"""Minimum period, in seconds, over which the first runs of immediate checks are spread."""
 INITIAL_RATE = 10.0
-"""Checks per second that have their first run after the agent's start; more only if their intervals require it."""
+"""First runs per second after the agent starts; exceeded only if the checks' intervals require it."""
 EAGER_INTERVAL = 1.0
 MAX_EAGER_RUNS = 600
-"""Seconds between the runs of an eager check until it first passes, and the number of such runs."""
+"""Seconds between the runs of an eager check until it first passes, and the maximum number of such runs."""
 ALIAS_REFRESH_INTERVAL = 300.0
 """Seconds after which a local alias is evaluated again without a change."""
 
@@ -57,8 +57,8 @@ class CheckRunner:
     Args:
     update: called with results.
     alias_context, tools: passed to aliases and probes.
-    last_output: returns a check's current output, which a TTL that expires repeats.
-    reroute: returns the check to run in place of the defined one, such as through a proxy's port.
+    last_output: returns a check's current output, which is repeated when its TTL expires.
+    reroute: returns the check to run in place of the defined one, e.g. one that goes through a proxy's port.
     """
 
     def __init__(
@@ -95,8 +95,9 @@ class CheckRunner:
     ) -> None:
         """Start a check, replacing an earlier one with the same ID. An `eager` one runs often until it first passes.
 
-        `remaining_ttl` are the seconds until a TTL check expires, if that is not its whole TTL. With `immediately`,
-        the first run comes as soon as the number of checks allows, instead of at a random time within the interval.
+        `remaining_ttl` is the time in seconds until a TTL check expires, if that is not its whole TTL. With
+        `immediately`, the first run comes as soon as the number of checks allows, instead of at a random time within
+        the interval.
         """
         self.remove(check_id)
         self._definitions[check_id] = check
@@ -133,7 +134,7 @@ class CheckRunner:
         return len(self._tasks), len(self._timers)
 
     def set_status(self, check_id: str, status: str) -> None:
-        """Set the status from which a check's thresholds count."""
+        """Set the current status, from which a check's thresholds start counting."""
         self._status[check_id] = status
 
     def is_ttl(self, check_id: str) -> bool:

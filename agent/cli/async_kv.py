@@ -14,7 +14,7 @@ from model.structs.kv import DirEntry
 
 T = TypeVar("T")
 RETRY_INTERVAL = 1.0
-"""Seconds until a watch is repeated after an error."""
+"""Seconds before a failed watch is retried."""
 
 
 async def run_in_daemon_thread(work: Callable[[], T]) -> T:
@@ -43,7 +43,7 @@ async def run_in_daemon_thread(work: Callable[[], T]) -> T:
 
 
 class HttpKv:
-    """Implements `kv.client.KvApi` over HTTP. A failing watch is repeated `retries` times."""
+    """Implements `kv.client.KvApi` over HTTP. A failing watch is retried `retries` times."""
 
     def __init__(self, api: ApiClient, retries: int = 0) -> None:
         self._api = api
@@ -116,7 +116,7 @@ class HttpKv:
         return await self._write("PUT", key, {"release": session, "flags": flags}, value)
 
     async def cas(self, key: str, value: bytes, flags: int, index: int) -> bool:
-        """Write a key if its modify index is `index`; 0: if it does not exist."""
+        """Write a key if its modify index is `index`, or, with 0, if it does not exist."""
         return await self._write("PUT", key, {"cas": str(index), "flags": flags}, value)
 
     async def delete_cas(self, key: str, index: int) -> bool:

@@ -8,16 +8,16 @@ from contextlib import contextmanager, suppress
 from types import FrameType
 
 TERMINATION_TIMEOUT = 5.0
-"""Seconds for a child to exit by itself after a signal to stop."""
+"""Seconds that a child gets to exit on its own after a stop signal."""
 
 
 class StopRequested(BaseException):
-    """A signal to stop has arrived; like KeyboardInterrupt, this is not caught by `except Exception`."""
+    """A stop signal was received; like KeyboardInterrupt, this is not caught by `except Exception`."""
 
 
 @contextmanager
 def handle_stop_signals(on_stop: Callable[[int], None] | None = None) -> Iterator[None]:
-    """Within the block, SIGINT and SIGTERM raise Stopped, or call `on_stop` with their number."""
+    """Within the block, SIGINT and SIGTERM raise Stopped, or call `on_stop` with the signal number."""
 
     def on_signal(number: int, frame: FrameType | None) -> None:
         if on_stop is not None:
@@ -51,7 +51,7 @@ _GUARD_SCRIPT = "trap '' TERM; read -r _; kill -TERM 0; sleep 5; kill -KILL 0"
 def guarded_group() -> Iterator[int]:
     """Create a process group that is killed even if this process is killed within the block.
 
-    Returns its ID for new processes; 0, which gives each a group of its own, where there is no shell to guard it.
+    Returns the group ID for new processes. Without a shell to guard the group, it is 0: each gets its own group.
     """
     guard = None
     with suppress(OSError):  # Some images have no shell.
@@ -73,7 +73,7 @@ def guarded_group() -> Iterator[int]:
 def run_with_input(words: list[str], shell: bool, extra: Mapping[str, str], data: bytes) -> int:
     """Run a command with `data` on its standard input; returns its exit code.
 
-    After a signal to stop, the command gets a moment to finish, then its process group is terminated.
+    After a stop signal, the command gets a moment to finish, then its process group is terminated.
     Raises OSError, Stopped.
     """
     process = subprocess.Popen(

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from http_client.response import Head
 
 REASON_HEADER = "X-Lictor-Reason"
-"""The header in which an agent says why its cluster does not respond; see `agent.diagnostics.unavailability`."""
+"""The header that explains why an agent's cluster is unavailable; see `agent.diagnostics.unavailability`."""
 TIMEOUT = 660.0
 """Seconds without data after which a request fails; longer than the longest blocking query."""
 _SCHEMES = ("http", "https", "unix")
@@ -61,7 +61,7 @@ class ApiClient:
 
     @property
     def is_local(self) -> bool:
-        """Whether the agent runs on this host, by its address."""
+        """Whether the agent's address is on this host."""
         host = self._parts.hostname or ""
         return self._parts.scheme == "unix" or host in ("localhost", "::1") or host.startswith("127.")
 
@@ -71,12 +71,12 @@ class ApiClient:
 
     @property
     def token(self) -> str:
-        """The token of all requests."""
+        """The token sent with every request."""
         return self._token
 
     @property
     def token_file(self) -> str:
-        """The file that has the token; "" if it comes from elsewhere."""
+        """The file the token was read from; "" if it came from elsewhere."""
         values = self._flags.values
         return values.get("token-file") or ("" if values.get("token") else self._env.get("CONSUL_HTTP_TOKEN_FILE", ""))
 
@@ -180,7 +180,7 @@ class ApiClient:
             raise ApiError(f'{method.capitalize()} "{self.base}{url}": {text}{hint}') from None
 
     def _advise(self, problem: str) -> str:
-        """Return what to do when a request failed with an error of the network or of TLS; "" when that is plain."""
+        """Return advice for a network or TLS error; "" if the error is self-explanatory."""
         if problem == "EOF" and self._parts.scheme == "http":
             return f"If this port speaks HTTPS, use https://{self._parts.netloc}"
         if problem.startswith("tls: first record"):
@@ -207,11 +207,9 @@ class ApiClient:
             raise ApiError(f"{self.base} answers as no Consul agent does: {error}") from None
 
     def get(self, path: str, **params: Any) -> Any:
-        """GET."""
         return self.call("GET", path, params)
 
     def put(self, path: str, body: Any = None, **params: Any) -> Any:
-        """PUT."""
         return self.call("PUT", path, params, body)
 
 

@@ -8,7 +8,7 @@ class Flag(NamedTuple):
 
     `kind` is one of "text", "int" (may be negative), "count" (may not), "duration" (in nanoseconds), "bool",
     "list" (strings, repeatable) and "map" (key=value, repeatable).
-    `names` selects the completion of its value: one of `agent.cli.completion.NAMES`, or words between bars.
+    `names` selects the completion of its value: one of `agent.cli.completion.NAMES`, or words separated by `|`.
     """
 
     name: str

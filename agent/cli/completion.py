@@ -2,8 +2,8 @@
 
 A shell runs `lictor` with the line in COMP_LINE and the cursor's position in COMP_POINT, like `complete -C` of bash;
 each line of the output is one suggestion. These come from the table of commands. Names in the cluster (keys, services,
-nodes …) are queried with the line's own -http-addr and -token, and a short timeout. Clients may have chosen them
-freely, so special characters of the shell are escaped.
+nodes …) are queried with the line's own -http-addr and -token, and a short timeout. They can be arbitrary
+strings, so shell metacharacters are escaped.
 """
 
 import os
@@ -18,7 +18,7 @@ from agent.cli.flags import FALSE, TRUE, Flags, default_values
 from agent.cli.run import HELP_FLAGS, find_command
 
 REQUEST_TIMEOUT = 0.5
-"""Seconds for a request to the agent."""
+"""Timeout for a request to the agent, in seconds."""
 MAX_SUGGESTIONS = 500
 """The maximum number of suggestions."""
 RAW_VARIABLE = "LICTOR_COMPLETE_RAW"
@@ -31,7 +31,7 @@ def print_suggestions(words: list[str]) -> int:
     line = os.environ.get("COMP_LINE", "")
     point = os.environ.get("COMP_POINT", "")
     if point.isdigit():
-        # The point counts bytes.
+        # COMP_POINT is a byte offset.
         line = os.fsencode(line)[: int(point)].decode("utf-8", "surrogateescape")
     line_words = split_line(line)
     if len(line_words) < 2:
@@ -50,7 +50,7 @@ def print_suggestions(words: list[str]) -> int:
 
 
 def split_line(line: str) -> list[str]:
-    """Split a line into words; the last one is that at the cursor (possibly empty). Quotes may be open."""
+    """Split a line into words; the last is the word at the cursor (possibly empty). Quotes may be unclosed."""
     for closing in ("", '"', "'"):
         lexer = shlex.shlex(line + closing, posix=True, punctuation_chars=False)
         lexer.whitespace_split, lexer.commenters = True, ""

@@ -175,7 +175,7 @@ def check_format(flags: Flags) -> None:
 
 
 def confirm(word: str) -> bool:
-    """Ask the user to type a word before an irreversible action; returns whether that happened."""
+    """Ask the user to type a word before an irreversible action; returns whether they did."""
     if not sys.stdin.isatty():
         print("This is not a terminal: use -yes to confirm.")
         return False

@@ -11,7 +11,7 @@ TOPICS = {
     "Trouble and load": ("top", "limit", "monitor", "debug"),
     "Access and encryption": ("acl", "login", "logout", "tls", "keygen", "keyring"),
 }
-"""The topics of the overview with their commands; all others follow below a last one."""
+"""The topics of the overview with their commands; all other commands are listed under a final topic."""
 _PLACEHOLDERS = {
     "text": "<string>",
     "int": "<int>",

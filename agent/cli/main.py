@@ -72,7 +72,7 @@ def _restart_in_utf8_mode() -> None:
     """Under a locale that is not UTF-8, replace this process with one that ignores the locale's encoding.
 
     Arguments, the environment and file names then pass through as bytes, and files are UTF-8, as in a Go program.
-    Python can only be told so at its start. Child processes keep the user's locale.
+    This mode can only be set when Python starts. Child processes keep the user's locale.
     """
     arguments = sys.argv[1:]
     if sys.getfilesystemencoding() == "utf-8" or "utf8" in sys._xoptions:

@@ -1,4 +1,4 @@
-"""Writes the files of a command: all of them, or none."""
+"""Writes a command's output files: all or none."""
 
 import contextlib
 import errno
@@ -11,7 +11,7 @@ from model.durable_files import sync_directory, write_atomically
 
 
 def write_files(files: Mapping[Path, bytes | None], mode: int | None = None, make_directories: bool = False) -> None:
-    """Replace files, or remove those whose content is None. Raises OSError; then they are as they were.
+    """Replace files, or remove those whose content is None. Raises OSError, leaving all files unchanged.
 
     Without a `mode`, existing files keep theirs, and new ones get the default.
     """
@@ -27,14 +27,14 @@ def write_files(files: Mapping[Path, bytes | None], mode: int | None = None, mak
                     directory.mkdir()
                     undo.callback(_remove, directory)
             draft = drafts[path] = path.with_name(f"{path.name}.{os.getpid()}.tmp")
-            _remove(draft)  # Of a killed process with the same ID.
+            _remove(draft)  # Left by a killed process with the same PID.
             keeps_mode = mode is None and path.exists()
             _create(draft, data, 0o600 if keeps_mode else mode or 0o666, undo)
             if keeps_mode:
                 draft.chmod(stat.S_IMODE(path.stat().st_mode))
         for number, path in enumerate(files, 1):
             previous = None
-            if number < len(files) and path.exists():  # The last change needs no way back.
+            if number < len(files) and path.exists():  # The last change needs no rollback.
                 previous = path.read_bytes(), stat.S_IMODE(path.stat().st_mode)
             is_new = not os.path.lexists(path)
             if path in drafts:
@@ -51,7 +51,7 @@ def write_files(files: Mapping[Path, bytes | None], mode: int | None = None, mak
 
 
 def create_files(files: Mapping[Path, tuple[bytes, int]]) -> None:
-    """Create files from content and mode; none is overwritten. Raises OSError; then none was created."""
+    """Create files from content and mode, never overwriting. Raises OSError, leaving none created."""
     with contextlib.ExitStack() as undo:
         for path, (data, mode) in files.items():
             _create(path, data, mode, undo)

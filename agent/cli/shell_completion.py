@@ -53,7 +53,7 @@ SYSTEM_PATHS = {
     "zsh": "share/zsh/site-functions/_lictor",
     "fish": "share/fish/vendor_completions.d/lictor.fish",
 }
-"""Their system-wide locations below /usr or another prefix, which need no change of users' files."""
+"""Their system-wide locations below /usr or another prefix, which need no changes to users' files."""
 FLAGS = ("autocomplete-install", "autocomplete-uninstall")
 
 
@@ -136,7 +136,7 @@ def _uninstall(home: Path, program: str) -> list[Path] | str:
 
 
 def _write(texts: dict[Path, str | None]) -> list[Path]:
-    """Change all files or none, and return them. Startup files are often links, which stay. Raises OSError."""
+    """Change all files or none, and return them. Startup files are often symlinks; these are kept. Raises OSError."""
     from agent.cli.output_files import write_files
 
     files = {path.resolve(): os.fsencode(text) for path, text in texts.items() if text is not None}

@@ -1,7 +1,7 @@
-"""Keeps text that others wrote from controlling the terminal: names, check output and errors are shown as text.
+"""Prevents untrusted text from controlling the terminal: names, check output and errors are escaped.
 
-Everything that commands print passes `escape_output`, also into a pipe, which often ends at a terminal. Line breaks
-pass there, so text that belongs on one line needs `printable` as well. Raw values go to the stream's `buffer`.
+All command output passes through `escape_output`, even when piped, since pipes often end at a terminal. It lets line
+breaks through, so single-line text also needs `printable`. Raw values go to the stream's `buffer`.
 """
 
 import contextlib
@@ -17,7 +17,7 @@ _IN_TEXT = re.compile(f"[\x00-\x08\x0b\x0c\x0e-\x1f{_INVISIBLE}]|\r(?!\n)")
 
 
 def _escape(match: re.Match[str]) -> str:
-    """Return a character's escape sequence. For those that JSON may contain, it means the same there."""
+    """Return a character's escape sequence. For characters that may occur in JSON, it is the equivalent JSON escape."""
     character = match[0]
     return repr(character)[1:-1] if character < " " else f"\\u{ord(character):04x}"
 

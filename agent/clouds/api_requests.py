@@ -1,4 +1,4 @@
-"""Requests to cloud APIs, bounded in time and size. Blocking, so agents call them in a thread."""
+"""Requests to cloud APIs, bounded in time and size. Blocking, so agents run them in a thread."""
 
 import json
 import re
@@ -14,10 +14,10 @@ from http_client.request import Request, Tls
 from http_client.response import ExchangeError, Head
 
 TIMEOUT = 10.0
-"""Seconds for a response of a cloud API, or of the instance metadata service."""
+"""Timeout in seconds for a response from a cloud API or the instance metadata service."""
 MAX_RESPONSE = 64 << 20
 MAX_REASON = 500
-"""Characters of an error message of a cloud API."""
+"""Maximum characters kept of a cloud API's error message."""
 _MAX_REDIRECTS = 3
 _XML_ERROR_FIELDS = re.compile(r"<(Code|Message)>([^<]+)</\1>")
 
@@ -46,7 +46,7 @@ def send_request(
 def exchange(
     request: Request, timeout: float, tls: Tls | None = None, source: BinaryIO | None = None, redirects: int = 0
 ) -> tuple[Head, bytes]:
-    """Send a request, whose body is continued by the file `source`; returns a successful response.
+    """Send a request, with the file `source` appended to its body; returns a successful response.
 
     Raises CloudError.
     """
@@ -99,7 +99,7 @@ def _strip_query(url: str) -> str:
 
 
 def is_local_url(url: str) -> bool:
-    """Return whether a URL leads to this machine or to its metadata service, which need no proxy."""
+    """Return whether a URL points to this machine or its metadata service, which need no proxy."""
     try:
         return proxies.is_local(urlsplit(url).hostname or "")
     except ValueError:

@@ -57,7 +57,7 @@ def is_provider_query(text: str) -> bool:
 
 
 def parse_query(text: str) -> dict[str, str]:
-    """Parse the settings of a query. Raises CloudError that names the invalid part."""
+    """Parse the settings of a query. Raises CloudError naming the invalid part."""
     settings: dict[str, str] = {}
     position = 0
     while position < len(text.rstrip()):

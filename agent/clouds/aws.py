@@ -77,7 +77,7 @@ def _find_instances(ec2: _AwsClient, settings: Mapping[str, str], address_path: 
         fields = {
             "Action": "DescribeInstances",
             "Version": "2016-11-15",
-            "MaxResults": "1000",  # AWS throttles calls without it first.
+            "MaxResults": "1000",  # AWS throttles unpaginated calls first.
             "Filter.1.Name": f"tag:{settings['tag_key']}",
             "Filter.1.Value.1": settings["tag_value"],
             "Filter.2.Name": "instance-state-name",

@@ -24,16 +24,16 @@ _CONTAINER_METADATA_URL = "http://169.254.170.2"
 _INSTANCE_METADATA_URL = "http://169.254.169.254"
 _DEFAULT_SESSION_NAME = "lictor"
 TOKEN_TIMEOUT = 2.0
-"""Seconds for a token of the instance metadata service, which is near, or unreachable from a container."""
+"""Timeout in seconds for an instance metadata token: the service is either local or unreachable from a container."""
 PROCESS_TIMEOUT = 60.0
 """Seconds for a `credential_process` to print credentials."""
 
 
 def find_credentials(env: Mapping[str, str], sts: str) -> Credentials:
-    """Return the first credentials of environment, profile, container or instance. Raises CloudError.
+    """Return the first credentials found in environment, profile, container or instance. Raises CloudError.
 
     `sts` is the URL of AWS's token service, for web identity tokens and for roles. If it names no region, requests
-    are signed for that of `find_region`.
+    are signed for the one from `find_region`.
     """
     if from_environment := _environment_credentials(env):
         return from_environment
@@ -52,7 +52,7 @@ def _environment_credentials(env: Mapping[str, str]) -> Credentials | None:
 
 
 def validate_credentials(key: Any, secret: Any, session: Any) -> Credentials:
-    """Return credentials if they are valid in headers. Raises CloudError."""
+    """Return credentials if they are valid header values. Raises CloudError."""
     for part in (key, secret, *([session] if session else [])):
         if not isinstance(part, str) or not PRINTABLE.fullmatch(part):
             raise CloudError("The AWS credentials are malformed")
@@ -80,7 +80,7 @@ def load_profile(env: Mapping[str, str], name: str) -> dict[str, str]:
 
 
 def find_region(env: Mapping[str, str]) -> str:
-    """Return the region of environment or profile; "" if there is none. Raises CloudError."""
+    """Return the region from the environment or profile; "" if there is none. Raises CloudError."""
     region = env.get("AWS_REGION") or env.get("AWS_DEFAULT_REGION")
     return region or load_profile(env, env.get("AWS_PROFILE") or "default").get("region") or ""
 
@@ -131,7 +131,7 @@ def _source_credentials(
 
 
 def assume_role(caller: Credentials, settings: Mapping[str, str], url: str, region: str) -> Credentials:
-    """Return the credentials of an assumed role; `region` is for a `url` that names none. Raises CloudError."""
+    """Return the credentials of an assumed role; `region` is used if `url` names none. Raises CloudError."""
     fields = {
         "Action": "AssumeRole",
         "RoleArn": settings["role_arn"],
@@ -146,7 +146,7 @@ def assume_role(caller: Credentials, settings: Mapping[str, str], url: str, regi
 
 
 def sts_region(url: str, configured: str) -> str:
-    """Return the region for which an STS endpoint accepts signatures: its own, if its host name tells. Pure."""
+    """Return the region for which an STS endpoint accepts signatures: its own, if its host name contains one. Pure."""
     host = (urlsplit(url).hostname or "").rstrip(".")
     if host == "sts.amazonaws.com":
         return "us-east-1"
@@ -242,7 +242,7 @@ def fetch_instance_metadata(env: Mapping[str, str], path: str) -> str:
 
 
 def _parse_credentials(body: bytes, session_field: str = "Token") -> Credentials:
-    """Parse the JSON of a metadata service, or of a process, which has another name for the session token."""
+    """Parse the JSON of a metadata service or a credential process, which names the session token differently."""
     try:
         document = json.loads(body)
         session = document.get(session_field) or document.get("Token")

@@ -14,7 +14,7 @@ _INSTANCE_METADATA_URL = "http://169.254.169.254/metadata/identity/oauth2/token"
 
 
 class AzureCloud(NamedTuple):
-    """The endpoints of one of Azure's clouds: URLs for login and of the resource manager, and the domain of storage."""
+    """The endpoints of an Azure cloud: the login and resource manager URLs, and the storage domain."""
 
     login: str
     manager: str
@@ -40,7 +40,7 @@ CUSTOM_CLOUD = "azurestackcloud"
 
 
 def select_cloud(name: str, env: Mapping[str, str]) -> AzureCloud:
-    """Return a cloud by its name; for "", that of the environment or the public one. Raises CloudError."""
+    """Return a cloud by name; for "", the one set in the environment, or the public cloud. Raises CloudError."""
     name = (name or env.get("AZURE_ENVIRONMENT") or "AzurePublicCloud").lower()
     if name != CUSTOM_CLOUD:
         if name not in CLOUDS:
@@ -61,7 +61,7 @@ def select_cloud(name: str, env: Mapping[str, str]) -> AzureCloud:
 
 
 def request_token(cloud: AzureCloud, resource: str, settings: Mapping[str, str], env: Mapping[str, str]) -> str:
-    """Return a token for a service: that of the configured application, else of the instance. Raises CloudError.
+    """Return a token for a service, as the configured application or else as the instance. Raises CloudError.
 
     `settings` may have `tenant_id`, `client_id` and `secret_access_key`.
     """

@@ -13,7 +13,7 @@ API = "https://compute.googleapis.com/compute/v1/"
 """The environment variable CLOUDSDK_API_ENDPOINT_OVERRIDES_COMPUTE overrides it, as for gcloud."""
 COMPUTE_SCOPE = "https://www.googleapis.com/auth/compute.readonly"
 FIELDS = "nextPageToken,items/*/instances(tags/items,networkInterfaces/networkIP)"
-"""The requested fields: the metadata of one instance may have half a megabyte."""
+"""The requested fields: the metadata of one instance can be half a megabyte."""
 MAX_PAGES = 100
 
 

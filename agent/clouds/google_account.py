@@ -26,7 +26,7 @@ def _metadata_url(env: Mapping[str, str]) -> str:
 
 
 def request_token(scope: str, env: Mapping[str, str], credentials_file: str = "") -> str:
-    """Return an access token: that of a file with credentials, else of the instance. Raises CloudError."""
+    """Return an access token, from a credentials file or else from the instance. Raises CloudError."""
     given_path = credentials_file or env.get("GOOGLE_APPLICATION_CREDENTIALS")
     default_path = Path(env.get("HOME") or "/nonexistent", ".config/gcloud/application_default_credentials.json")
     try:
@@ -57,7 +57,7 @@ def request_token(scope: str, env: Mapping[str, str], credentials_file: str = ""
 def _exchange_token(account: Mapping[str, Any], scope: str) -> str:
     """Exchange a token of another system (Workload Identity Federation). Raises KeyError, TypeError, OSError."""
     source = account["credential_source"]
-    if source.get("environment_id"):  # Its `url` is that of AWS's metadata service, and returns no token.
+    if source.get("environment_id"):  # Its `url` is AWS's metadata service, which returns no token.
         raise CloudError(
             "Google credentials that are federated from AWS are not supported "
             f"(credential_source.environment_id is {source['environment_id']!r})"

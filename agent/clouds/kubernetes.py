@@ -49,7 +49,7 @@ def find(settings: Mapping[str, str], env: Mapping[str, str]) -> list[str]:
 
 
 def _join_address(pod: Mapping[str, Any], host_network: bool) -> str:
-    """Return the address to join of a Pod; "" if it is not ready."""
+    """Return a Pod's join address; "" if the Pod is not ready."""
     status, metadata, spec = pod.get("status") or {}, pod.get("metadata") or {}, pod.get("spec") or {}
     address = status.get("hostIP" if host_network else "podIP")
     if status.get("phase") != "Running" or not isinstance(address, str) or not address:
@@ -148,7 +148,7 @@ def _create_tls_context(directory: Path, cluster: Mapping[str, Any], user: Mappi
 
 
 def _read_pem(directory: Path, section: Mapping[str, Any], name: str) -> str:
-    """Return the PEM data in base64 in the file itself, or in the file that it names; "" for none."""
+    """Return PEM data that is inline in base64, or in a referenced file; "" if there is none."""
     if section.get(f"{name}-data"):
         return base64.b64decode(section[f"{name}-data"]).decode()
     return (directory / str(section[name])).read_text() if section.get(name) else ""

@@ -1,13 +1,13 @@
 """The agent's cache of replies from the servers.
 
-There are two kinds of entries: a *plain* one is a reply as it was received once, and callers say how old it may be; a
-*followed* one is kept fresh by a blocking read in the background for as long as it is used (`rpc.long_poll`).
-Both serve `?cached`. On a client agent, followed ones also answer DNS: a follower costs the servers a blocking query,
-so only what exists is followed, once it has been read some times within a minute. Names that strangers invent are
-read from the servers each time, and cannot displace what is followed already.
+There are two kinds of entries. A *plain* entry holds a reply as it was received; callers specify its maximum age. A
+*followed* entry is kept fresh by a background blocking query for as long as it is in use (`rpc.long_poll`). Both serve
+`?cached`. On a client agent, followed entries also serve DNS. Each follower costs the servers a blocking query, so a
+name is followed only if it exists and has been read several times within a minute. Nonexistent names are read from the
+servers every time, and cannot evict followed entries.
 
-The token is one of the arguments, so replies are not shared between tokens. Rights that change do not change a reply's
-index; so where access control is on, the servers are queried again after `rights_last` seconds at the latest.
+The token is one of the arguments, so replies are not shared between tokens. Permission changes do not change a reply's
+index, so with ACLs enabled the servers are queried again after at most `rights_last` seconds.
 """
 
 import asyncio
@@ -33,33 +33,35 @@ _FETCH_ERROR = METRICS.counter("cache.fetch_error")
 _EVICTED = METRICS.counter("cache.evict_expired")
 
 MAX_ENTRIES = 4096
-"""Entries that are kept; beyond, the one that was not asked for the longest goes."""
+"""Maximum number of entries; beyond it, the least recently used one is evicted."""
 KEEP_FOLLOWED = 600.0
-"""Seconds for which an entry that nobody asks for is kept up."""
+"""Seconds for which an unused entry is still followed."""
 KEEP_PLAIN = 3 * 24 * 3600.0
-"""Seconds for which a plain reply is kept that nobody asks for."""
+"""Seconds for which an unused plain reply is kept."""
 WAIT = 60.0
-"""Seconds that the servers hold a background read."""
+"""Wait time of a background blocking query, in seconds."""
 
 FOLLOWED_METHODS = ("Health.ServiceNodes", "Catalog.NodeServices")
-"""What is followed for being asked for often: the rest is asked for too seldom."""
+"""Methods that are followed automatically when read frequently; the others are read too rarely."""
 OFTEN = 5
 WINDOW = 60.0
-"""How often, in how many seconds, something has to be asked for to be followed."""
+"""A query is followed once it has been read `OFTEN` times within `WINDOW` seconds."""
 MAX_COUNTED = 8192
-"""Queries that are counted."""
+"""Maximum number of distinct queries whose reads are counted."""
 MAX_FOLLOWED = 512
 MAX_FOLLOWED_BYTES = 32 << 20
-"""Entries, and about their bytes, beyond which nothing more is followed for being asked for often."""
+"""Number of entries, and their approximate size in bytes, beyond which frequent reads are no longer followed."""
 SETTLE = 1.0
-"""Seconds after a write through this agent in which servers are asked: whoever wrote sees what was written."""
+"""Seconds after a write through this agent during which reads go to the servers, so that clients see their writes."""
 
 Call = Callable[[str, Any], Awaitable[Any]]
 
 
 class CacheControl(NamedTuple):
-    """The replies that a caller accepts. `max_age` in seconds, None for any; `stale_if_error`: seconds by which a reply
-    may be older than that when the servers cannot be reached.
+    """Which cached replies a caller accepts.
+
+    `max_age` is in seconds, None for no limit. `stale_if_error`: seconds by which a reply may exceed it when the
+    servers are unreachable.
     """
 
     max_age: float | None = None
@@ -74,7 +76,7 @@ class CacheResult(NamedTuple):
     hit: bool
     age: float
     followed: "FollowedReply | None" = None
-    """The rows of a reply that is kept fresh, for as long as they stay the same."""
+    """The rows of a followed reply, valid until they change."""
 
 
 class FollowedReply:
@@ -101,10 +103,10 @@ class _Entry:
         self.heard = now
         self.used = now
         self.lost: float | None = None
-        """Since when the servers cannot be reached; None while they can."""
+        """When the servers became unreachable; None while they are reachable."""
         self.follower: Follower[None] | None = None
         self.refused: RpcError | None = None
-        """Why it is kept up no more: whoever asks may not see it any longer."""
+        """Why the entry is no longer followed: the caller may no longer read it."""
         self.changed = asyncio.Event()
 
     @property
@@ -133,10 +135,10 @@ class _Entry:
 
 
 class Cache:
-    """Replies by method and arguments. `call(method, args)` calls the servers; `clock` returns seconds.
+    """Caches replies by method and arguments. `call(method, args)` calls the servers; `clock` returns seconds.
 
-    `rights_last`: for how many seconds a reply may be returned without checking that this is still allowed; None: for
-    any time, as access control is off. `last_write` returns when the catalog was last written to through this agent.
+    `rights_last`: seconds for which a reply may be served without rechecking permissions; None for no limit, when ACLs
+    are disabled. `last_write` returns the time of the last catalog write through this agent.
     """
 
     barrier = follower = None
@@ -153,13 +155,13 @@ class Cache:
         self._rights_last = rights_last
         self._last_write = last_write
         self.limit = limit
-        """How often an entry is kept up; entries that are there keep theirs."""
+        """The rate limit for refreshing an entry; existing entries keep their old limit."""
         self._clock = clock
         self._entries: dict[bytes, _Entry] = {}
         self._bytes = 0
-        """About what the followed entries take."""
+        """Approximate bytes of followed entries."""
         self._locks: dict[bytes, tuple[asyncio.Lock, int]] = {}
-        """For each query under way, the lock and how many hold it or wait for it."""
+        """For each query in progress, its lock and the number of holders and waiters."""
         self._counts: dict[int, int] = {}
         self._counted_since = clock()
 
@@ -232,14 +234,14 @@ class Cache:
     # For frequent reads: see `rpc.replies.ReplyCache`
 
     def query(self, method: str, args: Query) -> None:
-        """Return None: the call has to be made each time."""
+        """Return None: the call must be made every time."""
 
     def is_current(self, max_stale: float) -> bool:
-        """Return whether a reply that was confirmed one round ago will do, and followers know this agent's writes."""
+        """Return whether a reply from the last blocking query is fresh enough, and followers have seen local writes."""
         return max_stale > 2 * WAIT and self._clock() - self._last_write() > SETTLE
 
     async def read(self, method: str, args: Query) -> FollowedReply | None:
-        """Return the reply to a frequent call; None: make the call. Raises RpcError."""
+        """Return the reply to a frequent call; None if the caller must make the call. Raises RpcError."""
         if method not in FOLLOWED_METHODS:
             return None
         bare_args = bare_query(args)
@@ -257,7 +259,7 @@ class Cache:
         return self._follow(key, method, bare_args, reply).followed
 
     def ask_again(self) -> None:
-        """Query all followed entries at once: a lost server sends no changes, one that is back may have some."""
+        """Refresh all followed entries now: a lost server sends no changes, and a returning one may have some."""
         for entry in self._entries.values():
             if entry.follower is not None:
                 entry.invalidate()
@@ -276,7 +278,7 @@ class Cache:
 
     @contextlib.asynccontextmanager
     async def _lock_query(self, key: bytes) -> AsyncIterator[None]:
-        """Let concurrent callers of the same query wait for the first of them, and then find its reply."""
+        """Make concurrent callers of the same query wait for the first one, and reuse its reply."""
         lock, count = self._locks.get(key, (asyncio.Lock(), 0))
         self._locks[key] = lock, count + 1
         try:
@@ -334,11 +336,11 @@ class Cache:
             size = size_of(reply)
             self._bytes += size - entry.size
             entry.size = size
-            entry.update(reply, now)  # Even with the same index: other rights may show other rows.
+            entry.update(reply, now)  # Even with the same index: changed permissions may change the rows.
 
         def on_failure(error: Exception) -> None:
             _FETCH_ERROR.add()
-            entry.invalidate()  # Until there is a reply again, reads that must be current go to the servers.
+            entry.invalidate()  # Until the next reply, reads that must be current go to the servers.
             if _is_denial(error):
                 if self._entries.get(key) is entry:
                     self._drop(key)  # Later callers get the error, as do those that wait.
@@ -357,7 +359,7 @@ class Cache:
 
 
 class _RateLimitedCaller:
-    """Makes calls no more often than a bucket allows."""
+    """Rate-limits calls with a token bucket."""
 
     def __init__(self, call: Call, bucket: TokenBucket | None, clock: Callable[[], float]) -> None:
         self._call = call
@@ -376,5 +378,5 @@ def _catalog_rows(reply: Any) -> Any:
 
 
 def _is_denial(error: Exception) -> bool:
-    """Return whether the servers refused because of the token."""
+    """Return whether the servers denied the call because of its token."""
     return isinstance(error, RpcError) and (error.contains(ACL_NOT_FOUND) or error.contains(PERMISSION_DENIED))

@@ -51,8 +51,10 @@ def _to_rpc_error(error: RpcError | ConnectionError) -> RpcError:
 
 @dataclass
 class ClientConfig:
-    """A client agent's settings; `data_dir` None keeps nothing on disk. `remember`: answer stale reads with the last
-    replies while no server can be reached.
+    """A client agent's settings.
+
+    If `data_dir` is None, nothing is stored on disk. With `remember`, stale reads are answered from the last replies
+    while no server is reachable.
     """
 
     node_name: str
@@ -97,7 +99,7 @@ class Client:
         self.gossip.on_event(self._on_gossip)
         self.limit_calls(config.rate, config.burst)
         self.last_write = -math.inf
-        """When the catalog was last written to through this agent, by `time.monotonic`."""
+        """The `time.monotonic` time of the last catalog write through this agent."""
         self._started = False
         self._stopped = False
         self._rejoin_task: asyncio.Task[int] | None = None
@@ -142,13 +144,13 @@ class Client:
             )
 
     def limit_calls(self, rate: float, burst: int) -> None:
-        """Allow `rate` calls a second (0: any number), and bursts of `burst`."""
+        """Allow `rate` calls per second (0: unlimited), and bursts of `burst`."""
         self._bucket = TokenBucket(rate, burst, time.monotonic()) if rate > 0 else None
 
     async def call(self, method: str, args: Wire, finish: Finish | None = None) -> Any:
         """Call a server; retry for a while when there is no leader or a server is gone. Raises RpcError.
 
-        With `finish`, which changes nothing, its result is returned instead of the reply.
+        If `finish` is given, its result is returned instead of the reply; it must have no side effects.
         """
         _CALLS.add()
         if self._bucket is not None and not self._bucket.try_acquire(time.monotonic()):
@@ -204,7 +206,7 @@ class Client:
             raise RpcError(f"rpc error making call: {error}") from None
 
     def set_limits(self, connections: int, call_timeout: float, largest_write: int = 0) -> None:
-        """Set how many seconds calls may take; a client has no port for `connections`."""
+        """Set the call timeout in seconds. `connections` is ignored: a client has no RPC port."""
         self.pool.call_timeout = call_timeout
 
     async def join(self, addresses: list[str]) -> int:

@@ -13,7 +13,7 @@ log = logging.getLogger("lictor.agent")
 
 LEAST_INTERVAL = 15.0
 UPDATES_PER_SECOND = 64.0
-"""What the agents of a cluster send together, at most."""
+"""Maximum total rate of updates from all agents of a cluster."""
 
 
 async def report_coordinates(
@@ -23,7 +23,7 @@ async def report_coordinates(
     coordinate: Callable[[], CoordinateVector | None],
     members: Callable[[], int],
 ) -> None:
-    """Report this agent's coordinate for ever, less often in a large cluster."""
+    """Report this agent's coordinate forever, less often in a large cluster."""
     while True:
         interval = max(LEAST_INTERVAL, members() / UPDATES_PER_SECOND)
         await asyncio.sleep(interval * (1 + random.random()))

@@ -15,9 +15,9 @@ class Delegate(Caller, Protocol):
     """`server.server.Server` or `agent.cluster.client.Client`."""
 
     async def call(self, method: str, args: Wire, finish: Finish | None = None) -> Any:
-        """Make a call and return its reply, or what `finish` makes of it, which changes nothing. Raises RpcError.
+        """Make a call and return its reply, or the result of `finish` on it. Raises RpcError.
 
-        However long the read and `finish` take, they do not hold the event loop.
+        `finish` must have no side effects. Neither it nor the read blocks the event loop, however long they take.
         """
 
     @property
@@ -26,14 +26,14 @@ class Delegate(Caller, Protocol):
 
     @property
     def gossip(self) -> Gossip:
-        """This agent in the datacenter's gossip pool."""
+        """This agent's membership in the datacenter's gossip pool."""
 
     def wan_members(self) -> list[Member]:
         """Return the members of the WAN pool, by name; none on a client."""
 
     @property
     def pool(self) -> Pool:
-        """The connections to servers, for calls to a certain one."""
+        """The connections to servers, for calls to a specific server."""
 
     async def join(self, addresses: list[str]) -> int:
         """Join the datacenter's pool at these addresses. Raises JoinError."""

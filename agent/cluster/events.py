@@ -61,7 +61,7 @@ def decode(gossiped: Gossiped) -> Event | None:
         body = msgpack.unpackb(gossiped.payload, raw=False, unicode_errors="surrogateescape")
         payload = body.get("p") or b""
         if str(body["n"]) != gossiped.name.removeprefix(PREFIX):
-            return None  # The right to fire it was checked for the name that gossip carries.
+            return None  # Permission to fire it was checked against the name in the gossip message.
         return Event(
             id=str(uuid.UUID(str(body["ID"]))),
             name=str(body["n"]),
@@ -91,8 +91,8 @@ def _matches(pattern: str, text: str) -> bool:
 class Events:
     """The newest events for this node.
 
-    `services()` lists (id, tags) of the agent's services. `internal` has, by name, the handlers of events that are not
-    for users.
+    `services()` lists (id, tags) of the agent's services. `internal` maps the names of internal (non-user)
+    events to their handlers.
     """
 
     def __init__(
@@ -108,7 +108,7 @@ class Events:
         self._internal = internal
 
     def make(self, name: str, payload: bytes, node: str, service: str, tag: str) -> Event:
-        """Return a new event. Raises ValueError for an invalid filter, or one for tags without one for services."""
+        """Create an event. Raises ValueError for an invalid filter, or a tag filter without a service filter."""
         name, node, service, tag = (_to_valid_utf8(string) for string in (name, node, service, tag))
         if tag and not service:
             raise ValueError("Cannot provide tag filter without service filter")
@@ -148,7 +148,7 @@ class Events:
         return [event for event in self._recent if not name or event.name == name]
 
     async def list_blocking(self, name: str, index: int, seconds: float) -> tuple[list[Event], int]:
-        """Return the events (with a name) and their index; while that is `index`, wait for another one."""
+        """Return the events (optionally by name) and their index; blocks while the index equals `index`."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + seconds
         while True:

@@ -21,14 +21,14 @@ from model.go.errors import format_address
 from rpc.gateways import ANY_SERVER
 
 GATEWAY_PORT = 8443
-"""Where a mesh gateway listens whose address has no port."""
+"""The default port of a mesh gateway."""
 log = logging.getLogger("lictor.agent")
 
 Join = Callable[[list[str]], Awaitable[int]]
 
 
 class Plan(NamedTuple):
-    """How to join a pool. Given up after `attempts` times `interval` seconds (0: never); `pool` is its name in logs."""
+    """How to join a pool. Joining stops after `attempts` times `interval` seconds (0: never); `pool` is for logs."""
 
     pool: str
     addresses: list[str]
@@ -37,7 +37,7 @@ class Plan(NamedTuple):
 
 
 def plans_of(config: Config) -> tuple[Plan, Plan]:
-    """Return how to join the datacenter's pool, and on a server the WAN pool."""
+    """Return the plans for joining the datacenter's pool and, on a server, the WAN pool."""
     gossip = config.gossip
     lan = Plan("LAN", config.retry_join, config.retry_interval, config.retry_max)
     primary = config.primary_datacenter or config.datacenter
@@ -49,7 +49,7 @@ def plans_of(config: Config) -> tuple[Plan, Plan]:
 
 
 async def find_primary_gateways(gossip: GossipConfig, found: Callable[[list[str]], None]) -> None:
-    """Report the addresses of the primary datacenter's mesh gateways, and again when cloud queries return others."""
+    """Report the addresses of the primary datacenter's mesh gateways, and again whenever discovery changes them."""
     last_addresses: list[str] = []
     while True:
         targets = await discover_addresses("primary gateways", gossip.primary_gateways)
@@ -68,9 +68,9 @@ def _ignore(reason: str) -> None:
 
 
 async def join_pool(plan: Plan, join: Join, on_failure: Callable[[str], None] = _ignore) -> bool:
-    """Join a pool as planned; False when it failed for good: the agent must not run without its pool.
+    """Join a pool according to a plan; returns False on permanent failure, as the agent must not run without its pool.
 
-    `on_failure` gets the reason of each failure, and "" in the end.
+    `on_failure` is called with the reason for each failure, and finally with "".
     """
     intervals, pauses = 0, pauses_between(plan.interval)
     while plan.addresses:
@@ -101,7 +101,7 @@ def has_servers(members: Iterable[Member], besides: Container[str] = ()) -> bool
 async def stay_joined(
     plan: Plan, join: Join, has_servers: Callable[[], bool], on_failure: Callable[[str], None] = _ignore
 ) -> None:
-    """Join again whenever the pool has no living server: all may have been replaced, and the new ones know no agent."""
+    """Rejoin whenever the pool has no live server: all may have been replaced by new ones that know no agents."""
     while plan.addresses:
         await asyncio.sleep(plan.interval)
         if not has_servers():
@@ -110,10 +110,10 @@ async def stay_joined(
 
 
 def pauses_between(interval: float) -> Iterator[tuple[float, bool]]:
-    """Yield the seconds before each further attempt, and whether an interval ends with them.
+    """Yield the delay before each retry in seconds, and whether it completes an interval.
 
-    In the first interval several attempts come soon, as agents that start together are often not all up yet. They are
-    randomized, because a cloud may throttle simultaneous queries.
+    The first interval has several quick retries, because agents that start together are often not all up yet. They are
+    jittered, because a cloud may throttle simultaneous queries.
     """
     elapsed, step = 0.0, 1
     while elapsed + (pause := step * random.uniform(0.5, 1.5)) < interval:
@@ -133,7 +133,7 @@ async def _resolve_addresses(plan: Plan) -> list[str]:
 
 
 async def discover_addresses(pool: str, places: list[str]) -> list[str]:
-    """Replace cloud queries among addresses by their results, which are queried anew each time."""
+    """Replace the cloud queries among addresses with their results. Nothing is cached."""
     resolved: list[str] = []
     for address in places:
         if not is_provider_query(address):

@@ -1,9 +1,9 @@
-"""Stale reads: any server may answer, and one that does not respond delays them little.
+"""Stale reads: any server may answer, and an unresponsive one adds little delay.
 
-Servers are tried one after the other. One that is silent for a moment does not keep the next from being tried, and the
-first reply wins. Without any, the last reply to the same query is returned, with its age: discovery has to outlive the
-servers, and clients that accept stale replies decide by that age whether it will do (`max_stale`). A blocking read
-waits for something newer than it has seen, as always, and gets the last reply when its time is over.
+Servers are tried in order. If one does not respond promptly, the next is tried in parallel, and the first reply wins.
+If none replies, the last reply to the same query is returned with its age: discovery must outlive the servers, and
+clients that accept stale replies use that age to decide whether it is acceptable (`max_stale`). A blocking read still
+waits for a newer index, and gets the last reply when it times out.
 """
 
 import asyncio
@@ -23,14 +23,14 @@ from rpc.replies import bare_query, key_of, size_of
 from rpc.router import Router, is_retryable, reset_index
 
 PATIENCE = 1.0
-"""Seconds after which a server that has not answered is no longer waited for alone."""
+"""Seconds to wait for a server before also trying the next one."""
 HOLD = 2.0
-"""Seconds for which a read is tried again that nobody can answer; a resolver asks elsewhere after five."""
+"""Seconds for which a read is retried while no server answers; DNS resolvers fail over after five."""
 PAUSE, LONGEST_PAUSE = 0.2, 5.0
-"""Seconds between two rounds, at first and at most."""
+"""Initial and maximum seconds between two rounds."""
 
 MAX_BYTES = 32 << 20
-"""About what the last replies may take."""
+"""Approximate memory limit for the last replies."""
 
 Ask = Callable[[str, str, Query], Awaitable[Any]]
 """`(address, method, args) -> reply`; raises RpcError, ConnectionError."""
@@ -65,7 +65,7 @@ class StaleReads:
             task.cancel()
 
     def hear(self, method: str, args: Query, reply: Any) -> None:
-        """Remember the reply to a read that was made elsewhere."""
+        """Store the reply to a read that was made elsewhere."""
         if self.last is not None:
             self.last.put(key_of(method, bare_query(args)), _LastReply(reply), size_of(reply))
 
@@ -102,7 +102,7 @@ class StaleReads:
             pause = min(pause * 2, LONGEST_PAUSE)
 
     async def _try_servers(self, method: str, args: Query) -> Any:
-        """Try each server once. Raises the last error; ConnectionError while all are silent."""
+        """Try each server once. Raises the last error; ConnectionError if none has responded."""
         last_error: RpcError | ConnectionError = RpcError(NO_SERVERS)
         tried: set[str] = set()
         attempts: dict[asyncio.Task[Any], str] = {}

@@ -1,7 +1,7 @@
 """`translate_wan_addrs`: show nodes and services of other datacenters at their WAN addresses.
 
-Replies are translated where the agent returns them to clients; what is cached and passed on between agents stays as
-it is.
+Replies are translated only when the agent returns them to clients; replies that are cached or forwarded between
+agents stay unchanged.
 """
 
 from collections.abc import Mapping
@@ -30,7 +30,7 @@ def _translate_node(node: Node, own: str, for_dns: bool) -> Node:
     if node.datacenter == own:
         return node
     tagged = node.tagged_addresses
-    if for_dns and tagged:  # DNS answers by family, and knows only the names of the LAN's addresses.
+    if for_dns and tagged:  # DNS answers by address family, and only reads the `lan_` tags.
         wan_as_lan = {
             f"lan_{family}": tagged[f"wan_{family}"] for family in ("ipv4", "ipv6") if f"wan_{family}" in tagged
         }
@@ -74,7 +74,7 @@ def _translate_node_services(found: NodeServices, own: str, for_dns: bool) -> No
 
 
 def translate_addresses(reply: Any, own: str, for_dns: bool = False) -> Any:
-    """Return a reply with WAN addresses for what is outside the datacenter `own`; other replies stay as they are."""
+    """Return a reply with WAN addresses for rows outside the datacenter `own`; other replies are returned unchanged."""
     if isinstance(reply, IndexedNodes):
         return replace(reply, nodes=[_translate_node(row, own, for_dns) for row in reply.nodes or ()])
     if isinstance(reply, IndexedNodeServices):

@@ -1,1 +1,1 @@
-"""Combines files, flags and environment to one immutable `Config` (`load.load_config`)."""
+"""Combines files, flags and environment into one immutable `Config` (`load.load_config`)."""

@@ -159,7 +159,7 @@ def build_config(read: SettingsReader, dev: bool) -> Config:
 
 
 def _find_advertise_address(read: SettingsReader, bind: str) -> str:
-    """Return the address at which other agents of the datacenter reach this one."""
+    """Return the address at which other agents in the datacenter reach this one."""
     for key in ("advertise_addr", "advertise_addr_ipv4", "advertise_addr_ipv6"):
         if address := parse_optional_address(key, read.string(key)):
             if address in ANY:

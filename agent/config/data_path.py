@@ -6,7 +6,7 @@ import os
 
 
 def locate_data_dir(path: str) -> str:
-    """Return `path`; or, if only that exists, its spelling in the locale's encoding, as releases up to 0.6 wrote it."""
+    """Return `path`, or its spelling in the locale's encoding (used by releases up to 0.6) if only that exists."""
     if not path.isascii() and not os.path.exists(path):
         with contextlib.suppress(UnicodeError, LookupError):
             earlier = os.fsdecode(path.encode(locale.getencoding()))

@@ -43,8 +43,10 @@ REPLACEMENTS: dict[str, str] = {
     "verify_outgoing": "tls.defaults.verify_outgoing",
     "verify_server_hostname": "tls.internal_rpc.verify_server_hostname",
 }
-"""Old names, with the path of those in stanzas, and their replacements. Within one source the new name
-wins; lists are concatenated."""
+"""Maps old names (dotted paths for those in stanzas) to their replacements.
+
+Within one source the new name wins; lists are concatenated.
+"""
 _IMPLIED_FLAGS = {"acl_datacenter": "acl.enabled", "acl_replication_token": "acl.enable_token_replication"}
 """Flags that an old name also enables, whatever their value in the same source."""
 _IGNORED_IF_EMPTY = ("acl.default_policy", "acl.down_policy")

@@ -95,7 +95,7 @@ def list_host_addresses() -> list[InterfaceAddress]:
 
 
 def _mask_bits(netmask: str | None, full: int) -> int:
-    """Return the prefix length of a netmask; a missing one is that of a host."""
+    """Return the prefix length of a netmask; a missing netmask means a single host."""
     if not netmask:
         return full
     return int(ipaddress.ip_address(netmask)).bit_count()

@@ -38,7 +38,7 @@ SUPPORTED = frozenset(
         *("acl_enforce_version_8", "default_intention_policy", "non_voting_server", "peering", "read_replica"),
     )
 )
-"""Keys that have an effect, or whose effect lictor has in any case."""
+"""Keys that have an effect, or that enable what lictor always does."""
 
 KNOWN = SUPPORTED | frozenset(
     (

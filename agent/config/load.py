@@ -1,4 +1,4 @@
-"""Combines defaults, files and flags, in this order, to one `Config`."""
+"""Combines defaults, files and flags, in this order, into one `Config`."""
 
 from typing import Any
 

@@ -18,9 +18,9 @@ from model.suggestion import suggest
 LEAF = "leaf"
 FREE = "free"
 MAX_PROBLEMS = 20
-"""The number of unknown keys in one error."""
+"""Maximum number of unknown keys listed in one error."""
 MAX_KEY = 100
-"""Characters of an unknown key in an error."""
+"""Maximum characters of an unknown key shown in an error."""
 
 
 class MapOf:
@@ -262,7 +262,7 @@ def to_snake_case(key: str) -> str:
 
 
 def normalize_keys(source: dict[str, Any], schema: Stanza) -> dict[str, Any]:
-    """Return a file's settings with the names of `schema`, also in nested stanzas.
+    """Return a file's settings with the names of `schema`, including in nested stanzas.
 
     Services, checks and watches keep their spelling. Null values are dropped.
     """

@@ -100,7 +100,7 @@ class AuditSink(msgspec.Struct, frozen=True):
     file: LogFile
     mode: int = 0o600
     is_enforced: bool = False
-    """Whether a request is refused when its event cannot be written."""
+    """Whether a request is rejected when its event cannot be written."""
 
 
 class RaftLimits(msgspec.Struct, frozen=True):
@@ -127,7 +127,7 @@ class RequestLimits(msgspec.Struct, frozen=True):
 
 
 class UiConfig(msgspec.Struct, frozen=True):
-    """The directory of the UI, and the settings that it gets."""
+    """The UI's directory, and the settings passed to it."""
 
     folder: str = ""
     metrics_provider: str = ""
@@ -262,7 +262,7 @@ class AclConfig(msgspec.Struct, frozen=True):
     role_ttl: float = 0.0
     tokens: AclTokens = AclTokens()
     default_intention_policy: str = ""
-    """What holds for connections that no intention is about; "": what `default_policy` says."""
+    """The policy for connections that match no intention; "" falls back to `default_policy`."""
 
 
 class Config(msgspec.Struct, frozen=True):
@@ -370,7 +370,7 @@ class Config(msgspec.Struct, frozen=True):
     primary_datacenter: str = ""
     disable_http_unprintable_char_filter: bool = False
     disable_kv_key_validation: bool = True
-    """Consul 1.22 and later validate by default. Here programs may have written such keys for years: they go on."""
+    """Consul 1.22 and later validate by default. lictor does not, so programs that write such keys keep working."""
 
     @property
     def signs_client_certificates(self) -> bool:

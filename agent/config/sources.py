@@ -68,7 +68,7 @@ def _read_file(path: Path, config_format: str) -> dict[str, Any]:
 
 
 def _read_bounded(path: Path) -> bytes:
-    """Read a file's bytes up to one more than the limit; pipes are read to their end, devices are errors."""
+    """Read a file, up to one byte past the limit. Pipes are read to the end; devices are rejected."""
     with path.open("rb") as file:
         kind = os.fstat(file.fileno()).st_mode
         if not (stat.S_ISREG(kind) or stat.S_ISFIFO(kind)):

@@ -244,7 +244,7 @@ _SORT_KEYS: dict[str, Callable[[InterfaceAddress], Any]] = {
 
 
 def sort_addresses(criteria: str, unsorted: Addresses) -> Addresses:
-    """Sort a list by criteria such as "default,-type,address"; the first has the highest weight."""
+    """Sort a list by criteria such as "default,-type,address"; the first takes precedence."""
     result = list(unsorted)
     for criterion in reversed(criteria.split(",")):
         criterion = criterion.strip()

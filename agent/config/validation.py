@@ -58,7 +58,7 @@ _VALUES = {"array": "a list", "object": "an object", "bool": "true or false"}
 
 
 def _explain(error: Exception) -> str:
-    """Return an error about a definition for readers of a file, who know neither Go nor its structs."""
+    """Reword a definition error for the author of a config file, who should not need to know Go or its structs."""
     mismatch = _MISMATCH.fullmatch(str(error))
     if mismatch is not None and mismatch[3] in _TYPES:
         value = _VALUES.get(mismatch[1], f"a {mismatch[1]}")
@@ -67,7 +67,7 @@ def _explain(error: Exception) -> str:
 
 
 def check_service(prefix: str, raw: dict[str, Any]) -> None:
-    """Raise ConfigError that begins with `prefix` unless a service's definition is valid; its name may be missing."""
+    """Raise ConfigError, starting with `prefix`, for an invalid service definition; the name may be missing."""
     try:
         definition = files.parse_service(raw)
         if not definition.name:

@@ -25,7 +25,7 @@ PACKAGES = (
 def compute_revision() -> str:
     """Return eight hexadecimal digits that identify the running code, independent of its installation.
 
-    Reads all sources, which takes some 20 ms.
+    Reads all sources, which takes about 20 ms.
     """
     root = Path(__file__).parents[2]
     digest = hashlib.sha256()

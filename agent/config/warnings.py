@@ -1,4 +1,4 @@
-"""Warnings about a configuration, at the start and by `lictor validate`: settings without effect, or unwise ones."""
+"""Configuration warnings, at startup and from `lictor validate`: settings that have no effect or are unwise."""
 
 import re
 import ssl
@@ -43,7 +43,7 @@ IGNORED_KEYS: dict[str, str] = {
     "rpc.enable_streaming": "watches of lictor's servers are per row without it",
     "ui_config.metrics_provider_files": "lictor's UI loads no scripts of others",
 }
-"""Known keys inside stanzas that have no effect, and why; `KNOWN - HONOURED` are the others without effect."""
+"""Known keys inside stanzas that have no effect, and why; the keys in `KNOWN - SUPPORTED` have none either."""
 
 
 def find_ignored_keys(merged: dict[str, Any]) -> list[str]:

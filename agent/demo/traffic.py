@@ -123,7 +123,7 @@ class TrafficDemo:
         arguments = {"Status": 503, "Percent": 50}
         faulty = {**_ENTRIES[0], "EnvoyExtensions": [{"Name": "lictor/fault", "Arguments": arguments}]}
         self._demo.api("PUT", "/v1/config", faulty)
-        # One version may get the change before the other.
+        # The change may reach the two versions at different times.
         await self._demo.until(
             "requests to fail", lambda: sum(self._send_request("/")[0] == 503 for _ in range(20)) > 6
         )

@@ -1,4 +1,4 @@
-"""Judges whether an agent, its host and its cluster are well, and says how to cure what is not. Pure.
+"""Diagnoses an agent, its host and its cluster, and suggests fixes. Pure.
 
 `agent.http.api.ui.checkup` collects the facts; `lictor check` and the UI show the findings.
 """
@@ -15,14 +15,14 @@ from model.feature_gates import RESTRICT_PROXY_CODE
 
 DAY = 86400.0
 MAX_CLOCK_OFFSET = 10.0
-"""Seconds by which the clocks of two hosts may differ: certificates begin a minute before they are signed."""
+"""Maximum clock skew between two hosts, in seconds: certificates are backdated by a minute."""
 MIN_DISK = 256 << 20
 LOW_DISK = 2 << 30
-"""Free bytes below which a data directory is in danger, and below which it deserves a look."""
+"""Free bytes below which a data directory is critically low, and below which it gets a warning."""
 RENEW_BEFORE = 30 * DAY
-"""Seconds before its end at which a certificate of a file must be replaced."""
+"""Seconds before expiry at which a certificate loaded from a file must be replaced."""
 MAX_HEALTH_SCORE = 2
-"""The gossip health score above which this agent misses many responses."""
+"""The gossip health score above which this agent is missing too many responses."""
 
 
 class Result(enum.StrEnum):
@@ -30,7 +30,7 @@ class Result(enum.StrEnum):
 
     OK = "ok"
     WARNING = "warning"
-    """It works, but deserves attention."""
+    """Works, but needs attention."""
     FAULT = "fault"
 
 
@@ -48,7 +48,7 @@ class Finding(NamedTuple):
 
 
 class Certificate(NamedTuple):
-    """A certificate: its file or purpose, and when it ends (Unix time). An unreadable one has a `problem`."""
+    """A certificate: its file or purpose, and its expiry (Unix time). An unreadable one has a `problem`."""
 
     name: str
     not_after: float
@@ -64,11 +64,11 @@ class AuditSinkState(NamedTuple):
 
 
 class Facts(NamedTuple):
-    """What was found out; None stands for what could not be.
+    """The collected facts; None means unknown.
 
-    `unavailability` is the reason for which there is no leader; "" when there is one. By member: `clock_offsets`, the
-    seconds by which a server's clock is ahead of this host's; `unreachable`, the reasons for which others did not
-    respond; and `releases`, the versions of lictor ("" for Consul).
+    `unavailability` is the reason why there is no leader, or "" if there is one. Keyed by member: `clock_offsets`, the
+    seconds by which a server's clock is ahead of this host's; `unreachable`, the reason why a member did not respond;
+    and `releases`, its lictor version ("" for Consul).
     """
 
     node: str
@@ -94,10 +94,10 @@ class Facts(NamedTuple):
     releases: Mapping[str, str] = {}
     snapshot_agents: Sequence[SnapshotAgent] = ()
     sees_snapshot_agents: bool = True
-    """Whether the caller may read the services and nodes of the expected ones."""
+    """Whether the caller may read the services and nodes of the expected snapshot agents."""
     audit_sinks: Sequence[AuditSinkState] = ()
     restricts_proxy_code: bool | None = None
-    """Whether that feature gate is enabled; None also without access control, where it has no effect."""
+    """Whether that feature gate is enabled; also None if ACLs are disabled, where it has no effect."""
 
 
 def hide_members(facts: Facts, may_read: Callable[[str], bool]) -> Facts:
@@ -137,7 +137,7 @@ def judge(facts: Facts) -> list[Finding]:
 
 
 def is_well(findings: Iterable[Finding]) -> bool:
-    """Return whether nothing is at fault."""
+    """Return whether no finding is a fault."""
     return all(finding.result is not Result.FAULT for finding in findings)
 
 
@@ -195,7 +195,7 @@ def _judge_clocks(facts: Facts) -> Iterator[Finding]:
 
 
 def describe_offset(seconds: float) -> str:
-    """Return how wrong a clock is: "7 days ahead"."""
+    """Describe a clock offset, such as "7 days ahead"."""
     units = (("day", DAY), ("hour", 3600.0), ("minute", 60.0), ("second", 1.0))
     unit, length = next((item for item in units if abs(seconds) >= item[1]), units[-1])
     count = round(abs(seconds) / length)
@@ -354,6 +354,6 @@ def _judge_versions(facts: Facts) -> Iterator[Finding]:
 
 
 def _shorten(names: Sequence[str], most: int = 3) -> str:
-    """Return the first names, and how many others there are."""
+    """Return the first few names, followed by a count of the rest."""
     shown = ", ".join(names[:most])
     return f"{shown} and {len(names) - most} others" if len(names) > most else shown

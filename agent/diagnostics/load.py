@@ -10,7 +10,7 @@ from model.load import ANY
 from model.structs.operator import LoadReport, LoadRow
 
 COLUMNS = ("caller", "method", "target")
-"""By which requests can be told apart."""
+"""The columns that requests can be grouped by."""
 MAX_ROWS = 100
 
 
@@ -29,15 +29,15 @@ class _Sum:
 
 
 def _measure_cpu(report: LoadReport) -> float:
-    """Return the CPU seconds of a server. Those of its requests may be more, as they include waits for a busy host."""
+    """Return a server's CPU seconds. Its requests may add up to more, as they include waiting on a busy host."""
     return max(report.cpu_seconds, sum(row.cpu_seconds for row in report.rows or ()))
 
 
 def summarize(reports: Mapping[str, LoadReport | str], by: Iterable[str] = COLUMNS) -> dict[str, Any]:
     """Return the load of all servers as a document, the heaviest callers first.
 
-    `reports` has the report of each server, or why there is none; `by` are the columns that are told apart. A request
-    that went through two servers costs time on both, and counts once.
+    `reports` holds each server's report, or the reason why it is missing; `by` lists the columns to group by. A request
+    that went through two servers costs time on both, but counts once.
     """
     columns, sums = set(by), dict[tuple[str, str, str], _Sum]()
     answered = {name: report for name, report in reports.items() if isinstance(report, LoadReport) and report.seconds}

@@ -1,4 +1,4 @@
-"""Judges whether a host or a Kubernetes cluster is ready for lictor, before anything is installed. Pure."""
+"""Checks whether a host or a Kubernetes cluster is ready for lictor, before anything is installed. Pure."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
@@ -11,10 +11,10 @@ SERVERS = 3
 
 
 class HostFacts(NamedTuple):
-    """What was found out about a host.
+    """The facts collected about a host.
 
-    `taken_ports` are in use already, by purpose. `address_problem` is why no address can be chosen for other agents.
-    `unreachable` has the reasons why other hosts, by address, cannot be reached; `reachable` are the others.
+    `taken_ports` are already in use, keyed by purpose. `address_problem` is why no advertise address can be chosen.
+    `unreachable` maps the addresses of unreachable hosts to the reason; `reachable` lists the other hosts.
     """
 
     name: str
@@ -65,7 +65,7 @@ def judge_host(facts: HostFacts) -> Iterator[Finding]:
 
 
 class KubernetesFacts(NamedTuple):
-    """What was found out about a Kubernetes cluster: its version, the ready nodes, and what may not be created."""
+    """The facts collected about a Kubernetes cluster: its version, its ready nodes, and what cannot be created."""
 
     version: tuple[int, int]
     min_version: tuple[int, int]

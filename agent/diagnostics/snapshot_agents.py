@@ -7,7 +7,7 @@ from model.structs.catalog import CheckServiceNode
 
 DEFAULT_SERVICE = "consul-snapshot"
 MAX_OUTPUT = 500
-"""Characters of a check's output that are shown."""
+"""Maximum characters of a check's output to show."""
 ALIVE_CHECK = "Consul Snapshot Agent Alive"
 SAVING_CHECK = "Consul Snapshot Agent Saving Snapshots"
 """The names of the checks; only an agent that has held the lock has the second one."""
@@ -35,7 +35,7 @@ def read_snapshot_agents(instances: Iterable[CheckServiceNode]) -> list[Snapshot
         if ALIVE_CHECK not in checks:
             continue
         alive, saving = checks[ALIVE_CHECK], checks.get(SAVING_CHECK)
-        # The checks of a node that has failed stay as they were.
+        # The checks of a failed node keep their last status.
         has_failed = any(check.check_id == "serfHealth" and check.status != "passing" for check in checks.values())
         agent = SnapshotAgent(alive.service_name, alive.node, alive.status == "passing" and not has_failed)
         if saving is not None:

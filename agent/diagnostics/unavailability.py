@@ -1,6 +1,6 @@
 """Explains why the cluster does not respond, and what to do, in one line. Pure.
 
-The same line stands in the log, below the error of a command, and in `lictor check`.
+The same line appears in the log, below the error of a command, and in `lictor check`.
 """
 
 from collections.abc import Sequence
@@ -12,16 +12,16 @@ from model.errors import NO_LEADER, NO_SERVERS
 from model.go.errors import format_address
 
 REASON_HEADER = "X-Lictor-Reason"
-"""The header of the API's responses with this line."""
+"""The HTTP response header that carries this line."""
 GOSSIP_PORT = 8301
 """The port of `retry_join` addresses without one."""
 
 
 class Outlook(NamedTuple):
-    """What an agent knows of its cluster.
+    """An agent's view of its cluster.
 
-    `is_joining`: it has addresses to join. `join_failure` is the reason why that did not succeed yet, `namesake` the
-    address of another agent with its name. Without `may_name`, servers appear by their addresses, which are public.
+    `is_joining`: it has addresses to join. `join_failure` is why joining has not succeeded yet, `namesake` the address
+    of another agent with the same name. Without `may_name`, servers are shown by their addresses, which are public.
     """
 
     members: Sequence[Member]

@@ -1,9 +1,9 @@
-"""The DNS interface: names under the agent's domain become catalog questions, answers become records.
+"""The DNS interface: names under the agent's domain become catalog queries, and their results become records.
 
 server        UDP and TCP
-packet_cache  responses that are given again while the replies that they were made of are valid
-answer        one question from its bytes to its response
-names         a question's name -> what is asked, pure
+packet_cache  caches responses while the replies they were built from are valid
+answer        resolves one query, from its bytes to its response
+names         a query's name -> what to look up, pure
 records       instances -> their order and their resource records
-wire          bytes -> question, response -> the bytes that fit, pure
+wire          bytes -> question, response -> bytes truncated to fit, pure
 """

@@ -1,4 +1,4 @@
-"""Resolve one DNS question, from the bytes of its packet to those of the response."""
+"""Resolves one DNS query, from the bytes of its packet to the bytes of the response."""
 
 import asyncio
 import functools
@@ -30,41 +30,41 @@ from rpc.replies import CachedReply, ReplyCache
 log = logging.getLogger("lictor.agent.dns")
 
 MAX_ALIASES = 3
-"""How many names are followed from one to the next."""
+"""Maximum length of a chain of aliases."""
 MANY = 500
-"""Records that are made or written at a time, in 5 ms or so: with EDNS and over TCP there may be thousands."""
+"""Records built or written per batch, which takes about 5 ms: with EDNS or TCP there may be thousands."""
 _ANY_AGE = DnsConfig().max_stale
 
 
 class _CacheReadError(RpcError):
-    """A failed read through the agent's cache. The response is then the same whatever the cause."""
+    """A read through the agent's cache failed. The response is the same whatever the cause."""
 
 
 class _Lookup(NamedTuple):
-    """A name to look up in a zone, and the options of the look-up."""
+    """A name to look up in a zone, and the options of the lookup."""
 
     name: Labels
     kind: int
     zone: Labels
-    """The zone in the letters of the question: targets under it are written so."""
+    """The zone, in the query's letter case; targets under it use the same case."""
     size: int
-    """Bytes that the response may have."""
+    """Maximum size of the response in bytes."""
     client: str
     aliases: int = MAX_ALIASES
-    """How many names may still be followed."""
+    """How many more aliases may be followed."""
 
 
 @functools.lru_cache(4)
 def _zones(*domains: str) -> list[Labels]:
-    """Return the zones of some domains, the longest first: one may be in the other."""
+    """Return the zones of the given domains, longest first, since one may contain another."""
     return sorted(filter(None, map(labels_of, domains)), key=len, reverse=True)
 
 
 class Resolver:
-    """Answers one question: itself for the agent's domain, through the recursors for others.
+    """Resolves one query: locally for the agent's domain, through the recursors for other names.
 
-    It reads with `token`, from `replies` where they have what it needs, else through `caller`. `cache` is for
-    `dns_config.use_cache`. `turn` decides the order of instances; without it, chance does.
+    Reads use `token`, and go to `replies` if it has the data, otherwise to `caller`. `cache` is for
+    `dns_config.use_cache`. `turn` is the position in the rotation of instances; without it, their order is random.
     """
 
     def __init__(
@@ -83,13 +83,13 @@ class Resolver:
         self.config = config
         self.turn = random.getrandbits(30) if turn is None else turn
         self.turns = 1
-        """After how many turns the response is the same again."""
+        """The number of rotations after which the response repeats."""
         self.used: dict[CachedReply, None] = {}
-        """The cached replies that the response was made of."""
+        """The cached replies that the response was built from."""
         self.lasts = True
-        """Whether the response follows from those and from the configuration, and from nothing else."""
+        """Whether the response depends only on those replies and the configuration."""
         self.second = 0
-        """The time of day that it tells, in seconds since the epoch; 0 when it tells none."""
+        """The timestamp in the response, in seconds since the epoch; 0 if it has none."""
 
     async def respond(self, packet: bytes, udp: bool, client: str) -> bytes | None:
         """Return the response to a packet, or None to drop the packet."""
@@ -124,7 +124,7 @@ class Resolver:
         return wire.pack(question, reply, *options)
 
     async def _fill(self, reply: Reply, question: Question, packet: bytes, udp: bool, client: str) -> bytes | None:
-        """Fill in `reply`, or return the whole response when a recursor gave it."""
+        """Fill in `reply`, or return the whole response if it came from a recursor."""
         name, kind = question.name, question.kind
         if len(name) > 1 and name[-1].lower() == b"arpa" and name[-2].lower() in (b"in-addr", b"ip6"):
             if await self._resolve_reverse(reply, name):
@@ -153,7 +153,7 @@ class Resolver:
         return labels_of(self.config.domain)
 
     def _find_zone(self, name: Labels) -> Labels:
-        """Return the zone that a name is in, in lower case; empty when it is in none of the agent's."""
+        """Return the zone that a name is in, in lower case; empty if it is outside the agent's zones."""
         for zone in _zones(self.config.domain, self.config.alt_domain):
             if tuple(map(bytes.lower, name[-len(zone) :])) == zone:
                 return zone
@@ -253,7 +253,7 @@ class Resolver:
 
     def _resolve_hex_address(self, reply: Reply, ask: _Lookup, text: str) -> None:
         if len(text) // 2 not in (4, 16):
-            return  # There is no such address, but Consul does not say so.
+            return  # Not a valid address, but Consul reports no error.
         try:
             address = ipaddress.ip_address(bytes.fromhex(text)).packed
         except ValueError:
@@ -295,13 +295,13 @@ class Resolver:
             reply = await self._call(method, args)
             if not args.allow_stale or reply.value.last_contact <= max_stale * SECOND:
                 return reply
-        except RpcError as error:  # It does not tell its age.
+        except RpcError as error:  # An error does not report its age.
             if not (args.allow_stale and error.contains(QUERY_NOT_FOUND) and max_stale < _ANY_AGE):
                 raise
         return await self._call(method, msgspec.structs.replace(args, allow_stale=False))
 
     async def _read_cache(self, method: str, args: ServiceSpecificRequest | PreparedQueryExecuteRequest) -> CachedReply:
-        """Read through the agent's cache. Raises _CacheReadError when that has no reply and cannot get one."""
+        """Read through the agent's cache. Raises _CacheReadError if it has no reply and cannot fetch one."""
         assert self._cache is not None
         config = self.config
         try:
@@ -330,10 +330,11 @@ class Resolver:
         """Read the instances of a service, or of its "connect" proxies, "ingress" or "api-gateway"s."""
         served_by, name = asked.kind, asked.name
         args = ServiceSpecificRequest(
-            # The catalog ignores case, so all spellings of a name are one read. ACL rules for mesh services do not.
+            # The catalog ignores case, so all spellings of a name share one read. ACL rules for mesh services are
+            # case-sensitive.
             service_name=name.lower() if served_by == "service" else name,
             connect=served_by == "connect",
-            # Servers of earlier releases ignore the kind, and know of no API gateways.
+            # Older servers ignore the kind, and do not support API gateways.
             ingress=served_by in ("ingress", "api-gateway"),
             service_kind=served_by if served_by == "api-gateway" else "",
             service_tags=[asked.tag.lower()] if asked.tag else None,
@@ -351,14 +352,14 @@ class Resolver:
         return records.healthy(self._value_of(service).nodes or (), self.config.dns.only_passing)
 
     def _find_rotation(self, service: CachedReply, kind: int, port: str = "") -> Rotation:
-        """Return the instances that answer a type of question. They are chosen once for each reply."""
+        """Return the instances for a query type. They are selected once per reply."""
         kind = kind if kind in (A, AAAA, SRV, ANY, TXT) else 0
         key = kind, port, self.config.dns.only_passing, self.config.translate_wan_addrs
         rotation: Rotation | None = service.encoded.get(key)
         if rotation is None:
             instances = self._select_instances(service)
             rotation = Rotation(records.at_port(instances, port) if port else instances, kind)
-            if rotation.exists or not port:  # Anybody can invent names of ports.
+            if rotation.exists or not port:  # Clients can make up port names.
                 service.encoded[key] = rotation
         return rotation
 
@@ -400,7 +401,7 @@ class Resolver:
             self._add_negative_answer(reply, ask.zone)
 
     async def _add_instances(self, reply: Reply, ask: _Lookup, instances: Iterable[CheckServiceNode], ttl: int) -> None:
-        """Answer with instances in the given order, until there is one more than fits: that shows that some are cut."""
+        """Add instances in the given order, up to one more than fits, so that truncation can be detected."""
         dns, answers = self.config.dns, reply.answers
         limit = wire.most_answers(ask.size, dns.udp_answer_limit) + 1
         if ask.kind != SRV:
@@ -411,7 +412,7 @@ class Resolver:
                 room -= await self._add_srv(reply, ask, instance, ttl)
             elif record := records.address_record(ask.name, records.instance_address(instance, ask.kind), ttl):
                 answers.append(record)
-                if record.kind == CNAME:  # A name has one alias only.
+                if record.kind == CNAME:  # A name can have only one CNAME.
                     answers.extend(await self._host_records(record.targets[0], ask, ttl))
                     break
             if len(answers) >= limit or room < 0:
@@ -422,7 +423,7 @@ class Resolver:
             self._add_negative_answer(reply, ask.zone, exists=True)
 
     async def _add_srv(self, reply: Reply, ask: _Lookup, instance: CheckServiceNode, ttl: int) -> int:
-        """Answer with the SRV record of an instance and what belongs to it; return the bytes that it takes at least."""
+        """Add an instance's SRV record and its related records; return their minimum size in bytes."""
         srv = records.srv_record(ask.name, instance, ttl, ask.zone)
         if srv is None:
             return 0
@@ -437,10 +438,10 @@ class Resolver:
         return 18 + wire.name_size(target) + (16 if srv.address else 0)
 
     async def _host_records(self, host: Labels, ask: _Lookup, ttl: int) -> list[Record]:
-        """Return the address records of an instance's host name, with the TTL of the instance's own."""
+        """Return the address records of an instance's host name, with the instance's TTL."""
         return [record._replace(ttl=ttl) for record in await self._follow(host, ask) if record.kind in (A, AAAA, CNAME)]
 
-    # Reverse look-ups and recursion
+    # Reverse lookups and recursion
 
     async def _resolve_reverse(self, reply: Reply, name: Labels) -> bool:
         """Answer with the names of an address; False when no node or service of this datacenter has it."""

@@ -1,4 +1,4 @@
-"""Serve DNS over gRPC, for the look-ups that `consul-dataplane` forwards from its services."""
+"""Serves DNS over gRPC, for the lookups that `consul-dataplane` forwards from its services."""
 
 from collections.abc import Callable
 
@@ -15,7 +15,7 @@ TCP, UDP = 1, 2
 
 
 def dns_calls(caller: Caller, config: Callable[[], Config], default_token: Callable[[], str]) -> dict[str, Method]:
-    """Return the method by name. It looks up with the caller's token, or else with that of the DNS port."""
+    """Return the gRPC method, keyed by name. Lookups use the caller's token, or else the DNS port's token."""
 
     async def query(request: Request) -> bytes:
         protocol, packet = request.number(2), request.data(1)

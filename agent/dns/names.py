@@ -25,9 +25,9 @@ class Asked(NamedTuple):
     datacenter: str = ""
     peer: str = ""
     port: str = ""
-    """The named port of a service that is asked for."""
+    """The requested named port of the service."""
     instead: str = ""
-    """The tag that the same labels are where no instance has that port: so Consul 1.16 takes them."""
+    """The same labels read as a tag, as Consul 1.16 does; used if no instance has that port."""
 
 
 def parse(labels: list[str], own_datacenter: str) -> Asked:
@@ -62,7 +62,7 @@ def _parse_kind(kind: str, labels: list[str], datacenter: str) -> Asked:
     if kind == "node" and len(labels) == 2 and labels[0].startswith("_") and labels[1].startswith("_"):
         return Asked("empty")
     if kind == "query" and len(labels) > 1 and labels[0].startswith("_") and labels[-1].startswith("_"):
-        return Asked(kind, ".".join(labels[:-1])[1:], "", datacenter)  # As SRV names are written.
+        return Asked(kind, ".".join(labels[:-1])[1:], "", datacenter)  # The usual form of SRV names.
     if kind in ("node", "query"):
         return Asked(kind, ".".join(labels), "", datacenter)
     if kind == "addr":
@@ -74,10 +74,10 @@ def _parse_kind(kind: str, labels: list[str], datacenter: str) -> Asked:
     if len(labels) == 2 and labels[0].startswith("_") and labels[1].startswith("_"):
         return _parse_srv(labels, datacenter)
     preceding = [label.lower() for label in labels[-3:-1]]
-    if len(preceding) == 2 and preceding[1] == "port":  # As newer Consuls have it.
+    if len(preceding) == 2 and preceding[1] == "port":  # As in newer Consul versions.
         tag, instead = ".".join(labels[:-3]), ".".join(labels[:-1])
         return Asked("service", labels[-1], tag, datacenter, port=preceding[0], instead=instead)
-    if len(labels) == 3 and preceding[0].startswith("_") and preceding[1] == "_tcp":  # As RFC 2782 has it.
+    if len(labels) == 3 and preceding[0].startswith("_") and preceding[1] == "_tcp":  # As in RFC 2782.
         return Asked("service", labels[-1], "", datacenter, port=preceding[0][1:])
     return Asked("service", labels[-1], ".".join(labels[:-1]), datacenter)
 

@@ -1,11 +1,11 @@
-"""Cache whole DNS responses by their questions.
+"""Caches whole DNS responses by query.
 
-The key is the question's packet without its ID, so what a response repeats (letters, EDNS, the client's subnet) is
-right by itself. A response is used while the replies that it was made of are valid (`rpc.replies`) and the
-configuration is the same; one with an SOA record, which tells the time, for the rest of the second.
+The key is the query packet without its ID, so everything that a response echoes (letter case, EDNS, the client's
+subnet) is automatically correct. A response is served while the replies it was built from are valid (`rpc.replies`) and
+the configuration is unchanged. One with an SOA record contains the time, so it expires at the end of the second.
 
-Instances are in another order in each response (`records.Rotation`). So a question about several has a response for
-each turn of their rotation, and these are given one after the other.
+Each response lists instances in a different order (`records.Rotation`). A query with several instances therefore has
+one response per position in the rotation, and these are served round-robin.
 """
 
 import time
@@ -19,16 +19,16 @@ from rpc.caller import Caller
 from rpc.replies import ReplyCache
 
 MAX_BYTES = 16 << 20
-"""Bytes of all responses that are kept."""
+"""Maximum total size of the cached responses, in bytes."""
 MAX_ENTRY_BYTES = 2 << 20
-"""Bytes of the responses to one question; those of its other turns are made each time."""
+"""Maximum bytes cached for one query; responses for its remaining rotations are built each time."""
 MAX_QUESTION = 512
-"""Bytes of a question that is worth it."""
+"""Maximum size of a query that is worth caching, in bytes."""
 _RESPONSE_OVERHEAD = 100
 
 
 class _CachedResponses:
-    """The cached responses to one question."""
+    """The cached responses to one query."""
 
     __slots__ = ("replies", "responses", "second", "size", "turn", "turns", "used")
 
@@ -37,15 +37,15 @@ class _CachedResponses:
         self.used = False
         self.replies = tuple(resolver.used)
         self.second = resolver.second
-        """The second of which a response tells; 0 when it tells none."""
+        """The timestamp in the responses, in seconds; 0 if they have none."""
         self.responses: dict[int, bytes] = {}
-        """By their turns, without their IDs."""
+        """Keyed by position in the rotation, and stored without their IDs."""
         self.turns = resolver.turns
         self.turn = (resolver.turn + 1) % self.turns
-        """That of the next response."""
+        """The position in the rotation of the next response."""
 
     def take_turn(self) -> int:
-        """Return the turn of the next response, and go on to the one after it."""
+        """Return the current position in the rotation, and advance it."""
         turn = self.turn
         self.turn = (turn + 1) % self.turns
         return turn
@@ -55,7 +55,7 @@ class _CachedResponses:
 
     @property
     def is_valid(self) -> bool:
-        """Whether the responses still match the state and the second that they were made of."""
+        """Whether the responses still match the state and the second they were built from."""
         if self.second and self.second != int(time.time()):
             return False
         for reply in self.replies:
@@ -66,9 +66,9 @@ class _CachedResponses:
 
 
 class PacketCache:
-    """Answers DNS questions, from memory where possible.
+    """Answers DNS queries, from memory where possible.
 
-    `caller` makes the calls for which `replies`, the agent's cache, has no reply; `token` returns that of DNS, and
+    `caller` makes the calls for which `replies`, the agent's cache, has no reply. `token` returns the DNS token;
     `reload` must be called when it changes.
     """
 
@@ -86,7 +86,7 @@ class PacketCache:
         self._cache = cache
         self.packets: ClockCache[_CachedResponses] = ClockCache(MAX_BYTES)
         self.made = 0
-        """How many responses were made, rather than found."""
+        """The number of responses that were built rather than served from the cache."""
         self.reload(config)
 
     def reload(self, config: Config) -> None:
@@ -97,7 +97,7 @@ class PacketCache:
         self.packets.clear()
 
     def find(self, packet: bytes) -> bytes | None:
-        """Return the cached response to a question that came over UDP, if there is one."""
+        """Return the cached response to a UDP query, if there is one."""
         entry = self.packets.entries.get(packet[2:])
         if entry is None or not entry.is_valid or not self._replies.is_current(self._max_stale):
             return None
@@ -132,7 +132,7 @@ class PacketCache:
             if not self.packets.put(key, entry, 0):
                 return
         elif resolver.turns > entry.turns or not used.keys() <= set(entry.replies):
-            # In another order, other host names were followed.
+            # This rotation resolved different CNAMEs.
             entry.replies = tuple(dict.fromkeys((*entry.replies, *used)))
             entry.turns = max(entry.turns, resolver.turns)
         turn = resolver.turn % entry.turns

@@ -1,4 +1,4 @@
-"""Choose instances, and build the resource records of instances and nodes. Pure, but for the shuffling."""
+"""Selects instances, and builds the resource records of instances and nodes. Pure, except for the shuffling."""
 
 import random
 import socket
@@ -15,9 +15,9 @@ from model.structs.catalog import CheckServiceNode, Node
 
 MAX_TTL = (1 << 31) - 1
 MIN_TURNS = 32
-"""Responses after which the order of a few instances repeats itself, at least."""
+"""Minimum number of responses before the order of a small set of instances repeats."""
 _MAX_TXT = 60_000
-"""Bytes of a TXT record that a response over TCP has room for."""
+"""Maximum bytes of a TXT record that fit into a TCP response."""
 _SRV_DATA = struct.Struct("!HHH")
 _SOA_TIMES = struct.Struct("!5I")
 
@@ -28,7 +28,7 @@ def valid_ttl(seconds: float) -> int:
 
 
 def _pack_ip(address: str) -> bytes:
-    """Return the 4 or 16 bytes of an IP address; none for a host name."""
+    """Return the 4 or 16 bytes of an IP address; empty for a host name."""
     try:
         return socket.inet_pton(socket.AF_INET, address)  # Ten times as fast as `ipaddress`.
     except (OSError, ValueError):
@@ -64,7 +64,7 @@ def node_name(node: Node, zone: Labels) -> Labels:
 def meta_records(name: Labels, node: Node, ttl: int) -> list[Record]:
     """Return a TXT record for each pair of a node's meta; `rfc1035-` keys give the value alone.
 
-    None under an empty name.
+    An empty name gets no records.
     """
     if not name or not node.meta:
         return []
@@ -76,7 +76,7 @@ def meta_records(name: Labels, node: Node, ttl: int) -> list[Record]:
 
 
 def _quote_attribute(name: str) -> str:
-    """Quote an attribute name for TXT (RFC 1464): a grave accent goes before what would end it or be cut off."""
+    """Quote a TXT attribute name (RFC 1464): a backtick escapes characters that would end it or be stripped."""
     quoted = name.replace("`", "``").replace("=", "`=")
     inner = quoted.strip(" ")
     leading = len(quoted) - len(quoted.lstrip(" "))
@@ -104,7 +104,7 @@ def node_address(node: Node, kind: int) -> str:
 
 
 def _service_address(instance: CheckServiceNode, kind: int) -> str:
-    """Return the address for a record type that is registered for the service itself; "": it has its node's."""
+    """Return the service's own address for a record type; "" if it uses its node's address."""
     assert instance.service is not None
     if tagged := instance.service.tagged_addresses:
         for tag in _address_tags(kind):
@@ -120,8 +120,10 @@ def instance_address(instance: CheckServiceNode, kind: int) -> str:
 
 
 def weight_of(instance: CheckServiceNode) -> int:
-    """Return the SRV weight: that for warnings while a check warns, 0 while one is critical, as a query may let that
-    pass; 1 for what fits into no SRV record.
+    """Return the SRV weight of an instance.
+
+    The warning weight applies while a check warns. The weight is 0 while a check is critical, which a query may allow,
+    and 1 if it does not fit into an SRV record.
     """
     assert instance.service is not None
     weights = instance.service.weights
@@ -147,7 +149,7 @@ def healthy(instances: Iterable[CheckServiceNode], only_passing: bool) -> list[C
 
 
 def at_port(found: Iterable[CheckServiceNode], name: str) -> list[CheckServiceNode]:
-    """Return the instances that have a port of that name, each with that port as its own."""
+    """Return the instances that have a port with this name, each with that port as its main port."""
     return [
         msgspec.structs.replace(instance, service=msgspec.structs.replace(instance.service, port=port))
         for instance in found
@@ -156,25 +158,26 @@ def at_port(found: Iterable[CheckServiceNode], name: str) -> list[CheckServiceNo
 
 
 class Rotation:
-    """The instances that answer a type of question, in another order at each turn.
+    """The instances for a query type, in a different order for each response.
 
-    They stand in a shuffled ring, and each turn begins one further. So in `turns` responses each instance is at each
-    position equally often, and a response costs the same however many there are. A few instances have several rings.
+    They form a shuffled ring, and each response starts one position further. So over `turns` responses each instance
+    appears at each position equally often, and the cost of a response does not depend on the number of instances. Small
+    sets have several rings.
     """
 
     __slots__ = ("_rings", "exists", "instances", "turns")
 
     def __init__(self, instances: Sequence[CheckServiceNode], kind: int) -> None:
         self.exists = bool(instances)
-        """Whether there are any instances, if only for other types of questions."""
+        """Whether there are any instances, even if only for other query types."""
         self.instances = _distinct_endpoints(instances) if kind == SRV else _distinct_addresses(instances, kind)
-        """Those that answer, in the given order."""
+        """The instances to answer with, in the given order."""
         count = len(self.instances)
         self.turns = count * -(-MIN_TURNS // count) if count > 1 else 1
         self._rings: dict[int, list[CheckServiceNode]] = {}
 
     def order(self, turn: int) -> Iterator[CheckServiceNode]:
-        """Return the instances in the order of a turn."""
+        """Return the instances in the order for a position in the rotation."""
         count = len(self.instances)
         lap, start = divmod(turn % self.turns, count or 1)
         ring = self._rings.get(lap)

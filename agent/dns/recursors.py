@@ -1,4 +1,4 @@
-"""Forward questions outside the agent's domain to other DNS servers."""
+"""Forwards queries outside the agent's domain to other DNS servers."""
 
 import asyncio
 import logging
@@ -15,9 +15,9 @@ from eventloop.resolver import connection_target, resolve_host
 log = logging.getLogger("lictor.agent.dns")
 
 MAX_FORWARDED = 2048
-"""Queries that wait for recursors at the same time."""
+"""Maximum number of queries waiting for recursors at once."""
 _TRUNCATED = 0x02
-"""In the third byte of a response."""
+"""The TC flag, in the third byte of a response."""
 _WARNING_INTERVAL = 10.0
 _forwarded = 0
 _last_warning = float("-inf")
@@ -30,7 +30,7 @@ def split_address(recursor: str) -> tuple[str, int]:
 
 
 async def pass_on(packet: bytes, config: Config, udp: bool) -> bytes | None:
-    """Return the first successful response of a recursor, marked as recursion.
+    """Return the first successful response of a recursor, marked as recursive.
 
     None when there is none, or when too many queries are waiting for one.
     """
@@ -63,9 +63,9 @@ async def _ask_recursors(packet: bytes, config: Config, udp: bool) -> bytes | No
 
 
 async def addresses(name: Labels, kind: int, config: Config) -> list[Record]:
-    """Return the records that lead to an address of a name, for a question of some type; empty when there are none.
+    """Return the records that resolve a name to an address, for a query type; empty if there are none.
 
-    Only a question for AAAA surely wants an IPv6 address, so others get one only where there is nothing else.
+    Only an AAAA query clearly wants IPv6, so other types get an IPv6 address only if there is nothing else.
     """
     for record_type in (kind,) if kind in (A, AAAA) else (A, AAAA):
         records = await _resolve(name, record_type, config)
@@ -93,7 +93,7 @@ async def _resolve(name: Labels, kind: int, config: Config) -> list[Record]:
 
 
 def _is_response_to(packet: bytes, question: bytes) -> bool:
-    """Return whether a response belongs to a question: by its ID, and by the question that it repeats, if any."""
+    """Return whether a response matches a query: by its ID, and by the question section, if it has one."""
     if packet[:2] != question[:2]:
         return False
     end = 12
@@ -104,7 +104,7 @@ def _is_response_to(packet: bytes, question: bytes) -> bool:
 
 
 async def _exchange(recursor: str, packet: bytes, seconds: float, udp: bool) -> bytes:
-    """Send a question to another DNS server and return its response. Raises OSError, TimeoutError."""
+    """Send a query to another DNS server and return its response. Raises OSError, TimeoutError."""
     host, port_number = split_address(recursor)
     async with asyncio.timeout(seconds):
         if not udp:

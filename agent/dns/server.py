@@ -23,21 +23,21 @@ from rpc.streams import send
 log = logging.getLogger("lictor.agent.dns")
 
 _ARPA_SUFFIX = b"\x04arpa\x00"
-"""What the names of addresses end with, in a question."""
+"""The suffix of reverse-lookup names in a query."""
 TCP_TIMEOUT = 10.0
 MAX_TCP = 256
-"""Open connections; one more closes an old one."""
+"""Maximum open TCP connections; a further one evicts an old one."""
 MIN_IDLE = 0.5
 """Seconds after which a connection that waits for a query counts as idle."""
 MAX_PACKET = 65535
 MAX_PENDING = MAX_FORWARDED + 2048
-"""Queries in progress, over UDP and over TCP each; those that wait for recursors leave room for others."""
+"""Maximum queries in progress, for UDP and TCP each; leaves room beyond those that wait for recursors."""
 BURST = 32
-"""Datagrams that are read before others have their turn."""
+"""Datagrams read before yielding to the event loop."""
 METHOD = "DNS"
-"""Stands for DNS queries in the account of the load."""
+"""The method name under which DNS queries appear in load reports."""
 SAMPLED = 16
-"""One of so many packets from the cache is accounted for, and counts for all: each takes a few microseconds only."""
+"""One in this many cached responses is recorded, and weighted accordingly: each takes only a few microseconds."""
 
 
 class DnsServer:
@@ -50,7 +50,7 @@ class DnsServer:
         self._tcp: list[asyncio.Server] = []
         self._tasks: set[asyncio.Task[None]] = set()
         self._connections: dict[asyncio.StreamWriter, float | None] = {}
-        """Least recently active first, with the time since which each waits for a query; None while it has one."""
+        """Least recently active first. Values: when each began waiting for a query; None while it is serving one."""
         self._tcp_tasks = 0
         """Includes those of evicted connections whose query is still in progress."""
         self._packets = 0
@@ -94,7 +94,7 @@ class DnsServer:
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     def _receive(self, udp: socket.socket, is_wildcard: bool) -> None:
-        """Handle the datagrams that have arrived. What the system does not take is lost, and the client retries."""
+        """Handle the received datagrams. Responses that the kernel does not accept are lost; the client retries."""
         ancillary: Ancillary = []
         for _ in range(BURST):
             try:

@@ -1,4 +1,4 @@
-"""UDP sockets that are bound to all addresses, and answer from the one that was asked.
+"""UDP sockets that are bound to all addresses, and reply from the address that was queried.
 
 The kernel would choose the source address by its routes, and resolvers drop a response from any other address.
 """
@@ -26,7 +26,7 @@ def report_destinations(udp: socket.socket) -> None:
 def send_response(udp: socket.socket, response: bytes, client: Any, received: Ancillary) -> None:
     """Send a datagram from the address at which the query, with the ancillary data `received`, arrived.
 
-    The routes choose the interface, which may be another one than the query's. Raises OSError.
+    Routing selects the interface, which may differ from the query's. Raises OSError.
     """
     for level, kind, info in received:
         if level == socket.IPPROTO_IP:

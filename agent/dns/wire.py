@@ -1,6 +1,6 @@
-"""Parse questions and pack responses in the DNS wire format, cut to what fits. Pure.
+"""Parses queries and packs responses in the DNS wire format, truncated to fit. Pure.
 
-Names are tuples of labels, and labels bytes: what clients ask for need not be text.
+Names are tuples of labels, and labels are bytes: queried names need not be text.
 """
 
 import ipaddress
@@ -10,15 +10,15 @@ from typing import NamedTuple
 Labels = tuple[bytes, ...]
 
 A, NS, CNAME, SOA, PTR, TXT, AAAA, SRV, DNAME, OPT, AXFR, ANY = 1, 2, 5, 6, 12, 16, 28, 33, 39, 41, 252, 255
-"""Types of records and questions."""
+"""Record and query types."""
 FORMERR, SERVFAIL, NXDOMAIN, NOTIMP, REFUSED = 1, 2, 3, 4, 5
 """Response codes."""
 CLIENT_SUBNET = 8
-"""The EDNS option in which a resolver says for whom it asks."""
+"""The EDNS option in which a resolver passes on its client's subnet."""
 PLAIN_UDP = 512
 MAX_UDP_ANSWERS = 8
 MAX_UDP = 65507
-"""Bytes that a datagram of IPv4 holds, whatever the client would take."""
+"""The maximum payload of an IPv4 datagram, whatever size the client advertises."""
 MAX_TCP = 65535
 _INTERNET = 1
 _MAX_POINTER = 0x3FFF
@@ -29,7 +29,7 @@ _RECORD = struct.Struct("!HHIH")
 
 
 class Malformed(ValueError):
-    """Bytes that are not a valid question."""
+    """The bytes are not a valid query."""
 
 
 class ClientSubnet(NamedTuple):
@@ -47,7 +47,7 @@ class ClientSubnet(NamedTuple):
 
 
 class Question(NamedTuple):
-    """A question with what the response echoes. `size` is what EDNS allows for UDP, 0 without EDNS."""
+    """A question, with the fields that the response echoes. `size` is the EDNS UDP size, 0 without EDNS."""
 
     id: int
     opcode: int
@@ -61,7 +61,7 @@ class Question(NamedTuple):
 
     @property
     def text(self) -> str:
-        """The name for logs, with a dot at its end."""
+        """The name for logs, with a trailing dot."""
         return text_of(self.name)
 
 
@@ -88,7 +88,7 @@ class Reply:
         self.authority: list[Record] = []
         self.additional: list[Record] = []
         self.edns = True
-        """Whether EDNS is answered at all: not where the question was none of ours."""
+        """Whether the response includes EDNS; false for queries outside the agent's domain."""
         self.subnet_scope = False
         """Whether the answer holds only for the client's subnet."""
 
@@ -110,7 +110,7 @@ def fits(labels: Labels) -> bool:
 
 
 def name_size(name: Labels) -> int:
-    """Return the bytes of a name that is not compressed."""
+    """Return the uncompressed size of a name in bytes."""
     return len(b"".join(name)) + len(name) + 1
 
 
@@ -139,7 +139,7 @@ def parse(packet: bytes) -> Question:
 
 
 def parse_addresses(packet: bytes) -> list[Record]:
-    """Return the addresses and aliases that another server's response answers with. Raises Malformed."""
+    """Return the addresses and aliases in another server's response. Raises Malformed."""
     records = []
     try:
         _, _, questions, answers, _, _ = _HEADER.unpack_from(packet)
@@ -221,25 +221,25 @@ def _parse_subnet(option: bytes) -> ClientSubnet:
 
 
 def echo_error(packet: bytes, rcode: int) -> bytes:
-    """Return an error response that is a header alone, for what cannot be parsed or is not supported."""
+    """Return a header-only error response, for a malformed or unsupported query."""
     identifier, flags = _PAIR.unpack_from(packet)
     return _HEADER.pack(identifier, 0x8000 | flags & 0x7900 | rcode, 0, 0, 0, 0)
 
 
 class _Packer:
-    """A packet that is being written, with pointers to earlier names or without."""
+    """A packet being written, with or without name compression."""
 
     __slots__ = ("_offsets", "data", "saved")
 
     def __init__(self, header: bytes, compress: bool) -> None:
         self.data = bytearray(header)
         self.saved = 0
-        """Bytes that pointers have saved."""
+        """Bytes saved by compression."""
         self._offsets: dict[Labels, tuple[bytes, int]] | None = {} if compress else None
         """For each name and suffix that was written: the pointer to it, and the bytes that this saves."""
 
     def add_name(self, name: Labels, may_point: bool = True) -> None:
-        """Write a name. Later ones may point into it, also if it is written in full."""
+        """Write a name. Later names may point into it, even if it is written uncompressed."""
         data, offsets = self.data, self._offsets
         size = 0
         while name:
@@ -295,26 +295,26 @@ def _pack(question: Question, reply: Reply, compress: bool) -> _Packer:
 
 
 def room(question: Question, udp: bool) -> int:
-    """Return how many bytes a response may have."""
+    """Return the maximum size of a response in bytes."""
     return min(max(PLAIN_UDP, question.size), MAX_UDP) if udp else MAX_TCP
 
 
 def most_answers(size: int, udp_answer_limit: int) -> int:
-    """Return the largest number of answers in `size` bytes: few over plain UDP, else as many as could fit at all."""
+    """Return the maximum number of answers for `size` bytes: a few over plain UDP, else as many as could fit."""
     return min(udp_answer_limit, MAX_UDP_ANSWERS) if size <= PLAIN_UDP else size // 16
 
 
 def pack(
     question: Question, reply: Reply, size: int, udp_answer_limit: int, compress: bool = True, set_tc: bool = False
 ) -> bytes:
-    """Return a response with as many answers as fit into `size` bytes, and the additional records about them.
+    """Return a response with as many answers as fit into `size` bytes, and their additional records.
 
-    With `set_tc`, it says so if some were dropped. Plain UDP counts bytes as if nothing were compressed, so that a
-    resolver that writes names out again stays within 512 bytes, too.
+    With `set_tc`, the TC flag is set if answers were dropped. For plain UDP the uncompressed size counts, so that the
+    response stays within 512 bytes even if a resolver expands the names.
     """
     answers, additional = reply.answers, reply.additional
     count = high = min(len(answers), most_answers(size, udp_answer_limit))
-    low, best = 0, None  # The most answers that fit are in low…high; `best` has `low` of them.
+    low, best = 0, None  # The maximum that fits is in low…high; `best` has `low` answers.
     attempts = 0
     while True:
         is_cut = count < len(answers)
@@ -329,14 +329,14 @@ def pack(
             high = count - 1
         if low == high and best is not None:
             return bytes(best.data)
-        # Most often records are of one size, and a proportion finds their number at once. Otherwise bisect.
+        # Records usually have equal sizes, so a proportional estimate finds the count at once. Otherwise bisect.
         attempts += 1
         guess = count * size // used if attempts <= 3 else (low + high + 1) // 2
         count = min(max(guess, low + 1), high)
 
 
 def _related_records(answers: list[Record], additional: list[Record]) -> list[Record]:
-    """Return the additional records about the targets of these answers, and about the targets of their CNAMEs."""
+    """Return the additional records for the targets of these answers, and for the targets of their CNAMEs."""
     targets = {record.targets[0] for record in answers if record.kind == SRV}
     seen: set[Labels] = set()
     while targets - seen:

@@ -72,7 +72,7 @@ def _lock_directory(path: Path) -> int:
 def resolve_node_id(directory: Path, configured_id: str) -> str:
     """Return the node ID of a data directory; a new directory gets `configured_id`, or a random one.
 
-    Raises ConfigError when it is another node's, OSError.
+    Raises ConfigError if it belongs to another node, or OSError.
     """
     path = directory / "node-id"
     try:
@@ -99,7 +99,7 @@ def _read_raft_id(directory: Path) -> str:
     """Return the ID in the Raft state, if there is one."""
     if not (raft := raft_directory(directory)).exists():
         return ""
-    from server.raft.storage.recovery import read_server_id  # Client agents do without Raft's modules.
+    from server.raft.storage.recovery import read_server_id  # Client agents do not load Raft's modules.
 
     return read_server_id(raft)
 

@@ -10,13 +10,13 @@ from model.go.errors import go_text
 def disable_garbage_collection() -> None:
     """Disable garbage collection before the agent's modules are loaded, until the agent has started.
 
-    Collections took a seventh of the start time and found hardly any garbage.
+    Collections would take a seventh of the startup time and find hardly any garbage.
     """
     gc.disable()
 
 
 def load_http_server() -> None:
-    """Load aiohttp without the certificate authorities that its client reads at once: nobody uses that one.
+    """Import aiohttp without the CA certificates that its client loads eagerly: that client is never used.
 
     They would take 2.6 MB.
     """

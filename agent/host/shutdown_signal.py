@@ -14,15 +14,15 @@ class ShutdownSignal:
 
     @property
     def is_requested(self) -> bool:
-        """Whether the agent is to stop."""
+        """Whether a stop has been requested."""
         return self._event.is_set()
 
     def request(self, leaves: bool = False, exit_code: int = 0) -> None:
-        """Request the agent's stop."""
+        """Request that the agent stop."""
         if not self.is_requested:
             self.leaves_cluster, self.exit_code = leaves, exit_code
             self._event.set()
 
     async def wait(self) -> None:
-        """Return after the first request."""
+        """Wait for the first request."""
         await self._event.wait()

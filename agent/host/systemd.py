@@ -36,7 +36,7 @@ class SystemdNotifier:
             self._notify(f"RELOADING=1\nMONOTONIC_USEC={time.monotonic_ns() // 1000}")
 
     def notify_reloaded(self) -> None:
-        """Report the end of a reload, unless the agent was not ready yet: systemd would take this for its start."""
+        """Report the end of a reload, unless the agent was not ready yet: systemd would mistake this for readiness."""
         if self._is_ready:
             self._notify("READY=1")
 

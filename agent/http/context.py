@@ -33,7 +33,7 @@ class AgentContext(Protocol):
 
     @property
     def config(self) -> Config:
-        """The configuration in force; another object after a reload."""
+        """The current configuration; a reload replaces the object."""
 
     @property
     def delegate(self) -> Delegate:
@@ -45,7 +45,7 @@ class AgentContext(Protocol):
 
     @property
     def tokens(self) -> AgentTokens:
-        """The agent's own tokens; the default one stands in for requests without any."""
+        """The agent's own tokens; the default token is used for requests without one."""
 
     @property
     def access(self) -> TokenAccess:
@@ -57,7 +57,7 @@ class AgentContext(Protocol):
 
     @property
     def node_meta(self) -> dict[str, str]:
-        """The meta data of this node, as the catalog has it."""
+        """The metadata of this node, as the catalog has it."""
 
     @property
     def local(self) -> LocalState:
@@ -81,15 +81,15 @@ class AgentContext(Protocol):
 
     @property
     def all_proxies(self) -> CombinedProxyRegistry:
-        """The registered proxies, and the unregistered ones that only run."""
+        """The registered proxies, and those that run without being registered."""
 
     @property
     def envoys(self) -> XdsServer:
-        """The xDS server for those that are Envoys."""
+        """The xDS server for Envoy proxies."""
 
     @property
     def proxy_inspector(self) -> ProxyInspector:
-        """Reports about proxies, also those of other agents."""
+        """Reports about proxies, including those of other agents."""
 
     @property
     def events(self) -> Events:
@@ -104,7 +104,7 @@ class AgentContext(Protocol):
         """The server of this API."""
 
     def explain_unavailability(self, may_name: bool = True) -> str:
-        """Return why there is no server or no leader, and what to do, for when there is none."""
+        """Explain why no server or leader is available, and what to do. Only meaningful while that is the case."""
 
     async def ask(self, target: str, token: str) -> tuple[int, bytes, int]:
         """Send a GET to the agent's own API; return status, body, and the response's index (0 for none)."""
@@ -116,4 +116,4 @@ class AgentContext(Protocol):
         """Stop soon, without leaving (again)."""
 
     async def reload(self) -> str:
-        """Reload the configuration, and apply what can change while the agent runs; return a problem or "" for none."""
+        """Reload the configuration, and apply what can change while the agent runs; return an error or ""."""

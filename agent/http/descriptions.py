@@ -1,4 +1,4 @@
-"""Descriptions of the routes, beside their handlers, from which the OpenAPI document is made.
+"""Route descriptions, declared next to their handlers, from which the OpenAPI document is generated.
 
 Types are written as in Python: a `Wire` struct, `list[str]`, `dict[str, Any]`, `X | None`; and, where there is no
 struct, by example: `{"ID": str}` is an object with that member, `[str]` an array. Handling a request uses none of this.
@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any, Literal, NamedTuple
 
 ParamKind = Literal["text", "number", "flag", "truth", "duration"]
-"""`flag`: it is there or not, whatever its value; `truth`: true or false; `duration`: such as `10s`."""
+"""`flag`: only its presence matters, not its value; `truth`: true or false; `duration`: such as `10s`."""
 
 
 class Param(NamedTuple):
@@ -71,7 +71,7 @@ NOTE = Param("note", "Text that becomes the check's output.")
 HASH = Param("hash", "Wait until the answer's hash is another one than this.")
 
 ASK = (DC, STALE, CONSISTENT, LEADER, MAX_STALE)
-"""Which server answers, and how sure it has to be."""
+"""Parameters that select the datacenter, the server and the consistency of a read."""
 READ = (*ASK, INDEX, WAIT)
 """A read that can wait for a change."""
 ROWS = (*READ, FILTER)

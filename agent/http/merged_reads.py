@@ -1,7 +1,7 @@
 """One read of several datacenters: `?dc=dc1,dc2` or `?dc=*`.
 
-Its index is the sum of theirs, which rises whenever one of them does. So a client can wait for a change of any, with
-the one number that it knows how to pass, at any agent.
+Its index is the sum of theirs, which rises whenever one of them does. So a client can wait for a change in any of them,
+at any agent, with the usual single index.
 """
 
 import asyncio
@@ -27,14 +27,14 @@ MAX_DATACENTERS = 100
 TIMEOUT = 10.0
 """Seconds after which a datacenter counts as unreachable."""
 RETRY = 10 * SECOND
-"""The longest wait while one is, as its return wakes nobody."""
+"""Maximum wait while a datacenter is unreachable, since its recovery does not wake the query."""
 _ROWS = {
     "Catalog.ListNodes": "nodes",
     "Catalog.ListServices": "services",
     "Catalog.ServiceNodes": "service_nodes",
     "Health.ServiceNodes": "nodes",
 }
-"""The reads whose rows name their datacenter or need none, and the fields with these."""
+"""The reads whose rows name their datacenter or do not need to, and the field that holds the rows."""
 
 
 def spans_datacenters(request: ApiRequest) -> bool:
@@ -73,7 +73,7 @@ async def _list_datacenters(request: ApiRequest) -> list[str]:
 
 
 async def _read_all(request: ApiRequest, method: str, args: Query, datacenters: list[str]) -> dict[str, Any]:
-    """Return the present replies by datacenter. Raises RpcError if one is missing; with `?partial`, if all are."""
+    """Return the current replies by datacenter. Raises RpcError if one is missing; with `?partial`, if all are."""
 
     async def read(datacenter: str) -> Any:
         present = msgspec.structs.replace(args, datacenter=datacenter, min_query_index=0)
@@ -94,7 +94,7 @@ async def _read_all(request: ApiRequest, method: str, args: Query, datacenters: 
 
 
 async def _wait_for_any(request: ApiRequest, method: str, args: Query, replies: dict[str, Any]) -> None:
-    """Return when one datacenter has a later reply, fails, or its wait is over."""
+    """Wait until one datacenter has a newer reply, fails, or times out."""
 
     async def wait(datacenter: str, index: int) -> None:
         with contextlib.suppress(RpcError):  # The next read reports it.

@@ -38,7 +38,7 @@ _COMMON_ERRORS = {
     429: "Too many requests or connections.",
     500: "The request is refused by the cluster, or nobody can answer it now (no leader); the body says why.",
 }
-"""Errors that any route may answer with."""
+"""Errors that any route may return."""
 _PARAMS_WITH_SLASHES = frozenset(("key", "rest"))
 _INTRODUCTION = (
     "Consul's HTTP API as lictor serves it. Errors are plain text, with the texts and status codes of Consul: "
@@ -122,7 +122,7 @@ def _path_parameter(name: str) -> dict[str, Any]:
 
 @cache
 def _shared_parameters() -> dict[str, Param]:
-    """Return by name the parameters that mean the same wherever they are used; the first one counts."""
+    """Return by name the parameters that mean the same wherever they are used; the first definition wins."""
     shared: dict[str, Param] = {}
     for entry in sorted(ROUTES.routes(), key=lambda item: item.path):
         for operations in entry.operations.values():

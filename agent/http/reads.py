@@ -1,6 +1,6 @@
-"""Handlers of reads in two halves: the query to the cluster, and the response that is made of its reply.
+"""Read handlers in two halves: the query to the cluster, and the response built from its reply.
 
-Both halves are plain functions. So code that has the reply already, or gets it within one iteration of the event loop,
+Both halves are plain functions, so code that already has the reply, or gets it within one iteration of the event loop,
 needs no task: see `agent.http.transport.response_cache`. A response may depend only on the request that was passed in,
 the agent's configuration and the reply.
 """
@@ -16,7 +16,7 @@ from model.structs.base import Query
 
 
 class Asked(NamedTuple):
-    """A query to the cluster: its method and arguments, and what makes the response of the reply.
+    """A query to the cluster: its method and arguments, and the function that builds the response from the reply.
 
     `answer` may raise HttpError. `cacheable`: with `?cached` the agent's cache may be used instead.
     """

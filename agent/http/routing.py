@@ -38,19 +38,19 @@ W = TypeVar("W", bound=Wire)
 TEXT = "text/plain; charset=utf-8"
 JSON = "application/json"
 MAX_BODY = 1 << 20
-"""Bytes of a body, where no setting says otherwise."""
+"""Maximum body size in bytes, unless a setting overrides it."""
 LARGE_BODY = 512 << 10
-"""Bytes from which on a body is decoded by another process."""
+"""Bodies larger than this many bytes are decoded in a child process."""
 SMALL_BODY = 64 << 10
-"""Bytes of a body that names a few things; and from whoever may do nothing at all, no larger one is read."""
+"""Size limit in bytes for bodies with only a few fields, and for any body from a token without permissions."""
 _UNKNOWN_AGE = 1 << 63
 _RETRY_IN = re.compile(rf"{RETRY_IN}([0-9]+)s")
 _DISCOVERY = ("/v1/catalog/", "/v1/health/")
-"""Where `discovery_max_stale` lets any server answer."""
+"""The paths on which `discovery_max_stale` lets any server answer."""
 
 
 class HttpError(Exception):
-    """A response that is an error; `text` is its whole body."""
+    """An error response; `text` is its whole body."""
 
     def __init__(self, status: int, text: str, headers: Mapping[str, str] | None = None) -> None:
         super().__init__(text)
@@ -78,7 +78,7 @@ class ApiResponse:
 
 
 def rpc_error(error: RpcError) -> ApiResponse:
-    """Return Consul's response to a refused call."""
+    """Return Consul's response to a failed call."""
     status = 500
     if error.is_denied:
         status = 403
@@ -93,14 +93,14 @@ def rpc_error(error: RpcError) -> ApiResponse:
 
 
 class ReadBody(Protocol):
-    """Reads a request's body. Raises HttpError: 413 beyond `limit` bytes, 429 if too much is held of all bodies."""
+    """Reads a request's body. Raises HttpError: 413 beyond `limit` bytes, 429 if all bodies use too much memory."""
 
     async def __call__(self, limit: int, into: IO[bytes] | None = None) -> bytes:
-        """Return the body; with `into` it is written there, piece by piece, and nothing is returned."""
+        """Return the body; with `into` it is streamed there instead, and nothing is returned."""
 
 
 def find_token(params: Mapping[str, list[str]], headers: Mapping[str, str]) -> str:
-    """Return the token in a request; "" without any."""
+    """Return the token in a request; "" if there is none."""
     if "token" in params and (token := params["token"][0]):
         return token
     if header := headers.get("X-Consul-Token"):
@@ -131,11 +131,11 @@ class ApiRequest:
         self.headers = headers
         self.remote = remote
         self.rest = ""
-        """What follows the prefix of a prefix route."""
+        """The part of the path after a prefix route's prefix."""
         self.cache_headers: dict[str, str] = {}
-        """What the answer says about the agent's cache, once that was asked."""
+        """Response headers about the agent's cache, set once the cache has been used."""
         self._max_stale: int | None = None
-        """Nanoseconds by which another server than the leader may be behind."""
+        """Nanoseconds by which a server other than the leader may lag."""
         self._read_body = read_body
 
     def param(self, name: str, default: str = "") -> str:
@@ -161,7 +161,7 @@ class ApiRequest:
         (await self.authorizer()).require(resource, access, name)
 
     def filtered_headers(self, hidden: bool) -> dict[str, str]:
-        """Return the header by which the agent's own responses report rows that the token may not see."""
+        """Return the header that marks the agent's own responses as having rows hidden by ACLs."""
         is_reported = hidden and self.token not in ("", ANONYMOUS_SECRET)
         return {"X-Consul-Results-Filtered-By-ACLs": "true"} if is_reported else {}
 
@@ -200,7 +200,7 @@ class ApiRequest:
             raise RpcError(f"{PERMISSION_DENIED}: the token has no rights, so a large body is not read")
 
     async def parse_body(self, parse: Callable[[bytes], T], limit: int = MAX_BODY, setting: str = "") -> T:
-        """Parse the body with `parse`, which must change nothing, without blocking the event loop."""
+        """Parse the body with `parse`, which must have no side effects, without blocking the event loop."""
         raw = await self.raw_body(limit, setting)
         return await _run_or_offload_large(raw, lambda: parse(raw))
 
@@ -247,7 +247,7 @@ class ApiRequest:
 
     @property
     def wants_cached(self) -> bool:
-        """Whether `?cached` is there, with whatever value, and the agent may answer from its cache."""
+        """Whether `?cached` is present, with any value, and the agent may answer from its cache."""
         return self.has("cached") and self.agent.config.http.use_cache
 
     @property
@@ -335,10 +335,10 @@ class ApiRequest:
         return meta or None
 
     def call(self, method: str, args: Wire, finish: Finish | None = None) -> Coroutine[Any, Any, Any]:
-        """Call the cluster; the leader, if another server's reply is older than `?max_stale` allows.
+        """Call the cluster; retry at the leader if another server's reply is older than `?max_stale` allows.
 
-        With `finish` its result is returned instead of the reply. It should do all work that may take long: it must
-        change nothing, and runs in another process if it would block the event loop.
+        If `finish` is given, its result is returned instead of the reply. It should do all the slow work. It must have
+        no side effects, as it runs in another process if it would block the event loop.
         """
         args = self._with_token(args)
         if self._max_stale is None and not self.agent.config.translate_wan_addrs:
@@ -373,9 +373,10 @@ class ApiRequest:
     async def answer(
         self, method: str, args: Wire, make: Callable[[Any], ApiResponse], cached: bool = False, fresh: bool = True
     ) -> ApiResponse:
-        """Call the cluster, and return the response that `make`, which must change nothing, makes of the reply.
+        """Call the cluster, and return the response that `make` builds from the reply.
 
-        However long that takes, it does not block the event loop. With `cached` see `cached_call`.
+        `make` must have no side effects. However long it takes, it does not block the event loop. For `cached`, see
+        `cached_call`.
         """
         if cached:
             response = await self.cached_call(method, args, fresh, finish=make)
@@ -393,7 +394,7 @@ class ApiRequest:
         try:
             if age(result := await ask(args)) <= self._max_stale:
                 return result
-        except RpcError as error:  # It does not tell its age.
+        except RpcError as error:  # An error does not report its age.
             if not error.contains(QUERY_NOT_FOUND):
                 raise
         self._max_stale = None
@@ -412,7 +413,7 @@ class ApiRequest:
 
 
 async def _run_or_offload_large(raw: bytes, parse: Callable[[], T]) -> T:
-    """Run `parse`, at once in a child process if decoding alone, which cannot be interrupted, takes long."""
+    """Run `parse`; a large body goes straight to a child process, since decoding it cannot be interrupted."""
     return await run_or_offload(parse, BUDGET + 1 if len(raw) > LARGE_BODY else 0)
 
 
@@ -440,7 +441,7 @@ def meta_headers(meta: Meta, request: ApiRequest, consistency: bool = True, back
 
 
 def meta_fields(reply: Meta, request: ApiRequest) -> dict[str, Any]:
-    """Return the same for the body, where Consul's responses have it."""
+    """Return the same metadata as body fields, for the responses in which Consul includes it."""
     return {
         "Index": reply.index,
         "LastContact": reply.last_contact,
@@ -453,19 +454,19 @@ def meta_fields(reply: Meta, request: ApiRequest) -> dict[str, Any]:
 
 
 _PUBLIC_READS = frozenset(("Catalog.ListDatacenters", "ConnectCA.Roots"))
-"""Reads that need no right, so no known token."""
+"""Reads that need no permission, and therefore no valid token."""
 
 Handler = Callable[[ApiRequest], Awaitable[Any]]
 
 
 class Route(NamedTuple):
-    """A path (or the beginning of one) and its handlers by method."""
+    """A path (or path prefix) and its handlers by method."""
 
     path: str
     prefix: bool
     handlers: dict[str, Handler]
     operations: dict[str, tuple[Operation, ...]]
-    """By method, what the API's description says; the first form is the usual one."""
+    """The API description of each method; the first form is the usual one."""
 
 
 class RouteTable:
@@ -476,7 +477,7 @@ class RouteTable:
         self._prefixes: dict[str, Route] = {}
         self._longest_prefix: re.Pattern[str] | None = None
         self.narrowed: dict[str, Callable[[str], tuple[str, ...]]] = {}
-        """For some prefixes, which of their methods what follows the prefix allows."""
+        """For some prefixes, a function that returns the methods allowed for the rest of the path."""
 
     def add(
         self, method: str, path: str, handler: Handler, prefix: bool, operations: tuple[Operation, ...] = ()
@@ -496,7 +497,7 @@ class RouteTable:
         if route is not None:
             return route, ""
         if self._longest_prefix is None:
-            prefixes = sorted(self._prefixes, reverse=True)  # Each comes before those that it begins with.
+            prefixes = sorted(self._prefixes, reverse=True)  # Each sorts before its own prefixes.
             self._longest_prefix = re.compile("|".join(map(re.escape, prefixes)) or "(?!)")
         match = self._longest_prefix.match(path)
         return None if match is None else (self._prefixes[match[0]], path[match.end() :])
@@ -512,13 +513,13 @@ ROUTES = RouteTable()
 async def run_handler(handler: Handler, request: ApiRequest) -> ApiResponse:
     """Return the response of a handler.
 
-    Handlers return it, or a value to encode as JSON, or a function that computes either and changes nothing. What takes
-    long is moved off the event loop.
+    A handler returns a response, a value to encode as JSON, or a side-effect-free function that computes either. Slow
+    work is moved off the event loop.
     """
     result = await handler(request)
     if isinstance(result, ApiResponse):
         return result
-    if result is True and not request.params:  # As most writes answer.
+    if result is True and not request.params:  # The result of most writes.
         return ApiResponse(b"true", 200, JSON)
     return await run_or_offload(lambda: _compute_response(result, request.pretty))
 

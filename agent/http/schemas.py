@@ -1,4 +1,4 @@
-"""JSON Schemas of the API's requests and responses, made from the tables of the codec in `model.go.json`.
+"""JSON Schemas of the API's requests and responses, generated from the tables of the codec in `model.go.json`.
 
 The structs' names in JSON, hidden fields, numbers that may be strings and lists that may be null all come from
 `model.codec.wire.fields_of`, so a schema matches the codec. msgspec describes the structs that are not `Wire`.
@@ -28,11 +28,11 @@ _PLAIN: dict[Any, Schema] = {
     Any: {},
 }
 _PLAIN_NAMES = {"HashPolicy": "SnapshotHashPolicy", "Upstream": "SnapshotUpstream"}
-"""Other names for the structs of a proxy's snapshot that are called like one of Consul's API."""
+"""Alternative names for the snapshot structs whose names clash with structs of Consul's API."""
 
 
 class Schemas:
-    """Creates schemas; `components` has those of the structs that they refer to, by name."""
+    """Creates schemas; `components` holds the schemas of referenced structs, by name."""
 
     def __init__(self) -> None:
         self.components: dict[str, Schema] = {}

@@ -1,6 +1,6 @@
 """The HTTP server: `fast_path` handles plain requests, aiohttp the others, and both use the same route table.
 
-Paths are cleaned like in Go's mux, unknown ones get Consul's texts, errors are plain text. Bodies, headers and times
+Paths are cleaned as in Go's mux, unknown ones get Consul's messages, errors are plain text. Bodies, headers and times
 are limited.
 """
 
@@ -63,15 +63,15 @@ NOT_FOUND = "Invalid URL path: if attempting to use the HTTP API, ensure the pat
 UI_IS_OFF = "The web UI is off on this agent: start it with -ui, or set ui_config.enabled.\n"
 MAX_HEADER_BYTES = 1 << 20
 HEADER_SLACK = 4096
-"""What Go's server, and so Consul, lets through above `max_header_bytes`."""
+"""Extra bytes that Go's server, and thus Consul, allows beyond `max_header_bytes`."""
 GZIP_FROM = 1024
-"""Bytes from which an answer of the API is worth compressing."""
+"""Size in bytes from which an API response is worth compressing."""
 ASKED_TIMEOUT, MAX_ASKED = 30.0, 32 << 20
-"""Seconds and bytes of a streamed answer that the agent asks itself for; some have no end."""
+"""Time and size limits for a streamed response to the agent's own request; some streams never end."""
 REASON_LASTS = 1.0
-"""Seconds for which the reason of an unavailable cluster is kept."""
+"""Seconds for which the explanation of an unavailable cluster is cached."""
 SHUTDOWN_TIMEOUT = 1.0
-"""Seconds that answers under way (blocking queries, mostly) get when the agent stops."""
+"""Seconds that responses in progress (mostly blocking queries) get when the agent stops."""
 
 
 class HttpServer:
@@ -84,7 +84,7 @@ class HttpServer:
         early: Ports | None = None,
         slow_addresses: Container[str] = frozenset(),
     ) -> None:
-        """`slow_addresses` are those of clients whose requests have to be counted, so that none takes the fast path."""
+        """`slow_addresses` are clients whose requests must be counted, and therefore never take the fast path."""
         self._agent = agent
         limit = agent.config.http.max_header_bytes
         self._max_head = (limit if limit > 0 else MAX_HEADER_BYTES) + HEADER_SLACK
@@ -118,17 +118,17 @@ class HttpServer:
             (config.domain, config.alt_domain), (config.node_name, *http.allowed_hosts), http.response_headers
         )
         self._unavailability = "", 0.0
-        """Why there is no server or no leader, and until when that counts."""
+        """Why there is no server or no leader, and when that cached explanation expires."""
         self._default_policy = agent.config.acl.default_policy
         if agent.config.translate_wan_addrs:
             self._headers["X-Consul-Translate-Addresses"] = "true"
 
     async def listen(self, address: str, port: int, secure: bool = False) -> None:
-        """Listen at an address, or at `unix://PATH`. Raises OSError when that is impossible."""
+        """Listen at an address, or at `unix://PATH`. Raises OSError on failure."""
         await self._listening.listen(address, port, self._tls_context if secure else None)
 
     def apply(self, limits: Limits, context: ssl.SSLContext | None) -> None:
-        """Apply limits, and the certificate of HTTPS, to new connections."""
+        """Apply limits, and the HTTPS certificate, to new connections."""
         self.clients.limit = max(0, limits.http_max_conns_per_client)
         self._listening.handshake_timeout = limits.https_handshake_timeout
         self._context = context
@@ -176,7 +176,7 @@ class HttpServer:
         return ApiResponse(b"internal error", 500, TEXT)
 
     def _explain_unavailability(self) -> str:
-        """Return why there is no server or no leader. Many requests fail at once then, so it is kept for a moment."""
+        """Return why there is no server or no leader. Cached briefly, since many requests fail at once in that case."""
         now, (reason, expiry) = time.monotonic(), self._unavailability
         if now >= expiry:
             text = self._agent.explain_unavailability(may_name=not self._agent.config.acl.enabled)
@@ -185,7 +185,7 @@ class HttpServer:
         return reason
 
     def with_common_headers(self, request: Incoming, answer: ApiResponse) -> Outgoing:
-        """Return a response with the headers that all have."""
+        """Add the headers that all responses have."""
         headers = {**self._headers, **answer.headers}
         if answer.status != 301 and answer.body != _NOT_FOUND_API_BODY and request.target.startswith("/v1/"):
             # The metrics proxy may forward another agent's response.
@@ -230,14 +230,14 @@ class HttpServer:
 
     async def _answer(self, request: Incoming, usage: Usage) -> Outgoing:
         if request.method == "GET" and "index=" in request.target:
-            await checkpoint()  # Thousands of watchers ask again at once.
+            await checkpoint()  # Thousands of watchers repeat their queries at once.
         try:
             prepared = self.prepare(request)
             if isinstance(prepared, ApiResponse):
                 return self.with_common_headers(request, prepared)
             measured = prepared.measured
             WORK.set(measured.label)
-            usage.method = measured.label  # Until it makes a call.
+            usage.method = measured.label  # Replaced once it makes an RPC.
             started = time.perf_counter()
             try:
                 response = await run_handler(prepared.handler, prepared.request)
@@ -303,7 +303,7 @@ class HttpServer:
         return any(address in network for network in self._networks)
 
     def _find_redirect(self, path: str) -> str | None:
-        """Return where Go's mux would redirect to; None if the path is clean."""
+        """Return the path that Go's mux would redirect to; None if the path is clean."""
         if path in self._redirects:
             return path + "/"
         if "//" in path or "/./" in path or "/../" in path or path.endswith(("/.", "/..")):
@@ -335,7 +335,7 @@ class HttpServer:
 
 
 _CLEAN_PATH = re.compile(r"(?:/(?!\.\.?(?:/|$))[!-$&-.0-~]+)*/?")
-"""A path that neither escapes anything nor is redirected for its form, as nearly all are."""
+"""Matches a path that has no escapes and needs no cleaning, which is nearly every path."""
 _META_ON_ERRORS = (
     "/v1/catalog/",
     "/v1/health/",
@@ -354,7 +354,7 @@ FAILED_READ = {
     "X-Consul-LastContact": "0",
     "X-Consul-Query-Backend": "blocking-query",
 }
-"""What Consul sends along when a read of these families fails."""
+"""The headers that Consul sends when a read in these families fails."""
 _WITHOUT_NAMESPACES = (
     *("/v1/kv/", "/v1/kv-history/", "/v1/txn", "/v1/catalog/", "/v1/health/", "/v1/session/"),
     *("/v1/agent/service", "/v1/agent/check", "/v1/agent/health/service/", "/v1/agent/connect/ca/leaf/"),
@@ -365,7 +365,7 @@ _WITHOUT_PARTITIONS = (
     *("/v1/agent/members", "/v1/agent/join/", "/v1/agent/force-leave/", "/v1/catalog/nodes", "/v1/coordinate/node"),
     *("/v1/operator/raft/transfer-leader", "/v1/internal/ui/nodes", "/v1/internal/ui/metrics-proxy/", "/v1/peering"),
 )
-"""Where a namespace means nothing, and is not looked at."""
+"""Paths on which a namespace is meaningless and ignored."""
 _WITHOUT_TENANTS = _WITHOUT_NAMESPACES + _WITHOUT_PARTITIONS
 _TENANT_INDEPENDENT = ("/v1/catalog/datacenters", "/v1/internal/ui/catalog-overview")
 
@@ -411,7 +411,7 @@ def _parse_query(raw: str) -> dict[str, list[str]]:
         if not pair:
             continue
         if ";" in pair:
-            # Consul's status for all that Go's url.ParseQuery refuses: no option is silently ignored.
+            # Consul's status for everything that Go's url.ParseQuery rejects: no option is silently ignored.
             raise HttpError(500, "invalid semicolon separator in query: write it as %3B")
         key, _, value = pair.partition("=")
         params.setdefault(_unescape(key), []).append(_unescape(value))
@@ -421,7 +421,7 @@ def _parse_query(raw: str) -> dict[str, list[str]]:
 def _find_token(request: Incoming) -> str:
     try:
         params = _parse_query(request.target.partition("?")[2])
-    except HttpError:  # The request will be refused.
+    except HttpError:  # The request will be rejected.
         params = {}
     return find_token(params, request.headers)
 

@@ -1,4 +1,4 @@
-"""Proxies of other nodes that something else, such as Kubernetes' controller, has registered in the catalog.
+"""Proxies of other nodes that were registered in the catalog externally, e.g. by the Kubernetes controller.
 
 Their Envoys state which node they belong to. One `Follower` for each such node keeps its proxies fresh for all callers.
 """
@@ -46,13 +46,13 @@ class CatalogProxies:
         self._user_counts: dict[str, int] = {}
         self._expiry_timers: dict[str, asyncio.TimerHandle] = {}
         self.services: dict[str, NodeService] = {}
-        """By key; those that are in the catalog."""
+        """The proxies that are in the catalog, by key."""
 
     @contextlib.contextmanager
     def track(self, node: str, service_id: str, token: str) -> Iterator[str]:
-        """Track a proxy of a node for as long as the block lasts; yields its key.
+        """Track a proxy of a node for the duration of a `with` block; yields its key.
 
-        It is tracked for a while longer if the catalog has it, as clients can make up names.
+        It stays tracked for a while afterwards only if it is in the catalog, since clients can make up names.
         """
         key = f"{node}:{service_id}:{hashlib.sha256(token.encode()).hexdigest()}"
         if key in self._expiry_timers:
@@ -87,14 +87,13 @@ class CatalogProxies:
         return self._addresses.get(proxy.node, "") if proxy is not None else None
 
     def service_instead(self, key: str) -> NodeService | None:
-        """Return what the catalog has in place of a proxy that is kept: a service that is none."""
+        """Return the non-proxy service that the catalog has in place of a tracked proxy, if any."""
         proxy = self._proxies.get(key)
         service = self._find_service(proxy) if proxy is not None else None
         return service if service is not None and service.kind not in PROXY_KINDS else None
 
     async def forget_logged_out(self, is_gone: IsTokenGone) -> None:
-        """Forget proxies that nobody uses and whose token is gone, or it would be asked with for as long as they are
-        known."""
+        """Forget unused proxies whose token was deleted; otherwise queries would keep using that token."""
         for key in list(self._expiry_timers):
             if await is_gone(self.find_token(key)) and key in self._expiry_timers:
                 self._expiry_timers[key].cancel()

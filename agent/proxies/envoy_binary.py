@@ -1,4 +1,4 @@
-"""Locates the Envoy binary on this machine, and says how to install it."""
+"""Locates the Envoy binary on this machine, and suggests how to install it."""
 
 import re
 import shutil
@@ -7,13 +7,13 @@ from pathlib import Path
 
 
 def find_envoy() -> str:
-    """Return the path of Envoy on the PATH, else that of the extra `envoy`; "" when there is none."""
+    """Return the path of Envoy on the PATH, else the one from the `envoy` extra; "" when there is none."""
     bundled = Path(sys.executable).with_name("envoy")
     return shutil.which("envoy") or (str(bundled) if bundled.exists() else "")
 
 
 def advise_installation() -> str:
-    """Return the command that adds Envoy to this lictor, however that was installed."""
+    """Return the command that adds Envoy to this installation of lictor, depending on how it was installed."""
     if sys.prefix == "/usr/lib/lictor":
         return "apt install ./lictor-envoy_*.deb"
     checkout = Path(__file__).parents[2]

@@ -16,14 +16,14 @@ from rpc.tls import TlsProtocol
 log = logging.getLogger("lictor.grpc")
 
 BACKLOG = 1024
-"""Connections that may wait to be accepted: after a restart, every Envoy of a host comes back at once."""
+"""Connections that may wait to be accepted: after a restart, every Envoy of a host reconnects at once."""
 MAX_CONNECTIONS_PER_CLIENT = 1000
-"""Connections that one address may have: a host's Envoys have one each."""
+"""Maximum connections per address; each of a host's Envoys has one."""
 HANDSHAKE_TIMEOUT = 5.0
 
 
 class PeerPort(Protocol):
-    """What other clusters see of the port with TLS: the certificate of `tls`, if they ask for `server_name`."""
+    """The TLS port as peers see it: clients that request `server_name` get the certificate of `tls`."""
 
     server_name: str
     tls: ssl.SSLContext | None
@@ -40,7 +40,7 @@ class GrpcPorts:
         self._clients: Counter[str] = Counter()
 
     async def listen(self, address: str, port: int, secure: bool = False) -> None:
-        """Listen at an IP address. Raises OSError when that is impossible."""
+        """Listen at an IP address. Raises OSError on failure."""
         if address.startswith("unix://"):
             raise OSError(errno.EEXIST, "gRPC is served at IP addresses only")
         accept = self._accept_tls if secure else self._accept
@@ -72,7 +72,7 @@ class GrpcPorts:
         )
 
     def _select_certificate(self, connection: ssl.SSLObject, name: str | None, context: ssl.SSLContext) -> None:
-        """Serve a peer, which uses its own SNI, the certificate that it expects."""
+        """Select the certificate that a peer expects; peers use their own SNI."""
         if self._peers is not None and self._peers.tls is not None and name == self._peers.server_name:
             connection.context = self._peers.tls
 
@@ -104,7 +104,7 @@ class _CountedConnection(asyncio.Protocol):
             transport.abort()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Release the connection's place."""
+        """Release the connection's slot."""
         self._clients[self._client] -= 1
         if not self._clients[self._client]:
             del self._clients[self._client]

@@ -1,7 +1,7 @@
-"""The proxies of all Pods of a node, in one Envoy. A relay beside it declares them (`mesh.pod_proxies`).
+"""The proxies of all Pods of a node, in one Envoy. A relay next to it declares them (`mesh.pod_proxies`).
 
-Each gets only what the token of its own Pod allows: the common Envoy has no rights but those of the
-node's Pods.
+Each proxy gets only what its own Pod's token allows: the shared Envoy has no permissions beyond those of the node's
+Pods.
 """
 
 import asyncio
@@ -27,19 +27,19 @@ START_TIMEOUT = 10.0
 """Seconds for which a starting Envoy waits for the snapshot of one Pod before the others go on without it."""
 
 DEBOUNCE = 0.05
-"""Seconds for which changes are gathered: most touch several Pods, which are composed one after the other.
+"""Seconds for which changes are batched: most affect several Pods, which are composed one by one.
 
-Each time, all resources of the node are compared.
+Each batch compares all resources of the node.
 """
 
 
 class _Pod:
-    """One declared proxy, until it is declared no longer."""
+    """One proxy, for as long as it is declared."""
 
     def __init__(self, declared: PodProxy) -> None:
         self.declared = declared
         self.is_checked = False
-        """Whether its token has been resolved, or refused."""
+        """Whether its token has been resolved, or rejected."""
         self.authorizer: Authorizer | None = None
         """The permissions of its token; None: it has none."""
         self._declared_at = asyncio.get_running_loop().time()
@@ -65,7 +65,7 @@ class _Pod:
 
     @property
     def _latest_snapshot(self) -> Snapshot | None:
-        """The last known snapshot: a Pod that is ending keeps it when the catalog no longer has the Pod."""
+        """The last known snapshot: a terminating Pod keeps it after its removal from the catalog."""
         if self._handle is not None:
             self._last_snapshot = self._handle.snapshot or self._last_snapshot
         return self._last_snapshot
@@ -92,10 +92,10 @@ class _Pod:
 
     @property
     def undecided(self) -> bool:
-        """Whether it may still turn out to be what Envoy has.
+        """Whether its state is still unknown, so that the resources Envoy has for it may still be valid.
 
-        A server that has just started knows neither the newest tokens nor the newest Pods until it has a leader,
-        and without a leader there are no certificates.
+        A server that has just started lacks the newest tokens and Pods until it has a leader, and without a leader
+        there are no certificates.
         """
         return self._latest_snapshot is None and (self.authorizer is None or self._handle is not None)
 
@@ -154,7 +154,7 @@ class PodSnapshotSource:
     def _select_pods(self) -> dict[str, _Pod]:
         """Return the Pods that Envoy represents, by proxy ID.
 
-        A Pod may claim the ID of another one. So a proxy is that of the first Pod whose token allows its service.
+        A Pod may claim another Pod's ID, so a proxy belongs to the first Pod whose token allows its service.
         """
         selected: dict[str, _Pod] = {}
         for declared, pod in sorted(self._pods.items(), key=lambda item: (item[0].proxy_id, item[0].network)):
@@ -179,7 +179,7 @@ class PodSnapshotSource:
         """See `SnapshotSource`. Each proxy is checked with its own token."""
         available = self._collect_snapshots()
         waiting = [] if self._complete else [pod for pod in self._pods.values() if not pod.is_settled]
-        # Once an Envoy has started, its predecessor ends: it must not start before any Pod has a snapshot.
+        # An Envoy's predecessor exits once it has started, so it must not start until at least one Pod has a snapshot.
         if waiting and not (available and all(pod.is_overdue for pod in waiting)):
             return None
         self._complete = True
@@ -193,7 +193,7 @@ class PodSnapshotSource:
 
 
 class PodProxiesStream(DeltaXdsStream):
-    """The stream of such an Envoy: the call `mesh.pod_proxies.METHOD`."""
+    """The stream of a node's Envoy: a call of `mesh.pod_proxies.METHOD`."""
 
     __slots__ = ("_check_task", "_debounce_timer", "_pods")
 
@@ -212,7 +212,7 @@ class PodProxiesStream(DeltaXdsStream):
         super()._on_change()
 
     def on_message(self, message: bytes) -> None:
-        """Handle a message of Envoy, or of the relay that declares the Pods."""
+        """Handle a message from Envoy, or from the relay that declares the Pods."""
         try:
             parsed = pod_proxies.decode_message(message)
         except ValueError as error:

@@ -1,7 +1,7 @@
-"""Reports about running proxies and the services behind them, from this agent and from others.
+"""Reports on running proxies and the services behind them, from this agent and from others.
 
-Only the agent of a proxy knows whether it runs, and can try the ports that it connects to. Others ask it by a gossip
-query, which names the service; what is tried are addresses that the proxy has in its own configuration.
+Only a proxy's own agent can see whether it is running, and test the ports that it connects to. Other agents request
+this with a gossip query that names the service; only addresses from the proxy's own configuration are tested.
 """
 
 import asyncio
@@ -40,16 +40,16 @@ from model.structs.catalog_rpc import ProxyReportsRequest, ProxyReportsResponse
 log = logging.getLogger("lictor.agent.proxy")
 
 CONNECT_TIMEOUT = 1.0
-"""Seconds for each step of a port's test."""
+"""Timeout in seconds for each step of a port test."""
 MAX_PORTS, MAX_ENDPOINTS = 10, 50
-"""Ports of its service that are tried for one proxy, and endpoints that it calls."""
+"""Maximum service ports, and maximum upstream endpoints, that are tested for one proxy."""
 MAX_PAYLOAD = 700
-"""Bytes of a response's reports; Serf allows 1024 for the whole message."""
+"""Maximum bytes of reports in one response; Serf allows 1024 for the whole message."""
 MAX_TEXT = 120
 MAX_ROUNDS = 20
-"""Queries for reports that did not fit into the first response of a member."""
+"""Maximum follow-up queries for reports that did not fit into a member's first response."""
 MAX_RESPONDING = 4
-"""Queries of others that are handled at a time; more are not answered."""
+"""Maximum queries from other agents that are handled at once; further ones are ignored."""
 
 _HTTP1 = b"OPTIONS * HTTP/1.1\r\nHost: localhost\r\nUser-Agent: lictor-explain\r\nConnection: close\r\n\r\n"
 """A request about the server itself, which has no effect."""
@@ -71,9 +71,9 @@ class ProxyInspector:
         self._responding = 0
 
     async def collect(self, query: ProxyQuery, nodes: Collection[str]) -> list[ProxyReport]:
-        """Return the reports about a service's proxies on some nodes; those of agents that do not respond are missing.
+        """Return the reports on a service's proxies on the given nodes; unresponsive agents are omitted.
 
-        Nodes without an agent, such as Kubernetes' Pods, have their proxies at any agent.
+        For nodes without an agent, such as Kubernetes Pods, any agent may be serving the proxies.
         """
         reports = await self.report(query)
         gossip = self._delegate.gossip
@@ -161,7 +161,7 @@ class ProxyInspector:
         state, snapshot = self._inspect(key)
         service = self._registry.services[key]
         node = self._registry.catalogued.node_of(key)
-        if snapshot is None or node:  # The ports of another host cannot be tried here.
+        if snapshot is None or node:  # Another host's ports cannot be tested from here.
             return ProxyReport(node=node or self._node, id=service.id, state=state)
         groups = (*snapshot.endpoints.values(), *(cluster.endpoints for cluster in snapshot.clusters))
         known = {format_endpoint(item.address, item.port) for group in groups for item in group}
@@ -226,7 +226,7 @@ def _shorten(report: ProxyReport) -> ProxyReport:
 
 
 async def _try_connecting(address: str) -> str:
-    """Return why nobody can connect to an address; "" if it is possible."""
+    """Return why connecting to an address fails; "" if it succeeds."""
     try:
         async with asyncio.timeout(CONNECT_TIMEOUT):
             (await dial(address)).close()
@@ -260,7 +260,7 @@ async def _test_port(name: str, endpoint: Endpoint, protocol: str) -> PortTest:
 
 
 async def _test_protocol(connection: Connection, protocol: str) -> str:
-    """Return "protocol" if the service speaks another one, "silence" if it does not respond, "" if all is well."""
+    """Return "protocol" if the service speaks another one, "silence" if it does not respond, "" on success."""
     is_http2 = protocol != "http"
     connection.write(_HTTP2 if is_http2 else _HTTP1)
     received = b""

@@ -1,4 +1,4 @@
-"""The proxies that one Envoy represents: that of a service, all sidecars of a host, or those of a node's Pods."""
+"""The proxies that one Envoy represents: one service's proxy, all sidecars of a host, or those of a node's Pods."""
 
 import contextlib
 from collections.abc import Callable, Collection, Mapping
@@ -22,11 +22,11 @@ class SnapshotSource(Protocol):
 
     @property
     def networks(self) -> Mapping[str, Network]:
-        """By proxy ID, the network in which it opens its sockets, unless that is Envoy's own."""
+        """The network namespace in which each proxy opens its sockets, by proxy ID; omitted if it is Envoy's own."""
 
     @property
     def undecided(self) -> Collection[str]:
-        """IDs of proxies whose state is still unknown: Envoy keeps the resources that it has of them."""
+        """IDs of proxies whose state is still unknown: Envoy keeps its existing resources for them."""
 
     def snapshots(self, authorizer: Authorizer) -> Mapping[str, Snapshot] | None:
         """Return the snapshots that the token allows, by proxy ID; None before they are known. Raises RpcError
@@ -52,7 +52,7 @@ class SingleProxySource:
         on_change: Callable[[], None],
         prepare: Callable[[Snapshot], None],
     ) -> None:
-        """`prepare` is called by a thread with large snapshots, before they become the current ones."""
+        """`prepare` is called in a thread with each large snapshot, before it becomes the current one."""
         self._proxy_id = proxy_id
         self._context = keeper.track(key)
         self._handle = self._context.__enter__()
@@ -115,12 +115,12 @@ class HostSidecarsSource:
         self._on_change()
 
     def snapshots(self, authorizer: Authorizer) -> Mapping[str, Snapshot] | None:
-        """See `SnapshotSource`. Those that the token does not allow are left out, unless these are all."""
+        """See `SnapshotSource`. Snapshots that the token does not allow are omitted; if it allows none, this raises."""
         available = {
             key: handle.snapshot for key, (handle, _) in sorted(self._sidecars.items()) if handle.snapshot is not None
         }
         if not self._complete and len(available) < len(self._sidecars):
-            return None  # An Envoy that runs already would lose its resources of the others.
+            return None  # A running Envoy would lose its resources for the other sidecars.
         self._complete = True
         allowed, denied = {}, None
         for proxy_id, snapshot in available.items():

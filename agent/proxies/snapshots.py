@@ -1,7 +1,7 @@
 """Keeps the snapshots of this agent's proxies up to date while they have users.
 
-The composition itself (`mesh.snapshot.compose`) returns which queries it needs. Each need has one
-`Follower`, shared by all proxies with the same need and token; when its reply changes, they are composed again.
+The composition itself (`mesh.snapshot.compose`) returns the queries that it depends on. Each dependency has one
+`Follower`, shared by all proxies with the same dependency and token; when its reply changes, they are composed again.
 """
 
 import asyncio
@@ -44,10 +44,9 @@ SNAPSHOT_TTL = 180.0
 REPLY_TIMEOUT = 5.0
 """Seconds after which a proxy gets an incomplete snapshot if a query keeps failing."""
 DEBOUNCE = 0.25
-"""Seconds without another reply after which a proxy is composed although it still lacks some: it may not need them
-any longer."""
+"""Seconds without a new reply after which a proxy is composed despite missing ones: it may no longer need them."""
 THREAD_THRESHOLD = 0.01
-"""Seconds of CPU above which a proxy is composed by a thread the next time, too."""
+"""CPU seconds above which a proxy's next composition also runs in a thread."""
 _ACCESS_ERRORS = (PERMISSION_DENIED, ACL_NOT_FOUND)
 _AVAILABILITY_ERRORS = (NO_LEADER, NO_SERVERS, NOT_READY_FOR_CONSISTENT_READS, RATE_LIMITED)
 """Errors that are independent of the query: a running proxy must not lose anything because of them."""
@@ -97,7 +96,7 @@ class ProxySnapshotHandle:
         self.thread_callbacks: list[Callable[[Snapshot], None]] = []
         """Called by the thread that has composed a large snapshot, so that dependent work is done there, too."""
         self.needs_thread = False
-        """Whether composing takes so long that a thread does it."""
+        """Whether composing is slow enough to need a thread."""
         self._changed = asyncio.Event()
 
     def update(self, snapshot: Snapshot | None) -> None:
@@ -112,7 +111,7 @@ class ProxySnapshotHandle:
             callback()
 
     async def wait(self, version: int, seconds: float | None = None) -> bool:
-        """Wait for a version other than the given one; returns whether there is one."""
+        """Wait for the version to differ from the given one; returns whether it does."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 while self.version == version:
@@ -121,9 +120,9 @@ class ProxySnapshotHandle:
 
 
 _FollowerKey = tuple[Dependency[Any], str]
-"""A need, and the token of its query."""
+"""A dependency, and the token for its query."""
 _ProxyKey = tuple[str, bool]
-"""The ID of a proxy, and whether its data plane reads HTTP."""
+"""The ID of a proxy, and whether its data plane parses HTTP."""
 
 
 class _SharedFollower(NamedTuple):
@@ -144,10 +143,10 @@ class ProxySnapshots:
         exposed: ExposedPaths | None = None,
         remote_address: Callable[[str], str | None] = lambda _: None,
     ) -> None:
-        """`synced` is set once the agent's services are in the catalog, as they call each other, too.
+        """`synced` is set once the agent's services are in the catalog, since they also call each other.
 
-        `remote_address` returns the address of a proxy's node if that is another one, where no agent may answer DNS
-        requests, else None.
+        `remote_address` returns None for a local proxy, or else the address of the proxy's node, where there may be no
+        agent to answer DNS queries.
         """
         self._remote_address = remote_address
         self._caller = caller
@@ -164,7 +163,7 @@ class ProxySnapshots:
         self._follower_keys: dict[_ProxyKey, set[_FollowerKey]] = {}
         """The followers that each proxy uses."""
         self._missing_replies: dict[_ProxyKey, int] = {}
-        """The number of outstanding replies of each proxy that could not be composed without them."""
+        """For each proxy whose composition is blocked, the number of outstanding replies."""
         self._debounce_timers: dict[_ProxyKey, asyncio.TimerHandle] = {}
         self._pending: dict[_ProxyKey, None] = {}
         self._compose_task: asyncio.Task[None] | None = None
@@ -179,14 +178,14 @@ class ProxySnapshots:
         return service is not None and service.kind in PROXY_KINDS
 
     def reads_http(self, proxy_id: str) -> bool | None:
-        """Return whether the data plane that uses a proxy's snapshot reads HTTP; None without a recent user."""
+        """Return whether the data plane that uses a proxy's snapshot parses HTTP; None if it has no recent user."""
         if self._user_counts.get((proxy_id, True)):
             return True
         return False if (proxy_id, False) in self._handles else None
 
     @contextlib.contextmanager
     def track(self, proxy_id: str, reads_http: bool = True) -> Iterator[ProxySnapshotHandle]:
-        """Keep a proxy's snapshot fresh for the length of a `with` block, and some time beyond.
+        """Keep a proxy's snapshot fresh for the duration of a `with` block, and for a while afterwards.
 
         With `reads_http` false, the snapshot is for a data plane that forwards only TCP.
         """
@@ -247,7 +246,7 @@ class ProxySnapshots:
                 self._compose_soon(proxy)
 
     def _on_reply(self, proxy: _ProxyKey) -> None:
-        """Compose a proxy once all of its outstanding replies have arrived, or none has for a moment."""
+        """Compose a proxy once all of its outstanding replies have arrived, or after a short pause without one."""
         self._missing_replies[proxy] = missing = self._missing_replies.get(proxy, 0) - 1
         if missing <= 0:
             self._compose_soon(proxy)
@@ -328,10 +327,10 @@ class ProxySnapshots:
     async def _follow_needs(
         self, proxy: _ProxyKey, needs: Iterable[Dependency[Any]], token: str
     ) -> dict[Dependency[Any], Any]:
-        """Follow all needs for the proxy; returns the replies that have already arrived."""
+        """Follow all of the proxy's dependencies; returns the replies that have already arrived."""
         answers = {}
         for need in needs:
-            await checkpoint()  # A gateway has thousands of needs.
+            await checkpoint()  # A gateway has thousands of dependencies.
             if proxy not in self._handles:
                 break  # It has no users any more.
             key = need, token
@@ -371,8 +370,8 @@ class ProxySnapshots:
     def _follow(self, need: Dependency[Any], token: str) -> Follower[Any]:
         # A closure that referred to the follower itself would be a reference cycle.
         def request() -> Query:
-            # A proxy may already run with what it got before this agent was restarted. So the first reply must not
-            # be older than that; later ones cannot be.
+            # A proxy may still be running with data from before this agent's restart. The first reply must not be older
+            # than that; later ones cannot be.
             shared = self._followers.get((need, token))
             is_first = shared is None or shared.follower.version == 0
             return msgspec.structs.replace(
@@ -392,7 +391,7 @@ class ProxySnapshots:
         return follower
 
     def _release_followers(self, proxy: _ProxyKey, keys: set[_FollowerKey]) -> None:
-        """Close the followers without users, now that a proxy needs only these."""
+        """Close the followers that become unused now that a proxy needs only `keys`."""
         previous = self._follower_keys.pop(proxy, set())
         if keys:
             self._follower_keys[proxy] = keys
@@ -401,18 +400,18 @@ class ProxySnapshots:
             shared.users.discard(proxy)
             if not shared.users:
                 del self._followers[key]
-                defer(shared.follower.close)  # A gateway has thousands, and each has its last word.
+                defer(shared.follower.close)  # A gateway has thousands, and each close costs a loop iteration.
 
 
 def is_unknown_method(error: Exception | None) -> bool:
-    """Return whether the server is of a release without this method."""
+    """Return whether the error means that the server's release lacks the method."""
     return isinstance(error, RpcError) and error.contains(UNKNOWN_METHOD)
 
 
 async def _compose_or_offload(
     handle: ProxySnapshotHandle, registration: Registration, answers: Mapping[Dependency[Any], Any]
 ) -> Composition:
-    """Compose on the event loop if that takes no longer than a moment, else start again in a thread."""
+    """Compose on the event loop if that is quick; otherwise start over in a thread."""
     if not handle.needs_thread and registration.service.kind not in GATEWAY_KINDS:
         try:
             return run_within_budget(lambda: compose(registration, answers))
@@ -427,7 +426,7 @@ def _compose_in_thread(
     """Compose in a thread; all data that it reads is immutable."""
     start = time.thread_time()
     composition = compose(registration, answers)
-    if composition.snapshot is not None:  # An incomplete composition says nothing about the time of a complete one.
+    if composition.snapshot is not None:  # An incomplete composition does not predict how long a complete one takes.
         handle.needs_thread = time.thread_time() - start > THREAD_THRESHOLD
     if composition.snapshot is not None and composition.snapshot != handle.snapshot:
         for callback in list(handle.thread_callbacks):

@@ -1,4 +1,4 @@
-"""The open taps: clients that watch live requests at the moment."""
+"""The open taps: clients that are currently watching live requests."""
 
 import asyncio
 import contextlib
@@ -40,7 +40,7 @@ class Tap:
             self._not_empty.set()
 
     async def next(self, seconds: float) -> tuple[list[TappedRequest], int]:
-        """Return the requests queued since the last call, and how many were dropped; none after so many seconds."""
+        """Return the requests queued since the last call, and how many were dropped; empty after `seconds`."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 await self._not_empty.wait()
@@ -60,7 +60,7 @@ class Taps:
 
     @contextlib.contextmanager
     def open(self, service: str, request_filter: TapFilter) -> Iterator[Tap]:
-        """Watch a service's requests for the length of a `with` block. Raises TooManyTaps."""
+        """Watch a service's requests for the duration of a `with` block. Raises TooManyTaps."""
         if len(self._open) >= MAX_TAPS:
             raise TooManyTaps
         tap = Tap(service, request_filter)

@@ -43,7 +43,7 @@ class _TranslationInput(NamedTuple):
 
 
 class Translation(NamedTuple):
-    """The resources of one proxy, and their input; `own` is set in an Envoy that stands for several."""
+    """The resources of one proxy, and their input; `own` is set if the Envoy represents several proxies."""
 
     source: _TranslationInput
     resources: Resources
@@ -52,7 +52,7 @@ class Translation(NamedTuple):
 
 
 class Translator:
-    """Makes the resources of one Envoy, of a version; `is_shared`: it represents several proxies.
+    """Builds the resources for one Envoy of a given version; `is_shared`: it represents several proxies.
 
     `changed` is called when a thread has finished a translation. `admin` is the Envoy's admin interface.
     """
@@ -81,7 +81,7 @@ class Translator:
     def translate(
         self, proxy_id: str, snapshot: Snapshot, taps: tuple[TapFilter, ...], network: Network | None = None
     ) -> Translation | None:
-        """Translate a snapshot; returns the same object while nothing has changed. None: a thread works on it."""
+        """Translate a snapshot; returns the same object while nothing has changed. None while a thread is working."""
         source = _TranslationInput(snapshot, taps, network)
         previous = self._translations.get(proxy_id)
         if previous is not None and previous.source.is_same(source):
@@ -110,7 +110,7 @@ class Translator:
         return translation.problems if translation is not None else ()
 
     def prepare(self, proxy_id: str, snapshot: Snapshot) -> None:
-        """Make the resources of what will be the next snapshot. Called by a thread."""
+        """Build the resources for the upcoming snapshot. Called in a thread."""
         previous = self._translations.get(proxy_id)
         taps = previous.source.taps if previous is not None else ()
         self._prepared = self._translate_now(proxy_id, _TranslationInput(snapshot, taps, None), previous)
@@ -136,12 +136,12 @@ class Translator:
     def _translate_now(self, proxy_id: str, source: _TranslationInput, previous: Translation | None) -> Translation:
         translate, problems = self._translate, list[str]()
         holds_keys = self._hosted is not None or source.snapshot.kind in KEY_HOLDING_KINDS
-        # A Pod's connections start in its own network, where the loopback of the node's proxy is out of reach.
+        # A Pod's connections start in its own network namespace, which cannot reach the node proxy's loopback.
         admin = self._admin if holds_keys and source.network is None else None
         if (
             previous is not None
             and previous.source.taps == source.taps
-            and not any(problem.endswith(MAY_BE_ADMIN) for problem in previous.problems)  # It may be solved.
+            and not any(problem.endswith(MAY_BE_ADMIN) for problem in previous.problems)  # It may be fixed by now.
             and translate.differs_only_in_endpoints(previous.source.snapshot, source.snapshot)
         ):
             problems += previous.problems
@@ -162,9 +162,9 @@ class Translator:
         if is_shared:  # Each of its proxies would have the same ports.
             snapshot = msgspec.structs.replace(snapshot, name_servers=())
         if snapshot.has_unprivileged_code and (is_shared or snapshot.kind in KEY_HOLDING_KINDS):
-            problem(NOT_SERVED)  # Nor without the code, which may be what guards the service.
+            problem(NOT_SERVED)  # Not served without the code either: it may be what protects the service.
         elif source.network is not None and parse_release(self._envoy_version) < NETWORK_NAMESPACES:
-            problem(describe_requirement("a node's proxy for Pods", NETWORK_NAMESPACES))  # It would use the node's.
+            problem(describe_requirement("a node's proxy for Pods", NETWORK_NAMESPACES))  # Would use the wrong netns.
         else:
             return snapshot
         return msgspec.structs.replace(snapshot, listeners=(), udp_listeners=(), routes=(), clusters=(), extensions=())

@@ -1,4 +1,4 @@
-"""Finds out whether a program of this host listens at a UDP port, without sending it anything that it might act on."""
+"""Detects whether a local program is listening on a UDP port, without sending anything that it might act on."""
 
 import ipaddress
 import socket
@@ -12,7 +12,7 @@ _UNCONNECTED = "07"
 
 
 def is_udp_port_open(address: str, port: int) -> bool | None:
-    """Return whether a socket receives what is sent to a loopback address; None for others, or if that is unknown.
+    """Return whether a socket is listening on a loopback address; None for other addresses, or if unknown.
 
     This reads files that may be long, so call it in a thread.
     """
@@ -33,7 +33,7 @@ def is_udp_port_open(address: str, port: int) -> bool | None:
 
 
 def _parse_address(text: str) -> str:
-    """Return the address of a table's entry, which has words of 32 bits in the byte order of the machine."""
+    """Parse the address in a table entry, which consists of 32-bit words in host byte order."""
     words = bytes.fromhex(text.partition(":")[0])
     count = len(words) // 4
     packed = struct.pack(f"={count}I", *struct.unpack(f">{count}I", words))

@@ -14,7 +14,7 @@ from model.structs.catalog import ConnectProxyConfig, NodeService, Upstream
 from rpc.caller import Caller
 
 MAX_PROXIES = 256
-"""The number of them that an agent has at a time."""
+"""Maximum number of unregistered proxies per agent."""
 
 
 class ProxyDescription(Wire, frozen=True):

@@ -1,6 +1,6 @@
 """The xDS server: each Envoy that this agent configures has one delta stream.
 
-Streams with pending work are served one after the other, for a few milliseconds at a time: a change that
+Streams with pending work are served one by one, for a few milliseconds at a time: a change that
 touches thousands of proxies does not block other requests. The protobuf modules take a fifth of a second to
 load, so a thread imports them when the first Envoy connects.
 """
@@ -42,14 +42,14 @@ METHOD = "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregated
 ACCESS_LOG_METHOD = "/envoy.service.accesslog.v3.AccessLogService/StreamAccessLogs"
 UNKNOWN_ENVOY = "only an Envoy that this agent configures may tell of requests"
 MAX_LOG_ENTRIES = 500
-"""Entries read of one message. Envoy sends a message each second, or for each 16 KB."""
+"""Maximum entries read from one message. Envoy sends a message every second, or every 16 KB."""
 TOKEN_HEADER = "x-consul-token"
 ACK_TIMEOUT = 5.0
 """Seconds for which an Envoy may leave a response unacknowledged before the others are sent without it.
 
 Also the unit of the delay before rejected resources are sent again."""
 FINAL_ACK_TIMEOUT = 1.0
-"""Seconds for the acknowledgement once Envoy has read everything."""
+"""Timeout in seconds for the acknowledgement, once Envoy has read everything."""
 TOKEN_CHECK_INTERVAL = 5.0
 """Seconds between two checks of the streams' tokens."""
 TIME_SLICE = 0.005
@@ -121,7 +121,7 @@ class XdsServer:
         return {key: stream.problems for stream in self.streams if stream.problems for key in stream.proxy_keys}
 
     def translation_problems(self, key: str) -> list[str]:
-        """Return what the Envoys of a proxy do not get, and why."""
+        """Return what is withheld from a proxy's Envoys, and why."""
         streams = (stream for stream in self.streams if key in stream.proxy_keys)
         return list(dict.fromkeys(problem for stream in streams for problem in stream.translation_problems(key)))
 
@@ -142,14 +142,14 @@ class XdsServer:
                 await stream.recheck_token()
 
     def shed(self) -> None:
-        """End some of the streams that others should have. They come back elsewhere, so not all of them at once."""
+        """End some of the streams beyond this server's fair share; not all at once, since they reconnect elsewhere."""
         self._limit = self._fair_share()
         excess = len(self.remote_streams) - self._limit
         for stream in list(self.remote_streams)[: math.ceil(max(0.0, excess) / 10)]:
             stream.finish(Code.RESOURCE_EXHAUSTED, TOO_MANY)
 
     def add_remote(self, stream: "DeltaXdsStream") -> None:
-        """Count a stream of a proxy on another node. Raises CallError where this agent has enough of them."""
+        """Count a stream of a proxy on another node. Raises CallError if this agent already has its share."""
         if len(self.remote_streams) >= self._limit:
             raise CallError(Code.RESOURCE_EXHAUSTED, TOO_MANY)
         self.remote_streams.add(stream)
@@ -209,11 +209,11 @@ class DeltaXdsStream:
         return (self._known_as,) if self._known_as and self.snapshots else self.snapshots.keys()
 
     def translation_problems(self, key: str) -> tuple[str, ...]:
-        """Return what this Envoy does not get for one of its `proxy_keys`, and why."""
+        """Return what is withheld from this Envoy for one of its `proxy_keys`, and why."""
         return self._translator.problems_of(self.proxy_id if self._known_as else key)
 
     def refresh(self) -> None:
-        """Make the resources again although the snapshot's version is the same."""
+        """Rebuild the resources even though the snapshot's version is unchanged."""
         self._version = -1
         self._envoys.schedule(self)
 
@@ -361,11 +361,11 @@ class DeltaXdsStream:
             self._ack_timer = None
         if self._delta.is_waiting:
             self._ack_timer = asyncio.get_running_loop().call_later(ACK_TIMEOUT, self._on_ack_timeout)
-        if self._delta.has_rejections and self._retry_timer is None:  # Where there is always something new, too.
+        if self._delta.has_rejections and self._retry_timer is None:  # Even under constant updates.
             self._retry_timer = asyncio.get_running_loop().call_later(ACK_TIMEOUT, self._retry)
 
     def _translate_snapshots(self, snapshots: Mapping[str, Snapshot], source: SnapshotSource) -> Resources | None:
-        """Return the resources of all proxies; None if a thread still makes some: `serve` runs again then."""
+        """Return the resources of all proxies; None while a thread is building some, after which `serve` runs again."""
         if isinstance(source, SingleProxySource):
             ((proxy_id, single),) = snapshots.items()
             translated = self._translator.translate(proxy_id, single, self._envoys.taps.filters_of(single.service))
@@ -386,7 +386,7 @@ class DeltaXdsStream:
         return self._hosted.resources()
 
     def _prepare(self, snapshot: Snapshot) -> None:
-        """Make resources in a thread, before the event loop needs them."""
+        """Build resources in a thread, before the event loop needs them."""
         self._translator.prepare(self.proxy_id, snapshot)
 
     def _on_ack_timeout(self) -> None:
@@ -443,13 +443,13 @@ class AccessLogStream:
         self._log_name = ""
 
     def on_message(self, message: bytes) -> None:
-        """Handle log entries. Those of an Envoy that this agent does not configure are refused unread."""
+        """Handle log entries. Entries from an Envoy that this agent does not configure are rejected unread."""
         host = strip_port(self._call.client)
         if self._xds_stream is None and not any(
             stream.proxy_id and stream.host == host for stream in self._envoys.streams
         ):
             raise CallError(Code.PERMISSION_DENIED, UNKNOWN_ENVOY)
-        tap = importlib.import_module("mesh.envoy.tap")  # Loaded: that Envoy was configured with it.
+        tap = importlib.import_module("mesh.envoy.tap")  # Already imported to configure that Envoy.
         try:
             proxy_id, log_name, entries = tap.parse_log_message(message)
         except ValueError:
@@ -482,7 +482,7 @@ def strip_port(client: str) -> str:
 
 
 def _import_protobuf() -> ModuleType:
-    """Import the modules that need protobuf; returns that of the discovery messages. Raises ImportError."""
+    """Import the modules that need protobuf; returns the one with the discovery messages. Raises ImportError."""
     importlib.import_module("mesh.envoy.translate")
     return importlib.import_module("envoy.service.discovery.v3.discovery_pb2")
 
@@ -498,11 +498,11 @@ class _Build(Protocol):
 
     @property
     def metadata(self) -> "_Struct":
-        """Such as `ssl.version`, the library for TLS."""
+        """Build metadata, such as `ssl.version`, the TLS library."""
 
 
 def _format_version(build: _Build) -> str:
-    """Return the version of an Envoy, "" if it sent none, and its library for TLS if that is not the usual one."""
+    """Return the version of an Envoy, "" if it sent none, and its TLS library if that is not the usual one."""
     version = build.version
     if not version.major_number:
         return ""
@@ -531,7 +531,7 @@ class _Status(Protocol):
 
 
 class _DeltaRequest(Protocol):
-    """The fields read of a `DeltaDiscoveryRequest`; the generated modules have no types."""
+    """The fields that are read from a `DeltaDiscoveryRequest`; the generated modules have no types."""
 
     node: _Node
     type_url: str

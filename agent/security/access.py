@@ -61,7 +61,7 @@ class TokenAccess:
 
     @property
     def allows_connections(self) -> bool:
-        """Whether services may connect where no intention says anything."""
+        """Whether connections that match no intention are allowed."""
         return self._settings.allows_connections
 
     def configured_accessor(self, secret: str) -> str:

@@ -40,7 +40,7 @@ from rpc.dial import Dialer
 log = logging.getLogger("lictor.agent.auto_config")
 
 FILE = "introduction.json"
-"""Beside Consul's `auto-config.json`, which has another format and stays for a return to Consul."""
+"""Stored next to Consul's `auto-config.json`, which has a different format and is kept for a rollback to Consul."""
 TOKEN_VARIABLE = "CONSUL_INTRO_TOKEN"
 MAX_TOKEN = 64 << 10
 TOKEN_INTERVAL = 5.0

@@ -61,7 +61,7 @@ class InitialCertificate(NamedTuple):
 
 
 def server_address(join_address: str, port: int, keep_port: bool = False) -> str:
-    """Return a server's RPC address from one to join, with `port`, or with `keep_port` the port in the address."""
+    """Derive a server's RPC address from a join address, using `port` or, with `keep_port`, the address's own port."""
     host, explicit_port = join_address, ""
     if join_address.startswith("["):
         host, _, explicit_port = join_address[1:].partition("]")
@@ -134,7 +134,7 @@ async def _ignore_renewal(renewed: InitialCertificate) -> None:
 class AgentCertificate:
     """The certificate of a client agent.
 
-    `first` gets one for an agent without; `take` is called with every new one, `renewed` with renewed ones only.
+    `first` obtains the initial certificate. `take` is called with every new certificate, `renewed` only with renewals.
     """
 
     def __init__(
@@ -206,7 +206,7 @@ class AgentCertificate:
 class TlsManager:
     """The TLS certificates and CAs of an agent: those of its files, and those from `auto_encrypt`.
 
-    `security` holds the rules for RPC; `use_https` is called with the context of HTTPS.
+    `security` holds the rules for RPC; `use_https` is called with the HTTPS context.
     """
 
     def __init__(

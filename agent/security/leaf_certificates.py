@@ -23,14 +23,14 @@ from rpc.long_poll import Done, Follower
 log = logging.getLogger("lictor.agent.leaf")
 
 MAX_CERTIFICATES = 4096
-"""Cached certificates; clients may request any name, and above the maximum the oldest one is dropped."""
+"""Maximum cached certificates; clients may request any name, so beyond this the oldest is evicted."""
 ROOTS_IDLE_TIMEOUT = 3600.0
 """Seconds for which the roots are followed after the last request for a certificate."""
 RETRY_INTERVAL = 5.0
 """Seconds until the next attempt while a certificate that could not be renewed is still valid."""
 
 MAX_GAUGES = 1000
-"""Certificates whose expiry is a metric: those that expire first."""
+"""Maximum certificates whose expiry is exported as a metric; those that expire first are chosen."""
 _RENEWED = METRICS.counter("leaf_certs.renewal_success")
 _FAILED = METRICS.counter("leaf_certs.renewal_failed")
 _RATE_LIMITED = METRICS.counter("leaf_certs.renewal_failed_rate_limited")
@@ -85,10 +85,10 @@ class LeafCertificates:
         return certificate
 
     async def get(self, service: str, token: str = "", dns_names: Iterable[str] = ()) -> IssuedCert:
-        """A certificate with its key; a new one when the old is old or the root has changed. Raises RpcError when there
-        is none that is valid.
+        """Return a certificate with its key, renewing it if it is due or the root has changed.
 
-        Whether the bearer of `token` may have it is asked of the servers only when a new one is made.
+        Raises RpcError if there is no valid one. The servers check the permissions of `token` only when a new
+        certificate is issued.
         """
         roots = await self.roots()
         key = service, tuple(dns_names)
@@ -133,7 +133,7 @@ class LeafCertificates:
     async def wait_for_change(
         self, service: str, index: int, seconds: float, token: str = "", dns_names: Iterable[str] = ()
     ) -> IssuedCert:
-        """Return a certificate with another `modify_index`, or the current one after the timeout. Raises RpcError."""
+        """Return a certificate with a new `modify_index`, or the current one after the timeout. Raises RpcError."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + seconds
         while True:

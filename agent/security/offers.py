@@ -1,4 +1,4 @@
-"""What a server offers to client agents that come with `auto_encrypt` or `auto_config`."""
+"""What a server offers to client agents that use `auto_encrypt` or `auto_config`."""
 
 import base64
 from collections.abc import Callable

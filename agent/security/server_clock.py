@@ -1,7 +1,7 @@
-"""The time by which an agent judges its certificates.
+"""The clock against which an agent checks its certificates.
 
-That is this host's time, unless a certificate that a server has just issued contradicts it: on a host whose clock is
-days ahead, each new certificate would be due for renewal at once, and the servers would issue them without end.
+This is the host's time, unless a freshly issued certificate contradicts it: on a host whose clock is days ahead, each
+new certificate would be due for renewal at once, and the servers would issue them endlessly.
 """
 
 import logging
@@ -16,28 +16,28 @@ log = logging.getLogger("lictor.agent")
 RENEW_AT = 0.6
 """The fraction of a certificate's lifetime after which it is renewed."""
 BACKDATING = 60.0
-"""Seconds by which certificates begin before they are issued."""
+"""Seconds by which certificates are backdated."""
 RECHECK_INTERVAL = 300.0
-"""Seconds after which servers whose clock was ahead are asked for another certificate: it may have been corrected."""
+"""Seconds before requesting a new certificate from servers whose clock was ahead: it may have been corrected."""
 POLL_INTERVAL = 30.0
-"""Seconds for which to wait for a renewal at most without reading the clock, which may be set meanwhile."""
+"""Maximum seconds to wait for a renewal without rereading the clock, which may be adjusted meanwhile."""
 
 
 class ServerClock:
-    """Returns the Unix time: by `clock`, or where that is wrong, by the last certificate and `monotonic`."""
+    """Returns the Unix time: from `clock` or, if that is wrong, from the last certificate and `monotonic`."""
 
     def __init__(self, clock: Callable[[], float] = time.time, monotonic: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
         self._monotonic = monotonic
         self._start: float | None = None
-        """The servers' time at zero of the monotonic clock, while this host's is wrong."""
+        """The servers' time at monotonic zero; set while this host's clock is wrong."""
         self._compared_at = 0.0
 
     def __call__(self) -> float:
         return self._clock() if self._start is None else self._start + self._monotonic()
 
     def is_valid(self, issued: IssuedCert) -> bool:
-        """Return whether a certificate has begun and not expired."""
+        """Return whether a certificate is within its validity period."""
         return issued.valid_after.unix - BACKDATING <= self() < issued.valid_before.unix
 
     def seconds_until_renewal(self, issued: IssuedCert) -> float:

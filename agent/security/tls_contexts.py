@@ -53,8 +53,8 @@ NO_CREDENTIALS = AutoTlsCredentials()
 def https_context(config: Config, credentials: AutoTlsCredentials = NO_CREDENTIALS) -> ssl.SSLContext | None:
     """Return the context of the HTTPS listeners; None without a port for them, or without a certificate.
 
-    Like Consul, an agent starts with the port alone: the certificate may come with a reload. Raises ConfigError that
-    names the key.
+    As in Consul, an agent can start with a port but no certificate, which a reload may add. Raises ConfigError
+    naming the key.
     """
     settings = config.tls.https
     if config.ports.https <= 0:
@@ -74,7 +74,7 @@ def https_context(config: Config, credentials: AutoTlsCredentials = NO_CREDENTIA
 def grpc_context(config: Config, credentials: AutoTlsCredentials = NO_CREDENTIALS) -> ssl.SSLContext | None:
     """Return the context of the gRPC ports with TLS; None without a port for them, or without a certificate.
 
-    Raises ConfigError that names the key.
+    Raises ConfigError naming the key.
     """
     settings = config.tls.grpc
     offered = credentials if settings.use_auto_cert else NO_CREDENTIALS
@@ -86,7 +86,7 @@ def grpc_context(config: Config, credentials: AutoTlsCredentials = NO_CREDENTIAL
 
 
 def rpc_rules(config: Config, credentials: AutoTlsCredentials = NO_CREDENTIALS) -> TlsRules:
-    """Return the TLS rules for incoming and outgoing RPC. Raises ConfigError that names the key."""
+    """Return the TLS rules for incoming and outgoing RPC. Raises ConfigError naming the key."""
     tls = config.tls
     settings = tls.internal_rpc
     prefix = "tls.internal_rpc."
@@ -129,7 +129,7 @@ def rpc_rules(config: Config, credentials: AutoTlsCredentials = NO_CREDENTIALS) 
 
 
 def _read_expiry(cert_file: str, certificate: str) -> float:
-    """Return when the certificate in a file, or else one in PEM, expires; 0 without any."""
+    """Return the expiry of the certificate in a file, or else of the PEM one; 0 if there is neither."""
     if not cert_file and not certificate:
         return 0.0
     from cryptography import x509  # Imported here as few agents need it, and the import is slow.
@@ -162,7 +162,7 @@ def _gateway_contexts(config: Config, verify_name: bool) -> dict[str, ssl.SSLCon
 
 
 def is_certificate_valid_for(cert_file: str, name: str) -> bool:
-    """Return whether the certificate in a file covers a host name, also by a wildcard: `*.server.dc1.consul`."""
+    """Return whether the certificate in a file covers a host name, including by a wildcard: `*.server.dc1.consul`."""
     from cryptography import x509  # Imported here as few agents need it, and the import is slow.
 
     try:
@@ -247,7 +247,7 @@ def _create_client_context(
 def _restrict_protocols(prefix: str, context: ssl.SSLContext, settings: TlsInterface) -> None:
     context.minimum_version = _VERSIONS[settings.min_version]
     if settings.min_version in ("TLSv1_0", "TLSv1_1"):
-        context.set_ciphers("DEFAULT:@SECLEVEL=0")  # OpenSSL has no signatures for these at its default level.
+        context.set_ciphers("DEFAULT:@SECLEVEL=0")  # The default level allows no signatures for these versions.
     if settings.cipher_suites:
         level = ":@SECLEVEL=0" if settings.min_version in ("TLSv1_0", "TLSv1_1") else ""
         try:

@@ -73,7 +73,7 @@ class AgentTokens:
 
     @property
     def dns(self) -> str:
-        """With which DNS requests are answered."""
+        """The token for answering DNS queries."""
         return self._token_of("dns") or self.default
 
     @property
@@ -96,7 +96,7 @@ class AgentTokens:
         return self._token_of("replication")
 
     async def set(self, kind: str, secret: str) -> None:
-        """Replace a token; `kind` is a value of `TOKEN_KINDS`. Raises StorageError; then the token is unchanged."""
+        """Replace a token; `kind` is a value of `TOKEN_KINDS`. Raises StorageError, leaving the token unchanged."""
         await asyncio.shield(self._set(kind, secret))  # Once it is stored, it must also take effect.
 
     async def _set(self, kind: str, secret: str) -> None:

@@ -66,7 +66,7 @@ def adopt_catalog_tags(
 ) -> dict[str, NodeService]:
     """Return the services whose tags were changed in the catalog, with the new tags.
 
-    Those in `recently_registered`, registered since, keep their own.
+    Services in `recently_registered` were registered after that change, and keep their own tags.
     """
     changed = {}
     for remote in remote_services:
@@ -115,7 +115,7 @@ class PendingChanges:
         self.checks: dict[str, None] = {}
         self.removed_services: dict[str, None] = {}
         self.removed_checks: dict[str, str] = {}
-        """By check ID, the service that it belonged to."""
+        """Maps each removed check's ID to its service."""
 
     def mark_service(self, service_id: str) -> None:
         """Record that a service is new or changed."""
@@ -139,9 +139,10 @@ class PendingChanges:
 
 
 def stagger(seconds: float, agents: int) -> float:
-    """Return the pause between two syncs: above 128 agents it is random, and once more for each doubling, on average.
+    """Return the pause between two syncs.
 
-    So the servers' load grows slowly with the datacenter, and agents that failed together do not return together.
+    Above 128 agents it is randomized, and on average grows by `seconds` for each doubling. So the servers' load grows
+    slowly with the datacenter, and agents that failed together do not retry together.
     """
     doublings = max(0, math.ceil(math.log2(max(1, agents) / 128)))
     return seconds * (1 + doublings * (0.5 + random.random()))

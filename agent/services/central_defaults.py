@@ -15,7 +15,7 @@ MAX_HOLD = 3.0
 
 
 class CentralDefaults:
-    """Follows the defaults of each proxy, from its registration (see `LocalState.on_change`) to its end."""
+    """Follows the defaults of each proxy, from its registration (see `LocalState.on_change`) to its removal."""
 
     def __init__(self, caller: Caller, local: LocalState, datacenter: str) -> None:
         self._caller = caller
@@ -58,7 +58,7 @@ class CentralDefaults:
             apply_defaults,
             f"the central defaults of {registered.id}",
             lambda error: self._local.release(registered.id, HOLD_REASON),
-            Pace(least=0.0),  # Scripts write the defaults, and at once make Envoy's bootstrap from them.
+            Pace(least=0.0),  # Scripts write the defaults, then immediately generate Envoy's bootstrap.
         )
         follower.start()
         return follower

@@ -1,4 +1,4 @@
-"""Changes of the agent's services and checks: each is stored on disk first, and takes effect whole or not at all."""
+"""Changes of the agent's services and checks: each is stored on disk first, and takes effect atomically."""
 
 import asyncio
 import contextlib
@@ -18,7 +18,7 @@ from model.structs.catalog import CheckType, HealthCheck, NodeService
 log = logging.getLogger("lictor.agent")
 
 MAX_BATCH = 64
-"""Changes that share a flush. They are planned, and later applied, in one iteration of the event loop."""
+"""Maximum changes per flush. They are planned, and later applied, within one iteration of the event loop."""
 
 
 @dataclass
@@ -31,7 +31,7 @@ class Change:
     removed_services: list[str] = field(default_factory=list)
     removed_checks: list[str] = field(default_factory=list)
     from_files: bool = False
-    """Whether the added entries are all that the configuration files define. They replace stored ones."""
+    """Whether the added entries are the complete set from the configuration files. They replace stored ones."""
 
     @cached_property
     def _service_ids(self) -> set[str]:
@@ -59,8 +59,8 @@ class Change:
     def to_files(self, store: RegistrationStore) -> FileUpdate:
         """Return the update of the stored files.
 
-        A start drops checks without a service. So checks are written first and removed last: a crash in between does
-        not leave a service without its checks.
+        Checks without a service are dropped at startup. So checks are written first and removed last: a crash in
+        between does not leave a service without its checks.
         """
         update: FileUpdate = {}
         removed_services, removed_checks = self.removed_services, self.removed_checks
@@ -93,7 +93,7 @@ class ChangeQueue:
         return (service for change, _ in self._batch for service, _ in change.services.values())
 
     async def commit(self, plan: Plan) -> None:
-        """Make a change. Raises StorageError, or what `plan` raises; then nothing has changed.
+        """Make a change. Raises StorageError, or whatever `plan` raises, leaving everything unchanged.
 
         A change is completed even if the caller is cancelled.
         """

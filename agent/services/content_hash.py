@@ -1,9 +1,9 @@
 """The content hash of a service, which clients use for blocking queries.
 
-Consul hashes the API's response as a Go value. Fields that the JSON leaves out are zero and count, so the shapes
-below list all of them. The hash equals Consul's, so clients can keep theirs when they move to lictor; only where
-central defaults put a whole number into a proxy's settings do they differ: Consul hashes an integer, and lictor, which
-cannot tell it from other JSON numbers, a float.
+Consul hashes the API's response as a Go value. Fields omitted from the JSON are hashed as zero values, so the shapes
+below list them all. The hash equals Consul's, so clients can keep theirs when they migrate to lictor. It differs only
+if central defaults put a whole number into a proxy's settings: Consul hashes an integer, while lictor, which cannot
+distinguish it from other JSON numbers, hashes a float.
 """
 
 from collections.abc import Mapping

@@ -94,7 +94,7 @@ class ExposedChecks:
                 callback(proxy_id)
 
     def _represents(self, proxy_id: str, service_id: str) -> bool:
-        """Return whether a service has the name that a proxy's registration needed the right to."""
+        """Return whether a service has the proxy's destination name, for which its registration was authorized."""
         proxy, service = self._local.services.get(proxy_id), self._local.services.get(service_id)
         return proxy is not None and service is not None and service.service == proxy.proxy.destination_service_name
 
@@ -126,7 +126,7 @@ class ExposedChecks:
 
 
 def _exposed_path(check: CheckType, port: int) -> ExposePath | None:
-    """Return the path for a check; None if the proxy cannot forward it: one of another kind, or with TLS."""
+    """Return the path for a check; None if the proxy cannot forward it (unsupported kind, or TLS)."""
     if check.http.lower().startswith("http://"):
         try:
             parts = urlsplit(check.http)

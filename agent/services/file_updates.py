@@ -1,4 +1,4 @@
-"""Writes and removes several files as one update: if one of them fails, the others are put back."""
+"""Writes and removes several files as one update: if one of them fails, the others are rolled back."""
 
 import contextlib
 import itertools
@@ -20,12 +20,12 @@ FileUpdate = dict[Path, bytes | None]
 
 
 class _Transaction:
-    """One update on its way to the disk."""
+    """One update that is being written to disk."""
 
     def __init__(self, update: FileUpdate) -> None:
         self._update = update
         self._previous: FileUpdate = {}
-        """The contents of the files that the update changes."""
+        """The previous contents of the files that the update changes."""
         self._temporaries: dict[Path, str] = {}
         self.changed: list[Path] = []
         self.error: OSError | None = None
@@ -70,7 +70,7 @@ class _Transaction:
 
 
 def apply_updates(updates: Sequence[FileUpdate]) -> list[OSError | None]:
-    """Make updates of different files durable, with shared flushes. Returns the error of each one that was not made.
+    """Make updates of different files durable, with shared flushes. Returns the error of each one that failed.
 
     Files that already have the wanted contents are not touched. Flushes may take long: call it in a thread.
     """
@@ -101,7 +101,7 @@ def is_applied(update: FileUpdate) -> bool:
 
 
 def replace_without_flush(path: Path, data: bytes) -> None:
-    """Replace a file whose loss in a power failure does no harm. Raises OSError; then the file is unchanged."""
+    """Replace a file whose loss in a power failure does no harm. Raises OSError, leaving it unchanged."""
     temporary = _write_temporary(path, data)
     try:
         os.replace(temporary, path)

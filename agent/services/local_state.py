@@ -38,19 +38,19 @@ log = logging.getLogger("lictor.agent")
 SYNC_INTERVAL = 60.0
 RETRY_INTERVAL = 3.0
 INITIAL_RETRY_INTERVAL = 0.5
-"""Seconds between two attempts until the first success, for which this host's proxies wait."""
+"""Seconds between attempts until the first successful sync, which this host's proxies wait for."""
 HOLD_GRACE = 0.02
 """Seconds for which a sync waits for changed services that are held."""
 UNAVAILABILITY_GRACE = 3.0
-"""Seconds without servers or leader before the reason is logged: every agent starts without."""
+"""Seconds without servers or a leader before the reason is logged: every agent starts out that way."""
 UNAVAILABILITY_INTERVAL = 60.0
 """Seconds after which the same reason is logged again."""
 MAX_HOLD_WAIT = 5.0
 """Seconds for which a registration request waits for held services."""
 ANNOUNCE_TIMEOUT = 3.0
-"""Seconds for which an agent that stops waits for the servers."""
+"""Seconds for which a stopping agent waits for the servers."""
 MAX_CONCURRENT_CALLS = 32
-"""Concurrent calls to the servers."""
+"""Maximum concurrent calls to the servers."""
 
 
 class _SyncAttempt:
@@ -125,7 +125,7 @@ class LocalState:
         self.checks_from_files: set[str] = set()
         self._changes = PendingChanges()
         self._needs_full_sync = True
-        """Whether the next sync reads the catalog: the first, one after a failure, and periodic ones."""
+        """Whether the next sync reads the catalog; true for the first sync, after a failure, and periodically."""
         self._dirty = asyncio.Event()
         self._changed = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
@@ -168,7 +168,7 @@ class LocalState:
                 self._recently_registered.add(service.id)
             else:
                 effective = msgspec.structs.replace(service, tags=self.services[service.id].tags)
-        # With another token, a rejected registration may be allowed.
+        # A rejected registration may succeed with the new token.
         if self.services.get(service.id) != effective or self._service_tokens.get(service.id, "") != token:
             self._changes.mark_service(service.id)
         self.registered[service.id], self.services[service.id] = service, effective
@@ -328,7 +328,7 @@ class LocalState:
     async def wait_for_sync(self) -> None:
         """Return once all changes made so far have been synced, or rejected.
 
-        Clients that register something with an agent look it up in the catalog next.
+        Clients often query the catalog right after registering with an agent.
         """
         if self._task is None or self._task.done():
             return
@@ -361,7 +361,7 @@ class LocalState:
         self._wake_waiters(self._change_count)
 
     async def announce_stop(self) -> None:
-        """Tell the callers of this host's proxies to go elsewhere if they can; the next start takes that back."""
+        """Signal callers of this host's proxies to prefer other instances; the next start undoes this."""
         try:
             async with asyncio.timeout(ANNOUNCE_TIMEOUT):
                 await self._register(None, [stopping_check(self.node.node)], True, self._tokens.agent)
@@ -432,7 +432,7 @@ class LocalState:
         changes, self._changes = self._changes, PendingChanges()
         changed = [self.services[item] for item in changes.services if item in self.services]
         if any(item.enable_tag_override and item.id not in self._recently_registered for item in changed):
-            await self.sync()  # The catalog decides on their tags.
+            await self.sync()  # The catalog is authoritative for their tags.
             return
         attempt = _SyncAttempt()
         covered_checks = {
@@ -497,9 +497,7 @@ class LocalState:
     ) -> None:
         """Register services, each with its checks, then the other checks; the first call updates the node."""
         calls: list[Coroutine[Any, Any, bool]] = []
-        held_ids = set(
-            self._holds
-        )  # One that is released meanwhile is synced as a whole, the service before its checks.
+        held_ids = set(self._holds)  # A service released meanwhile is synced as a whole, before its checks.
         services = [service_name for service_name in services if service_name not in held_ids]
         checks = {service_name: rows for service_name, rows in checks.items() if service_name not in held_ids}
         if update_node and (self._tokens.agent or not (services or checks)):  # Other tokens may not write the node.
@@ -587,7 +585,7 @@ def _store_token(tokens: dict[str, str], identifier: str, token: str) -> None:
 async def _gather_limited(calls: list[Coroutine[Any, Any, bool]]) -> None:
     """Make calls concurrently, up to a limit, so that they share the servers' log flushes; empties `calls`.
 
-    Raises the first exception, once the calls that run at that time have ended.
+    Raises the first exception, once the calls in progress have finished.
     """
     try:
         while calls:

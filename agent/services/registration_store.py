@@ -60,20 +60,20 @@ class RegistrationStore:
 
     def encode_check(self, check: HealthCheck, definition: CheckType | None, token: str = "") -> FileUpdate:
         """Return the update that stores a check, and the token that it was registered with."""
-        # The first release knew the definition by another name, and would never run the check without it.
+        # The first release reads the definition under another name, and would never run the check without it.
         body = {"Check": check, "ChkType": definition, "Definition": definition, "Token": token, "Source": _API_SOURCE}
         path = self._path("checks", check.check_id)
         return {path: encode_json(body)} if path is not None else {}
 
     def removal(self, kind: Kind, identifiers: Iterable[str]) -> FileUpdate:
-        """Return the update that removes entries; missing ones are no error."""
+        """Return the update that removes entries; missing ones are ignored."""
         return {path: None for identifier in identifiers if (path := self._path(kind, identifier)) is not None}
 
     def write_state(self, check_id: str, status: str, output: str, seconds: float) -> None:
         """Store the status of a TTL check, which expires in `seconds`.
 
-        A failure is only logged: a full disk must not make healthy services critical, nor hide failed ones. The
-        previous status is removed then, so that a restart does not bring it back.
+        A failure is only logged: a full disk must not make healthy services critical, nor hide failed ones. In that
+        case the previous status is removed, so that a restart does not bring it back.
         """
         path = self._path("checks/state", check_id)
         if path is None:
@@ -115,7 +115,7 @@ class RegistrationStore:
             try:
                 body = msgspec.json.decode(raw, type=dict[str, Any])
                 raw_service = body.get("Service", {})
-                if isinstance(raw_service, str):  # Its name: the whole file was the service before tokens were stored.
+                if isinstance(raw_service, str):  # Old format, without a token: the whole file is the service.
                     raw_service = body
                 service = decode_json(NodeService, msgspec.json.encode(raw_service))
                 if not service.id:

@@ -67,8 +67,8 @@ class Registrations:
         caller: Caller,
         reads_http: Callable[[str], bool | None] = lambda proxy_id: True,
     ) -> None:
-        """`reads_http` returns whether a registered proxy reads HTTP, so that it can open ports for checks; None if it
-        does not run.
+        """`reads_http` returns whether a registered proxy parses HTTP, so that it can open ports for checks; None if it
+        is not running.
         """
         self._config = config
         self._caller = caller
@@ -96,7 +96,7 @@ class Registrations:
         """Load the stored registrations and those of configuration files. Raises DefinitionError, JsonError.
 
         A file's definition replaces a stored one with the same ID. A restart must not take healthy services out of
-        discovery: the first sync waits a moment for the results of checks, and the others keep those in the catalog.
+        discovery: the first sync waits a moment for the results of checks, and slower checks keep their catalog status.
         """
         self._loading = True
         try:
@@ -111,7 +111,7 @@ class Registrations:
             asyncio.get_running_loop().call_later(MAX_INITIAL_HOLD, self._mark_checked)
 
     def _adopt_catalog_results(self, rows: list[HealthCheck]) -> None:
-        """Give the checks that have not run since the start their last results."""
+        """Restore the last results of the checks that have not run since startup."""
         for row in rows:
             if row.check_id in self._unchecked and row.service_id == self.local.checks[row.check_id].service_id:
                 self.checks.set_status(row.check_id, row.status)
@@ -163,16 +163,16 @@ class Registrations:
                     self._put_check(check, definition, token)
 
     async def commit(self, plan: Plan) -> None:
-        """Store and apply a change. Raises StorageError, or what `plan` raises; then nothing has changed.
+        """Store and apply a change. Raises StorageError, or whatever `plan` raises, leaving everything unchanged.
 
-        No other change affects the result of `plan` before it is applied, so that is the place to check permissions.
+        No other change affects the result of `plan` before it is applied, so check permissions there.
         """
         await self._queue.commit(plan)
 
     async def reload(self, config: Config) -> None:
         """Replace the definitions of the configuration files.
 
-        Raises DefinitionError, JsonError, StorageError; then nothing has changed.
+        Raises DefinitionError, JsonError, StorageError, leaving everything unchanged.
         """
         await self.commit(partial(self._plan_files, config))
         self._config = config
@@ -237,7 +237,7 @@ class Registrations:
             planned = change.services.get(entry.service_id)
             owner = planned[0] if planned is not None else local.services.get(entry.service_id)
             row = create_check_row(entry.check, config.node_name, owner, entry.check_id, entry.name)
-            row = msgspec.structs.replace(row, type="")  # As Consul shows these.
+            row = msgspec.structs.replace(row, type="")  # Consul shows these without a type.
             change.checks[entry.check_id] = row, entry.check, entry.token
         self._remove_services(change, local.services_from_files - change.services.keys())
         outdated = (local.checks_from_files & local.checks.keys()).difference(change.checks, change.removed_checks)
@@ -301,7 +301,10 @@ class Registrations:
             self.local.remove_service(service_id)
 
     def _put_check(self, check: HealthCheck, definition: CheckType, token: str, from_file: bool = False) -> None:
-        """Add or replace a check and run it. An existing check keeps its status: the definition's is the first one."""
+        """Add or replace a check and run it.
+
+        An existing check keeps its status: the status in the definition is only the initial one.
+        """
         old = self.local.checks.get(check.check_id)
         ttl = None
         if old is not None:
@@ -321,8 +324,8 @@ class Registrations:
             return  # Restarting it at every registration would postpone its next run, and reset its count of failures.
         if from_file and definition.ttl > 0:
             if is_unchanged:
-                return  # Unlike a registration through the API, a reload is no sign of life of the service.
-            if ttl is None and check.status != "critical":  # A restart must not grant the file's status again.
+                return  # Unlike an API registration, a reload is not a heartbeat from the service.
+            if ttl is None and check.status != "critical":  # A restart must not reset it to the file's status.
                 self._store.write_state(check.check_id, check.status, check.output, definition.ttl / SECOND)
         self.checks.add(check.check_id, definition, check.status, ttl, self._loading, eager)
 
@@ -332,7 +335,7 @@ class Registrations:
         return service is not None and service.kind in PROXY_KINDS and bool(definition.tcp)
 
     def _explain_result(self, check_id: str, status: str, output: str) -> str:
-        """Add to the output of a sidecar's check that nobody has started the proxy, and how to."""
+        """Extend the output of a sidecar's check with a hint that the proxy is not running, and how to start it."""
         check, definition = self.local.checks.get(check_id), self.local.definitions.get(check_id)
         if status != "critical" or check is None or definition is None or not self._checks_proxy(check, definition):
             return output
@@ -374,7 +377,7 @@ class Registrations:
     async def reap(self, now: float) -> None:
         """Remove the services that have been critical for too long at `now`, on the monotonic clock."""
         default = 0
-        # Agents without a candidate ask nobody. Nor is anything removed while no leader confirms the setting.
+        # Without a candidate, no call is made. Nothing is removed unless a leader confirms the setting.
         if self.find_reapable(now, 1):
             with contextlib.suppress(RpcError):
                 args = DCSpecificRequest(datacenter=self._config.datacenter)
@@ -394,8 +397,8 @@ class Registrations:
     def find_reapable(self, now: float, default: int = 0) -> set[str]:
         """Return the services that have been critical for too long.
 
-        `default` are the nanoseconds for checks without a time of their own. It spares services from files, which
-        nobody would register again. While it spares a service, the times of such checks begin anew.
+        `default` is the timeout in nanoseconds for checks without their own. It does not apply to services from files,
+        which would never be registered again. While a service is exempt, the timers of such checks keep restarting.
         """
         local, service_ids = self.local, set()
         names = self._config.node_name.lower(), self._config.node_id.lower()

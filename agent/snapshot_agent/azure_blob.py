@@ -19,7 +19,7 @@ from agent.snapshot_agent.buckets import MAX_PAGES, TokenCache, parse_xml, read_
 from model.go.json import decode_base64
 
 API_VERSION = "2019-07-07"
-"""The newest one that private clouds have, too."""
+"""The newest version that private clouds also support."""
 RESOURCE = "https://storage.azure.com/"
 """The audience of access tokens for storage, in all of Azure's clouds."""
 _ACCOUNT_NAME = re.compile(r"[a-z0-9]{3,24}")
@@ -67,7 +67,7 @@ class AzureContainer:
         self._tokens = TokenCache(lambda: request_token(cloud, RESOURCE, principal, env))
 
     def put(self, key: str, source: BinaryIO) -> None:
-        """Upload a file in blocks. The blob appears with the last request; Azure discards blocks that none names."""
+        """Upload a file in blocks. The blob appears with the last request; Azure discards uncommitted blocks."""
         blocks = []
         for number, part in enumerate(read_parts(source)):
             block = base64.b64encode(b"%06d" % number).decode()

@@ -12,19 +12,19 @@ from http_client.request import Request
 from http_client.response import Head
 
 TIMEOUT = 60.0
-"""Seconds in which a store has to take or send something."""
+"""Seconds that a store may go without accepting or sending data."""
 MAX_PAGES = 1000
 PART_SIZE = 64 << 20
-"""Bytes of one part of an upload; it is held in memory."""
+"""Size of one upload part in bytes; a part is held in memory."""
 TOKEN_REUSE = 60.0
-"""Seconds for which an access token is used again. Issuers hand out none that has less than some minutes left."""
+"""Seconds for which an access token is reused. Issued tokens always have at least a few minutes left."""
 
 
 class Bucket(Protocol):
     """A bucket or container. All methods raise CloudError."""
 
     def put(self, key: str, source: BinaryIO) -> None:
-        """Store a file from its beginning, entirely or not at all."""
+        """Store a file atomically, reading it from the beginning."""
 
     def list(self, prefix: str) -> Iterator[str]:
         """Iterate over the keys with a prefix."""
@@ -34,7 +34,7 @@ class Bucket(Protocol):
 
 
 class TokenCache:
-    """An access token, which is requested again after a while."""
+    """Caches an access token for a short time."""
 
     def __init__(self, request_token: Callable[[], str]) -> None:
         self._request_token = request_token
@@ -60,10 +60,10 @@ def send_to_store(
 
 
 def parse_xml(url: str, document: bytes, root: str) -> list[tuple[str, str]]:
-    """Return name and text of all elements of a response whose outermost one is `root`. Raises CloudError."""
+    """Return the name and text of all elements in a response whose root element is `root`. Raises CloudError."""
     try:
         fields = [(item.tag.rpartition("}")[2], item.text or "") for item in ElementTree.fromstring(document).iter()]
-    except (ElementTree.ParseError, LookupError, ValueError):  # The last two for its encoding.
+    except (ElementTree.ParseError, LookupError, ValueError):  # The last two: a bad encoding.
         raise CloudError(f"Error asking {url}: the answer is not XML") from None
     if fields[0][0] != root:
         reason = ": ".join(text for name, text in fields if name in ("Code", "Message"))
@@ -72,7 +72,7 @@ def parse_xml(url: str, document: bytes, root: str) -> list[tuple[str, str]]:
 
 
 def read_parts(source: BinaryIO) -> Iterator[bytes]:
-    """Iterate over a file from its beginning, in the parts of an upload."""
+    """Iterate over a file from the beginning, in upload-sized parts."""
     source.seek(0)
     while part := source.read(PART_SIZE):
         yield part

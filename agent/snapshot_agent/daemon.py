@@ -1,4 +1,4 @@
-"""`snapshot agent`: saves snapshots regularly. Of several agents, the one that holds a lock in the cluster does it."""
+"""`snapshot agent`: saves snapshots regularly. With several agents, only the holder of a cluster lock does so."""
 
 import asyncio
 import contextlib
@@ -40,21 +40,21 @@ from server.snapshot_archive import ArchiveError
 log = logging.getLogger("lictor.snapshot")
 
 ATTEMPTS = 3
-"""How often a snapshot is sent to a store that refuses it."""
+"""Number of attempts to send a snapshot to a failing store."""
 ATTEMPT_PAUSE = 2.0
 RETRY_INTERVAL = 30.0
-"""Seconds until a store that refused a snapshot gets a new one, and until an agent contends again after giving up."""
+"""Seconds before a store that failed gets a new snapshot, and before an agent that gave up the lock contends again."""
 HEARTBEAT_INTERVAL = 10.0
 LISTING_WAIT = 1.0
-"""Seconds for which stores wait for the listings of others, so that one download serves all."""
+"""Seconds that stores wait for each other's listings, so that they can share one download."""
 SLOW_AFTER = 30.0
-"""Seconds after which a listing, or an upload that has had an error, is reported although it has not ended."""
+"""Seconds after which an unfinished listing, or an unfinished upload that has had an error, is reported."""
 MIN_HANDOVER = 0.5
-"""Seconds that other agents have at least to take a lock that was given up."""
+"""Minimum seconds that other agents get to take a lock that was given up."""
 CHECK_TTL = "30s"
 RELEASE_TIMEOUT = 10.0
 _TIMER_SLACK = 0.01
-"""Seconds added to a pause: timers follow another clock than the schedule, and may fire slightly early."""
+"""Seconds added to a pause: timers follow a different clock than the schedule, and may fire slightly early."""
 
 
 def agent(flags: Flags) -> int:
@@ -91,7 +91,7 @@ def _run(settings: Settings, api: ApiClient, reader: ApiClient) -> int:
 
 
 async def _save_once(saver: "SnapshotSaver") -> str:
-    """Save one snapshot in all stores; returns the problems."""
+    """Save one snapshot in all stores; returns the errors."""
     snapshot_id = time.time_ns()
     outcomes = dict(zip(saver.stores, await asyncio.gather(*saver.save(snapshot_id, list(saver.stores))), strict=True))
     if saved := [key for key, outcome in outcomes.items() if outcome.is_saved]:
@@ -124,10 +124,10 @@ class SnapshotSaver:
         self.stores = {f"{number}:{store.name}": store for number, store in enumerate(stores)}
         """The stores by unique keys: buckets at different endpoints may have the same name."""
         self.retrying: dict[str, str] = {}
-        """By store, the error after which it is being tried again."""
+        """The error that each store is being retried after."""
 
     def list_snapshots(self, key: str) -> list[int] | None:
-        """Return the IDs of a store's snapshots; None if they cannot be known. Blocking."""
+        """Return the IDs of a store's snapshots; None if they cannot be determined. Blocking."""
         store = self.stores[key]
         try:
             names = store.list_names()
@@ -139,7 +139,7 @@ class SnapshotSaver:
         return None if names is None else snapshot_ids(names)
 
     def save(self, snapshot_id: int, keys: list[str]) -> list[Coroutine[None, None, Outcome]]:
-        """Start to take a snapshot. Returns for each store a coroutine that stores it and deletes the old ones."""
+        """Start taking a snapshot. Returns one coroutine per store, which stores it and deletes the old ones."""
         files = asyncio.ensure_future(run_in_daemon_thread(partial(self._download, keys)))
 
         async def save_in(key: str) -> Outcome:
@@ -162,7 +162,7 @@ class SnapshotSaver:
         return [save_in(key) for key in keys]
 
     def log_saved(self, snapshot_id: int, keys: list[str]) -> None:
-        """Log that some stores have a snapshot."""
+        """Log that a snapshot was saved to the given stores."""
         if len(keys) == len(self.stores):
             log.info("Saved snapshot %d", snapshot_id)
         else:
@@ -172,7 +172,7 @@ class SnapshotSaver:
         """Return a new snapshot, opened once for each store. Raises ApiError, ArchiveError, OSError."""
         scratch = self._settings.local_scratch_path or tempfile.gettempdir()
         with contextlib.ExitStack() as readers, contextlib.ExitStack() as writer:
-            # The file loses its name at once, so nothing is left of it, whatever happens.
+            # The file is unlinked immediately, so it is never left behind.
             with tempfile.NamedTemporaryFile(dir=scratch) as named:
                 target = writer.enter_context(open(named.name, "r+b"))
                 files: dict[str, BinaryIO] = {key: readers.enter_context(open(named.name, "rb")) for key in keys}
@@ -182,7 +182,7 @@ class SnapshotSaver:
         return files
 
     def _store(self, key: str, snapshot_id: int, file: BinaryIO) -> Outcome:
-        """Store a snapshot and delete old ones, trying again what fails."""
+        """Store a snapshot and delete old ones, retrying on failure."""
         store = self.stores[key]
         is_saved = False
         for attempt in range(1, ATTEMPTS + 1):
@@ -207,7 +207,7 @@ class SnapshotSaver:
 
 
 class _Job(NamedTuple):
-    """A listing of a store, or a snapshot on its way there. `started_at` is on the monotonic clock."""
+    """A listing of a store, or an upload to it. `started_at` is on the monotonic clock."""
 
     task: asyncio.Task[None]
     started_at: float
@@ -250,7 +250,7 @@ class _SnapshotDaemon:
             )
             pause = RETRY_INTERVAL
             log.info("Waiting to obtain leadership...")
-            # The check of snapshots stays critical after giving up, unless another agent has taken over.
+            # After giving up, the snapshot check stays critical unless another agent has taken over.
             standby = asyncio.get_running_loop().call_later(HEARTBEAT_INTERVAL, self._registration.stop_reporting)
             try:
                 try:
@@ -268,7 +268,7 @@ class _SnapshotDaemon:
             await asyncio.sleep(pause)  # Another agent may do better.
 
     async def _lead(self, lock: Lock) -> float:
-        """Save snapshots until the lock is lost, or too many of them fail; returns the seconds to stand back."""
+        """Save snapshots until the lock is lost, or too many of them fail; returns the seconds to back off."""
         schedule = Schedule(self._saver.stores, round(self._settings.interval * SECOND), round(RETRY_INTERVAL * SECOND))
         schedule.load(lock.value)
         recorded, is_first = schedule.dump(), True
@@ -306,7 +306,7 @@ class _SnapshotDaemon:
         return RETRY_INTERVAL
 
     def _handover_time(self, schedule: Schedule) -> float:
-        """Return the seconds for which others may take the lock: until a store that works is due."""
+        """Return the seconds that other agents get to take the lock: until a working store is due."""
         ignored = schedule.find_failing() | self._jobs.keys()
         if ignored == self._saver.stores.keys():
             return RETRY_INTERVAL
@@ -352,10 +352,10 @@ class _SnapshotDaemon:
             log.warning("cannot record the snapshot in the lock: %s", " ".join(str(error).split()))
 
     def _find_status(self, schedule: Schedule) -> tuple[str, str] | None:
-        """Return status and output of the check of snapshots; None while that depends on running jobs."""
+        """Return the status and output of the snapshot check; None while they depend on running jobs."""
         if problem := join_problems([schedule.problem, *map(self._describe_delay, self._jobs)]):
             return "critical", problem
-        # Stores that are out of step may never be idle together, but each one must have shown that it works.
+        # Stores on different schedules may never all be idle at once, but each must have succeeded.
         if not self._jobs.keys() <= schedule.find_working():
             return None
         return "passing", f"Saved snapshot {schedule.last_snapshot}"
@@ -374,7 +374,7 @@ class _SnapshotDaemon:
 
 
 class _Registration:
-    """The service that shows this agent in the catalog, with a check that it runs, and one of its snapshots."""
+    """This agent's service in the catalog, with a liveness check and a snapshot check."""
 
     def __init__(self, settings: Settings, api: ApiClient) -> None:
         self._api = api
@@ -382,7 +382,7 @@ class _Registration:
         self._deregister_after = settings.deregister_after
         self._id = f"{self._name}:{socket.gethostname()}:{os.getpid()}"
         self._snapshots: tuple[str, str] | None = None
-        """Status and output of the check of snapshots, while this agent saves them."""
+        """Status and output of the snapshot check, while this agent is the one saving snapshots."""
         self._is_current = False
         self._token = ""
         """The token of the registration, with which the agent keeps the catalog current."""
@@ -395,7 +395,7 @@ class _Registration:
         await self._update()
 
     def stop_reporting(self) -> None:
-        """Remove the check of snapshots: another agent saves them."""
+        """Remove the snapshot check, because another agent saves the snapshots now."""
         if self._snapshots is not None:
             self._snapshots = None
             self._is_current = False

@@ -47,7 +47,7 @@ class GoogleBucket:
         self._tokens = None if emulator else TokenCache(lambda: request_token(SCOPE, env))
 
     def put(self, key: str, source: BinaryIO) -> None:
-        """Upload a file in one request, which may be as large as any object."""
+        """Upload a file in a single request, which supports the maximum object size."""
         size = source.seek(0, os.SEEK_END)
         source.seek(0)
         response = self._send("POST", self._upload_url, {"uploadType": "media", "name": key}, source)

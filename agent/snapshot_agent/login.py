@@ -1,4 +1,4 @@
-"""The login of `snapshot agent`, which runs for longer than a token may live. Blocking."""
+"""The login of `snapshot agent`, which may outlive its token. Blocking."""
 
 import contextlib
 import logging
@@ -28,12 +28,12 @@ class Login:
         self.token = ""
 
     def replace(self, refused: str) -> None:
-        """Log in, unless another thread has replaced the token `refused` already. Raises ApiError."""
+        """Log in, unless another thread has already replaced the token `refused`. Raises ApiError."""
         settings = self._settings
         with self._lock:
             if self.token != refused:
                 return
-            self.log_out()  # A server that lags behind refuses a token that exists.
+            self.log_out()  # A lagging server may have rejected a token that still exists.
             try:
                 # The file is read each time, as Kubernetes replaces its content.
                 file = settings.bearer_token_file
@@ -68,7 +68,7 @@ class LoginClient(ApiClient):
     def open(
         self, method: str, path: str, params: Mapping[str, Any] | None = None, body: bytes | BinaryIO | None = None
     ) -> Iterator[Response]:
-        """Send a request, and once more after a login if its token is unknown. The body must not be a file."""
+        """Send a request; if its token is unknown, log in and retry once. The body must not be a file."""
         self._login.replace("")
         token = self.token
         with super().open(method, path, params, body) as response:

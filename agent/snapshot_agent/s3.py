@@ -23,12 +23,12 @@ from model.aws.regions import is_region, region_domain
 from model.aws.signature import Credentials, Scope, sign_request
 
 MAX_SINGLE_UPLOAD = 5_000_000_000
-"""Bytes that S3 takes in one request. An upload in parts needs more permissions, so only larger files get one."""
+"""S3's size limit for one request. Multipart uploads need more permissions, so only larger files use them."""
 CHUNK_SIZE = 1 << 20
 
 
 class S3Settings(NamedTuple):
-    """A bucket, and the account that uses it; what is "" is found where AWS's own tools look."""
+    """A bucket and the account that uses it. Empty settings are looked up as in AWS's own tools."""
 
     bucket: str
     region: str = ""
@@ -47,7 +47,7 @@ class S3Bucket:
     """Implements `Bucket`."""
 
     def __init__(self, settings: S3Settings, env: Mapping[str, str], headers: Mapping[str, str] = {}) -> None:
-        """Check the settings; `headers` are those of new objects. Raises CloudError."""
+        """Check the settings; `headers` are set on new objects. Raises CloudError."""
         self._settings = settings
         self._headers = headers
         self._env = env
@@ -62,8 +62,8 @@ class S3Bucket:
         elif is_region(self._region):
             self._sts = f"https://sts.{self._region}.{domain}/"
         else:
-            self._sts = "https://sts.amazonaws.com/"  # The region is a name of another store.
-        # A name with a dot does not fit the certificate for the domain.
+            self._sts = "https://sts.amazonaws.com/"  # The region belongs to a store other than AWS.
+        # A bucket name with a dot does not match the domain's wildcard certificate.
         if settings.force_path_style or "." in settings.bucket or _is_address(parts.hostname or ""):
             self._url = f"{base}/{quote(settings.bucket, safe='')}"
         else:
@@ -87,7 +87,7 @@ class S3Bucket:
                 parts.append(f"<Part><PartNumber>{number}</PartNumber><ETag>{escape(head.get('etag'))}</ETag></Part>")
             document = f"<CompleteMultipartUpload>{''.join(parts)}</CompleteMultipartUpload>"
             _, response = self._send("POST", key, upload, {"Content-Type": "application/xml"}, document.encode())
-            parse_xml(self._url, response, "CompleteMultipartUploadResult")  # An error may have the status 200.
+            parse_xml(self._url, response, "CompleteMultipartUploadResult")  # Errors may come with status 200.
         except (CloudError, OSError):
             with contextlib.suppress(CloudError):
                 self._send("DELETE", key, upload)  # Parts are kept, and billed, until their upload is aborted.
@@ -127,7 +127,7 @@ class S3Bucket:
                 checksum.update(chunk)
             source.seek(0)
         headers = {**headers, "X-Amz-Content-Sha256": digest.hexdigest()}
-        if method == "PUT":  # Buckets with Object Lock require it of objects and their parts.
+        if method == "PUT":  # Buckets with Object Lock require it for objects and parts.
             headers["Content-MD5"] = base64.b64encode(checksum.digest()).decode()
         timestamp = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
         signed = sign_request(

@@ -1,6 +1,6 @@
 """Decides when each store of `snapshot agent` gets its next snapshot. Pure.
 
-Retention counts snapshots, so each one outside the schedule costs an older one. Times are nanoseconds since 1970, and
+Retention counts snapshots, so each unscheduled one evicts an older one. Times are nanoseconds since 1970, and
 the ID of a snapshot is the time at which it was taken.
 """
 
@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 
 class Outcome(NamedTuple):
-    """What became of a snapshot in one store. A saved one has a `problem` if older ones could not be deleted."""
+    """The result of saving a snapshot to one store. On success, `problem` is set if older ones could not be deleted."""
 
     is_saved: bool
     problem: str = ""
@@ -28,9 +28,9 @@ class _StoreState:
 
 
 class Schedule:
-    """The schedule of one holder of the lock: a store gets at most one snapshot for each `interval`.
+    """The schedule of one lock holder: a store gets at most one snapshot per `interval`.
 
-    A store that has refused a snapshot is due again after `retry_interval`.
+    A store that failed to save a snapshot is due again after `retry_interval`.
     """
 
     def __init__(self, stores: Iterable[str], interval: int, retry_interval: int) -> None:
@@ -43,7 +43,10 @@ class Schedule:
         return [store for store, state in self._stores.items() if not self._time_left(state, now)]
 
     def find_unlisted(self, now: int) -> list[str]:
-        """Return the stores to list first: they may have an earlier holder's snapshot, or one that seemed to fail."""
+        """Return the stores to list first.
+
+        They may have a snapshot from an earlier holder, or one whose upload only seemed to fail.
+        """
         return [
             store
             for store, state in self._stores.items()
@@ -56,22 +59,22 @@ class Schedule:
         return min(waits, default=self._interval)
 
     def find_working(self) -> set[str]:
-        """Return the stores that have taken their latest snapshot from this holder."""
+        """Return the stores that saved this holder's latest snapshot for them."""
         return {store for store, state in self._stores.items() if state.has_saved}
 
     def find_failing(self) -> set[str]:
-        """Return the stores that have refused their latest snapshot."""
+        """Return the stores that failed to save their latest snapshot."""
         return {store for store, state in self._stores.items() if state.failures}
 
     def _time_left(self, state: _StoreState, now: int) -> int:
         waits = [0]
         for since, pause in ((state.last_snapshot, self._interval), (state.failed_at, self._retry_interval)):
-            if since <= now + pause:  # Else the clock was set back, which must not stop the backups.
+            if since <= now + pause:  # Otherwise the clock was set back, which must not stop backups.
                 waits.append(since + pause - now)
         return max(waits)
 
     def record_listing(self, store: str, snapshot_ids: Iterable[int] | None, now: int) -> None:
-        """Record the snapshots that a store has; None if it cannot be listed. Those of a wrong clock are ignored."""
+        """Record a store's snapshots (None if it cannot be listed). Those dated by a wrong clock are ignored."""
         state = self._stores[store]
         state.needs_listing = False
         if snapshot_ids is not None:
@@ -79,7 +82,7 @@ class Schedule:
             state.last_snapshot = min(newest, now)
 
     def record_snapshot(self, snapshot_id: int, outcomes: dict[str, Outcome], now: int) -> None:
-        """Record what became of a snapshot in the stores that were due."""
+        """Record the outcome of a snapshot in the stores that were due."""
         for store, (is_saved, problem) in outcomes.items():
             state = self._stores[store]
             state.problem, state.needs_listing, state.failed_at = problem, not is_saved, 0 if is_saved else now
@@ -90,7 +93,7 @@ class Schedule:
 
     @property
     def failures(self) -> int:
-        """The largest number of snapshots that a store has refused in a row."""
+        """The highest number of consecutive failures of any store."""
         return max(state.failures for state in self._stores.values())
 
     @property
@@ -104,11 +107,11 @@ class Schedule:
         return max(state.last_snapshot for state in self._stores.values())
 
     def dump(self) -> bytes:
-        """Return the last snapshot of each store, for the next holder of the lock: not all stores can be listed."""
+        """Return the last snapshot of each store, for the next lock holder: not all stores can be listed."""
         return json.dumps({store: state.last_snapshot for store, state in self._stores.items()}).encode()
 
     def load(self, value: bytes) -> None:
-        """Read what an earlier holder's `dump` returned; other values say nothing about snapshots."""
+        """Load the result of an earlier holder's `dump`; any other value is ignored."""
         try:
             last_snapshots = json.loads(value)
         except (ValueError, RecursionError):
@@ -119,5 +122,5 @@ class Schedule:
 
 
 def join_problems(problems: Sequence[str]) -> str:
-    """Return problems on one line, each of them once."""
+    """Join problems into one line, without duplicates."""
     return "; ".join(dict.fromkeys(filter(None, problems)))

@@ -15,7 +15,7 @@ from model.go.durations import SECOND, DurationError, parse_duration
 
 
 class _Stanza(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Base of the stanzas."""
+    """Base class of the stanzas."""
 
 
 class LocalStorage(_Stanza, frozen=True):
@@ -25,13 +25,13 @@ class LocalStorage(_Stanza, frozen=True):
 
 
 class AwsStorage(_Stanza, frozen=True):
-    """A bucket of S3 or another store with its protocol."""
+    """An S3 or S3-compatible bucket."""
 
     access_key_id: str = ""
     secret_access_key: str = ""
     session_token: str = ""
     iam_endpoint: str = ""
-    """Accepted without effect: no credentials come from there."""
+    """Accepted but ignored: no credentials are fetched from it."""
     role_arn: str = ""
     role_session_name: str = ""
     web_identity_token_file: str = ""
@@ -129,7 +129,7 @@ class SnapshotSettings(_Stanza, frozen=True):
 
 
 class Settings(_Stanza, frozen=True):
-    """The object `snapshot_agent` of the files."""
+    """The `snapshot_agent` object of the configuration files."""
 
     http_addr: str = ""
     token: str = ""
@@ -139,7 +139,7 @@ class Settings(_Stanza, frozen=True):
     cert_file: str = ""
     key_file: str = ""
     license_path: str = ""
-    """Accepted without effect."""
+    """Accepted but ignored."""
     tls_server_name: str = ""
     login: LoginSettings = LoginSettings()
     log: LogSettings = LogSettings()
@@ -191,13 +191,13 @@ _KEYS = {
     ),
     "syslog-facility": "log",
 }
-"""The flags whose keys have the same names, and their stanzas."""
+"""Flags that map to a key of the same name, and their stanzas."""
 _PREFIXES = {"aws-": "aws_storage", "azure-blob-": "azure_blob_storage", "gcs-": "google_storage", "login-": "login"}
-"""The stanzas of the flags whose keys are their names without a prefix."""
+"""Maps flag prefixes to stanzas; the key is the flag's name without the prefix."""
 
 
 def read_settings(flags: Flags) -> Settings:
-    """Return the settings of files and flags. Raises CommandError that names what is wrong."""
+    """Return the settings of files and flags. Raises CommandError naming the invalid setting."""
     merged = merge_values(_read_files(flags), _read_flags(flags))
     try:
         settings = msgspec.convert(merged, Settings, strict=False)
@@ -246,7 +246,7 @@ def _read_flags(flags: Flags) -> dict[str, Any]:
 
 
 def _check(settings: Settings) -> None:
-    """Raise CommandError for what is invalid."""
+    """Raise CommandError for invalid settings."""
     azure, google, login = settings.azure_blob_storage, settings.google_storage, settings.login
     has_single_store = settings.local_storage or settings.aws_storage or azure.container_name or google.bucket
     if settings.backup_destinations is not None and has_single_store:

@@ -22,26 +22,26 @@ from model.durable_files import sync_directory
 from model.go.errors import go_text
 
 _NAME = re.compile(r"consul-([1-9][0-9]{18})\.snap")
-"""The agent's own names have nanoseconds since 1970. Files with other numbers, such as dates, are not its own."""
+"""The agent's file names contain nanoseconds since 1970. Files with other numbers, such as dates, do not match."""
 _PARTIAL = ".partial"
 MAX_RESERVE = 256 << 20
 RESERVE_SHARE = 0.05
-"""Snapshots leave this share of a disk free, or `MAX_RESERVE` bytes if that is less: a server may use the disk, too."""
+"""Snapshots leave this fraction of a disk free, or `MAX_RESERVE` bytes if that is less: a server may share the disk."""
 ROTATION_TIMEOUT = 300.0
 """Seconds after which a rotation that has had errors stops: each deletion may take a whole timeout."""
 
 
 class SnapshotStore(Protocol):
-    """A place for snapshots. The methods raise OSError or CloudError."""
+    """A storage location for snapshots. The methods raise OSError or CloudError."""
 
     name: str
-    """The place, for the log."""
+    """The location, for log messages."""
 
     def save(self, snapshot_id: int, source: BinaryIO) -> None:
-        """Store a snapshot, entirely or not at all."""
+        """Store a snapshot atomically."""
 
     def list_names(self) -> list[str] | None:
-        """Return the names of its files, which include all snapshots; None if their names do not tell their age."""
+        """Return the names of the store's files, including all snapshots; None if the names carry no timestamp."""
 
     def delete(self, name: str) -> None:
         """Delete a file, unless it is already gone."""
@@ -94,7 +94,7 @@ class ReservingWriter:
         self._directory = directory
 
     def write(self, data: bytes) -> int:
-        """Write all bytes. Raises OSError, also if they would take from the disk's reserve."""
+        """Write all bytes. Raises OSError, including when they would eat into the disk's reserve."""
         usage = shutil.disk_usage(self._directory)
         # Some network file systems report no size.
         if usage.total and usage.free - len(data) < min(MAX_RESERVE, usage.total * RESERVE_SHARE):
@@ -111,9 +111,9 @@ class DirectoryStore:
 
     def save(self, snapshot_id: int, source: BinaryIO) -> None:
         """Copy a snapshot; the file gets its name when it is complete."""
-        for leftover in self._directory.glob(f"consul-*.snap{_PARTIAL}"):  # Of an agent that was killed.
+        for leftover in self._directory.glob(f"consul-*.snap{_PARTIAL}"):  # Left by a killed agent.
             if _NAME.fullmatch(leftover.name.removesuffix(_PARTIAL)):
-                with contextlib.suppress(OSError):  # One that cannot be deleted must not prevent new snapshots.
+                with contextlib.suppress(OSError):  # A failed deletion must not prevent new snapshots.
                     leftover.unlink()
         file = self._directory / _file_name(snapshot_id)
         partial = file.with_name(file.name + _PARTIAL)
@@ -151,7 +151,7 @@ class BucketStore:
         self._bucket.put(self._static_key or self._directory + _file_name(snapshot_id), source)
 
     def list_names(self) -> list[str] | None:
-        """Return the names of the objects. Those in other directories may be another cluster's."""
+        """Return the names of the objects. Other directories are skipped: they may belong to another cluster."""
         if self._static_key:
             return None
         return [key.removeprefix(self._directory) for key in self._bucket.list(f"{self._directory}consul-")]
@@ -161,7 +161,7 @@ class BucketStore:
         try:
             self._bucket.delete(self._directory + name)
         except ErrorResponse as error:
-            if error.status != 404:  # A lifecycle rule of the bucket may have been quicker.
+            if error.status != 404:  # A bucket lifecycle rule may have deleted it first.
                 raise
 
 

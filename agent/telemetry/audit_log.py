@@ -1,8 +1,8 @@
 """Writes audit events to files, each in a thread of its own: the event loop never waits for a disk.
 
-A `best-effort` sink, as in Consul Enterprise, drops the events that it cannot write, or not fast enough; they are
+A `best-effort` sink, as in Consul Enterprise, drops the events that it cannot write in time; they are
 counted and logged. For an `enforced` sink, as in Nomad, a request waits until its first event is written, and is
-refused if that fails.
+rejected if that fails.
 """
 
 from __future__ import annotations
@@ -29,13 +29,13 @@ if TYPE_CHECKING:
 log = logging.getLogger("lictor.agent.audit")
 
 MAX_QUEUED = 10_000
-"""Events that wait to be written; further ones are dropped."""
+"""Maximum queued events; further ones are dropped."""
 GATHER_TIME = 0.05
-"""Seconds in which events gather, so that not each of them wakes the thread, which would slow the event loop."""
+"""Seconds for which events are batched: waking the thread for each one would slow down the event loop."""
 WRITE_TIMEOUT = 5.0
 """Seconds that a request waits for an enforced sink."""
 CLOSE_TIMEOUT = 5.0
-"""Seconds for writing the queued events when the agent stops."""
+"""Timeout in seconds for writing the queued events when the agent stops."""
 
 _STANDARD_STREAMS = {"/dev/stdout": 1, "/dev/stderr": 2}
 _TOO_SLOW = "events come faster than they can be written"
@@ -44,11 +44,11 @@ Event = dict[str, Any]
 
 
 class AuditError(Exception):
-    """An enforced sink lacks an event; the text names the sink and the reason, and no path."""
+    """An enforced sink failed to record an event; the message names the sink and the reason, but no path."""
 
 
 class _Queued(NamedTuple):
-    """An event; `result` gets the reason why it was not written, or "". One that `is_owed` is never dropped."""
+    """A queued event; `result` receives the write error, or "". An event with `is_owed` is never dropped."""
 
     event: Event
     result: Future[str] | None = None
@@ -79,9 +79,9 @@ class _Sink:
         self._output = _open_output(settings)
         self._queue: queue.SimpleQueue[_Queued | None] = queue.SimpleQueue()
         self._owed: deque[bytes] = deque()
-        """Lines that wait for room on the disk: at most one for each request that was in progress."""
+        """Lines waiting for disk space: at most one for each request that was in progress."""
         self._problem = ""
-        # Each counter has one writer: the event loop, and the thread.
+        # Each counter has a single writer: the event loop or the thread.
         self._overflow = 0
         self._unwritten = 0
         self._thread = threading.Thread(target=self._write_events, name="audit", daemon=True)
@@ -89,7 +89,7 @@ class _Sink:
 
     @property
     def state(self) -> AuditSinkState:
-        """Whether events are written, and how many were not."""
+        """Whether events are being written, and how many were dropped."""
         problem = self._problem or (_TOO_SLOW if self._queue.qsize() >= MAX_QUEUED else "")
         return AuditSinkState(self.name, problem, self._overflow + self._unwritten)
 
@@ -165,11 +165,11 @@ class AuditLog:
 
     @property
     def dropped(self) -> int:
-        """The number of events that a sink lacks, since the start."""
+        """The number of events that sinks have dropped since startup."""
         return sum(state.dropped for state in self.states)
 
     def add(self, event: Event, is_owed: bool = False) -> None:
-        """Queue an event. With `is_owed`, enforced sinks keep it until they can write it, and write no other before."""
+        """Queue an event. With `is_owed`, enforced sinks keep it until they can write it, before any other event."""
         for sink in self._sinks:
             sink.add(_Queued(event, None, is_owed and sink.is_enforced))
 

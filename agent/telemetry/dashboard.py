@@ -1,7 +1,7 @@
 """A Grafana dashboard of the mesh and its servers, generated from a table of panels.
 
-The names and labels are those that Envoys have with `lictor connect envoy` and agents at /v1/agent/metrics, which are
-Consul's. A test runs every query on a real Prometheus.
+It uses Consul's metric names and labels, as exported by Envoys under `lictor connect envoy` and by agents at
+/v1/agent/metrics. A test runs every query against a real Prometheus.
 """
 
 from collections.abc import Iterator

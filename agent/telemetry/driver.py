@@ -31,7 +31,7 @@ from rpc.streams import send
 log = logging.getLogger("lictor.agent.telemetry")
 
 FLUSH_INTERVAL = 1.0
-"""Seconds between two packets for statsd and similar."""
+"""Seconds between two flushes to statsd and similar sinks."""
 MAX_DATAGRAM = 1400
 CONNECT_TIMEOUT = 5.0
 RECONNECT_INTERVAL = 10.0
@@ -44,7 +44,7 @@ class TelemetryError(OSError):
 
 
 class TelemetryDriver:
-    """Runs the tasks around a process's metrics. `sources` sets the gauges of an agent."""
+    """Runs the background tasks for a process's metrics. `sources` sets the agent's gauges."""
 
     def __init__(
         self, settings: Telemetry, sources: Callable[[Metrics], None], registry: Metrics = METRICS, hostname: str = ""

@@ -19,12 +19,12 @@ _FOR_TAGS = re.compile(r"[|,\s#]")
 
 
 _DOUBLE_PREFIXED = ("cache.", "fsm.ca", "fsm.intention", "intention.apply", "peering.", "state.")
-"""The metrics whose names also begin with `consul.consul.`: so Consul named them first, and some only until 1.18."""
+"""Metrics that are also exported under `consul.consul.`, Consul's original prefix (for some, only until 1.18)."""
 _RENAMED = {
     "mesh.active-root-ca.expiry": "mesh.active_root_ca.expiry",
     "mesh.active-signing-ca.expiry": "mesh.active_signing_ca.expiry",
 }
-"""The metrics with another name in Consul 2."""
+"""The metrics that were renamed in Consul 2."""
 
 
 class MetricNames:
@@ -41,7 +41,7 @@ class MetricNames:
         self._host = hostname if with_sinks and not settings.disable_hostname else ""
 
     def full_names(self, name: str, is_gauge: bool) -> list[str]:
-        """Return all names of a metric that the filter allows: its own, and that of other versions of Consul."""
+        """Return all names of a metric that the filter allows: its own, and those used by other Consul versions."""
         other = f"consul.{name}" if name.startswith(_DOUBLE_PREFIXED) else _RENAMED.get(name)
         names = (self.full_name(alias, is_gauge) for alias in (name, other) if alias is not None)
         return [full_name for full_name in names if full_name is not None]
@@ -66,7 +66,7 @@ class MetricNames:
 
 
 def _to_json_number(value: float) -> float | int:
-    """Convert a number as Go does for JSON: whole numbers without a point."""
+    """Convert a number as Go does for JSON: whole numbers without a decimal point."""
     return int(value) if float(value).is_integer() and abs(value) < 1e15 else value
 
 
@@ -141,7 +141,7 @@ def format_prometheus(gauges: Iterable[MetricValue], series: Iterable[Counter], 
     for gauge in gauges:
         if isinstance(gauge.value, Summary):
             continue
-        # Names that differ only in characters which Prometheus does not know are one.
+        # Names that differ only in characters that Prometheus does not allow are merged.
         for metric in dict.fromkeys(map(prometheus_name, naming.full_names(gauge.name, True))):
             families.setdefault((metric, "gauge"), []).append(
                 f"{metric}{_format_labels(gauge.labels)} {_format_value(gauge.value)}"
@@ -209,11 +209,11 @@ def format_statsd(
     naming: MetricNames,
     tags: tuple[str, ...] | None = None,
 ) -> list[str]:
-    """Lines of statsd: gauges, and of series what is new.
+    """Format statsd lines for the gauges, and for the new values of series.
 
-    `news` has for each series what was added to it, and for samples the values that are remembered of the so many that
-    came; fewer than came are sent with their rate. With `tags` the lines are dogstatsd's: labels are tags, beside
-    these. Without, the labels' values are parts of the name.
+    `updates` holds the amount added to each series and, for samples, the retained values and the total count; if some
+    were not retained, the sample rate is included. With `tags`, the lines are in dogstatsd format, and labels become
+    tags in addition to these. Without, the labels' values become part of the name.
     """
     lines = []
     for gauge in gauges:
@@ -249,7 +249,7 @@ class SeriesCursor:
         self._sent: dict[int, tuple[float, int]] = {}
 
     def read_updates(self, series: Iterable[Counter]) -> list[tuple[Counter, float, list[float], int]]:
-        """Return what each series got since the last call: the sum, the values (of samples), and their count."""
+        """Return each series' additions since the last call: the sum, the values (of samples), and their count."""
         updates = []
         for item in series:
             total, count = item.total + item.sum, item.total_count + item.count

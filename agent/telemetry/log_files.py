@@ -27,7 +27,7 @@ _SYSLOG_DEBUG = 7
 
 
 class RotatingFile:
-    """A file that is followed by a new one when it is full or old; the oldest files are removed.
+    """A file that is rotated when it is full or old; the oldest files are removed.
 
     Files are named `NAME-TIME.EXTENSION`. With `keeps_name`, the current one has the configured name instead, and is
     renamed when it is rotated.
@@ -59,7 +59,7 @@ class RotatingFile:
         self._file = open(path, "ab", buffering=0, opener=self._create)  # noqa: SIM115 (closed by close)
         self.path = path
         self._status = os.fstat(self._file.fileno())
-        # `/dev/stdout` must not be renamed, even if it leads to a regular file.
+        # `/dev/stdout` must not be renamed, even if it points to a regular file.
         self._is_regular = stat.S_ISREG(self._status.st_mode) and self._directory != Path("/dev")
         self._opened = time.monotonic()
 
@@ -84,7 +84,7 @@ class RotatingFile:
             status = os.stat(self.path)
         except FileNotFoundError:
             status = None
-        # A file that was deleted or moved away would keep its space, and take lines that are not looked for there.
+        # A deleted or moved file would keep using disk space, and receive lines that no one would find.
         if status is not None and os.path.samestat(status, self._status):
             is_full = 0 < self._settings.rotate_bytes < status.st_size + length
             is_old = time.monotonic() - self._opened >= self._settings.rotate_seconds
@@ -101,7 +101,7 @@ class RotatingFile:
         self._prune()
 
     def _prune(self) -> None:
-        """Remove the oldest files beyond the limit, as far as that is allowed."""
+        """Remove the oldest files beyond the limit, as far as permissions allow."""
         max_files = self._settings.max_files
         if max_files == 0:
             return
@@ -134,7 +134,7 @@ def _escape_glob(text: str) -> str:
 
 
 class _SyslogOutput:
-    """The local syslog's socket. Each message is addressed anew, so a restarted syslog gets the next one."""
+    """The local syslog's socket. Each message is addressed individually, so logging survives a syslog restart."""
 
     def __init__(self, path: str) -> None:
         self._path = path

@@ -13,7 +13,7 @@ from model.go.errors import system_text
 log = logging.getLogger("lictor.agent")
 
 MAX_QUEUED_BYTES = 4 << 20
-"""Bytes that wait for one destination; further lines are dropped and counted."""
+"""Maximum bytes queued for one destination; further lines are dropped and counted."""
 STALL_TIMEOUT = 1.0
 """Seconds without progress after which `flush` gives up."""
 FLUSH_TIMEOUT = 5.0
@@ -74,7 +74,7 @@ class QueuedHandler(logging.Handler):
         return f"{self.format(record)}\n".encode("utf-8", "backslashreplace")
 
     def handle(self, record: logging.LogRecord) -> bool:
-        """Queue a record, and tell the other destinations when this one begins to drop lines."""
+        """Queue a record, and log to the other destinations when this one starts dropping lines."""
         is_accepted = bool(super().handle(record))
         if self._overflow + self._unwritten > self._reported and not (self._is_overflowing or self._is_failing):
             self._is_overflowing = True  # Outside the lock: two handlers must not wait for each other.

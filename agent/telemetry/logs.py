@@ -27,7 +27,7 @@ LEVELS = {"TRACE": 5, "DEBUG": 10, "INFO": 20, "WARN": 30, "WARNING": 30, "ERR":
 
 
 MAX_MESSAGE = 8 << 10
-"""Characters of a message that are logged."""
+"""Maximum characters of a message that are logged."""
 _CONTROL_ESCAPES = {
     number: f"\\x{number:02x}" for number in (*range(32), *range(127, 160), 0x2028, 0x2029) if number != 9
 } | {number: f"\\u{number:04x}" for number in (0x061C, 0x200E, 0x200F, *range(0x202A, 0x202F), *range(0x2066, 0x206A))}
@@ -133,7 +133,7 @@ class JsonFormatter(logging.Formatter):
 def configure_logging(level: str, as_json: bool = False, files: LogFile | None = None) -> None:
     """Log to standard output, and to the configured files and syslog.
 
-    Raises ValueError for an unknown level, OSError for what cannot be opened.
+    Raises ValueError for an unknown level, OSError if a destination cannot be opened.
     """
     if level.upper() not in LEVELS:
         raise ValueError(f"Invalid log level: {level}. Valid log levels are: TRACE, DEBUG, INFO, WARN, ERROR")
@@ -223,7 +223,7 @@ class LogSubscription(logging.Handler):
 
 @contextlib.contextmanager
 def subscribe_logs(level: str, as_json: bool) -> Iterator[LogSubscription]:
-    """Subscribe to log lines for the length of a `with` block. Raises KeyError for an unknown level."""
+    """Subscribe to log lines for the duration of a `with` block. Raises KeyError for an unknown level."""
     root = logging.getLogger("lictor")
     subscription = LogSubscription(level, as_json)
     root.addHandler(subscription)

@@ -25,12 +25,12 @@ MAX_RETRY_INTERVAL = 180.0
 POLL_INTERVAL = 1.0
 """Seconds between requests whose responses have no index for blocking queries."""
 MAX_OUTPUT = 4096
-"""Bytes of a handler's output that are logged."""
+"""Maximum bytes of a handler's output that are logged."""
 KILL_TIMEOUT = 1.0
-"""Seconds for which a handler may run after a signal to end it."""
+"""Seconds for which a handler may run after a termination signal."""
 
 SendQuery = Callable[[str, str], Awaitable[tuple[int, bytes, int]]]
-"""`(path with query, token) -> (status, body, index)`: a GET at this agent."""
+"""`(path with query, token) -> (status, body, index)`: sends a GET to this agent."""
 
 
 class WatchRunner:
@@ -63,7 +63,7 @@ class WatchRunner:
 
     async def _run_watch(self, watch: WatchDefinition) -> None:
         index, failures = 0, 0
-        last: Any = self  # Differs from every result.
+        last: Any = self  # Sentinel: differs from every result.
         while True:
             try:
                 status, body, reply_index = await self._send_query(compose_target(watch, index), watch.token)

@@ -1,6 +1,7 @@
-"""Clusters of real processes on loopback: lictor's, Consul's and etcd's, under one face.
+"""Clusters of real lictor, Consul and etcd processes on loopback, behind one interface.
 
-What is started here is ended here, by its process ID; the data lies in one temporary folder that goes with it.
+Every process started here is also stopped here, by its PID. A cluster's data is in a temporary directory that is
+removed with it.
 """
 
 import base64
@@ -27,7 +28,7 @@ C = TypeVar("C", bound="Cluster")
 
 
 def request(port: int, method: str, path: str, body: bytes | None = None, seconds: float = 30.0) -> tuple[int, bytes]:
-    """One HTTP request to 127.0.0.1: status and body. Raises OSError or http.client.HTTPException."""
+    """Send one HTTP request to 127.0.0.1; returns status and body. Raises OSError or http.client.HTTPException."""
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=seconds)
     try:
         connection.request(method, path, body)
@@ -38,7 +39,7 @@ def request(port: int, method: str, path: str, body: bytes | None = None, second
 
 
 def eventually(condition: Callable[[], Any], what: str, seconds: float = START_SECONDS) -> Any:
-    """Wait until `condition` gives something true and return it. Raises RuntimeError when it does not in time."""
+    """Wait until `condition` returns a true value, and return it. Raises RuntimeError on timeout."""
     deadline = time.monotonic() + seconds
     while time.monotonic() < deadline:
         with contextlib.suppress(OSError, http.client.HTTPException, ValueError, KeyError):
@@ -56,7 +57,7 @@ def version_of(*command: str) -> str:
 
 
 class Cluster:
-    """Members that are processes; `http[i]` is the port on which member i answers clients."""
+    """A cluster of processes; `http[i]` is the client port of member i."""
 
     name = ""
 
@@ -67,23 +68,23 @@ class Cluster:
 
     @property
     def label(self) -> str:
-        """Its name in a table."""
+        """The cluster's name in a results table."""
         return self.name
 
     def command(self, member: int) -> list[str]:
-        """The words that start a member."""
+        """Return the command line that starts a member."""
         raise NotImplementedError
 
     def put(self, key: str, value: bytes) -> bytes:
-        """The bytes of the request that writes a key."""
+        """Return the raw request that writes a key."""
         raise NotImplementedError
 
     def leader(self) -> int:
-        """The member that leads. Raises RuntimeError when there is none in time."""
+        """Return the leader. Raises RuntimeError if none is elected in time."""
         raise NotImplementedError
 
     def flushes(self, member: int) -> float:
-        """How often a member has flushed its log to disk since its start."""
+        """Return how many times a member has flushed its log to disk since it started."""
         raise NotImplementedError
 
     def start(self, member: int) -> None:
@@ -94,14 +95,14 @@ class Cluster:
             )
 
     def kill(self, member: int) -> None:
-        """End a member at once (SIGKILL)."""
+        """Kill a member immediately (SIGKILL)."""
         process, self.processes[member] = self.processes[member], None
         if process is not None:
             process.kill()
             process.wait()
 
     def stop(self, member: int) -> None:
-        """End a member as an operator does (SIGTERM)."""
+        """Stop a member gracefully (SIGTERM)."""
         process, self.processes[member] = self.processes[member], None
         if process is not None:
             process.send_signal(signal.SIGTERM)
@@ -113,30 +114,30 @@ class Cluster:
 
     @property
     def pids(self) -> list[int]:
-        """The IDs of the processes that run."""
+        """The IDs of the running processes."""
         return [process.pid for process in self.processes if process is not None]
 
     def pid(self, member: int) -> int:
-        """The ID of a member's process, which must run."""
+        """Return the PID of a member, which must be running."""
         process = self.processes[member]
         assert process is not None
         return process.pid
 
     def close(self) -> None:
-        """End every process of this cluster and remove its data."""
+        """Stop every process of this cluster and remove its data."""
         for member in range(len(self.processes)):
             self.kill(member)
         shutil.rmtree(self.folder, ignore_errors=True)
 
     def log_tail(self) -> str:
-        """What the members said last, for an error."""
+        """The end of the members' logs, for error messages."""
         return "\n".join(path.read_text(errors="replace")[-1500:] for path in sorted(self.folder.glob("*.log")))
 
 
 class LictorCluster(Cluster):
-    """Servers of lictor, and behind them client agents; `settings` go into every member's configuration.
+    """lictor servers, followed by client agents; `settings` go into every member's configuration.
 
-    Envoys are served at the ports `grpc`. `program` runs another lictor than this tree's.
+    Envoys are served on the `grpc` ports. `program` selects a lictor other than this tree's.
     """
 
     name = "lictor"
@@ -170,10 +171,10 @@ class LictorCluster(Cluster):
             (self.folder / f"{member}.json").write_text(json.dumps(config))
 
     program: tuple[str, ...] = (sys.executable, "-m", "agent.cli.main")
-    """What runs one of its commands."""
+    """The command prefix that runs lictor."""
 
     def command(self, member: int) -> list[str]:
-        """The agent with its file."""
+        """Return the command line of the agent, with its configuration file."""
         return [*self.program, "agent", f"-config-file={self.folder / f'{member}.json'}"]
 
     def data(self, member: int) -> Path:
@@ -185,14 +186,14 @@ class LictorCluster(Cluster):
         return b"PUT /v1/kv/%s HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s" % (key.encode(), len(value), value)
 
     def json(self, member: int, path: str) -> Any:
-        """What a member answers to a GET. Raises OSError when it refuses."""
+        """Return a member's response to a GET. Raises OSError if the request is rejected."""
         status, body = request(self.http[member], "GET", path)
         if status != 200:
             raise OSError(f"{path}: {status} {body[:200]!r}")
         return json.loads(body)
 
     def leader(self) -> int:
-        """The member whose RPC address the living agree on."""
+        """Return the member whose RPC address all running members report as the leader's."""
         living = [member for member, process in enumerate(self.processes) if process is not None]
 
         def agreed() -> int | None:
@@ -207,7 +208,7 @@ class LictorCluster(Cluster):
         return found - 1
 
     def _views(self) -> str:
-        """Whom each member takes for the leader, for an error."""
+        """Return each member's view of the leader, for error messages."""
         views = []
         for member, process in enumerate(self.processes):
             try:
@@ -223,14 +224,14 @@ class LictorCluster(Cluster):
 
 
 class ConsulCluster(LictorCluster):
-    """The same with Consul itself, where CONSUL names its program or the PATH has it."""
+    """A Consul cluster, using the binary named by CONSUL or found on the PATH."""
 
     name = "consul"
     program = (os.environ.get("CONSUL") or shutil.which("consul") or "",)
 
     @classmethod
     def installed(cls) -> bool:
-        """Whether Consul is there."""
+        """Whether Consul is installed."""
         return bool(cls.program[0])
 
     def __init__(self, servers: int = 3, clients: int = 0, **settings: Any) -> None:
@@ -246,7 +247,7 @@ class ConsulCluster(LictorCluster):
 
 
 class EtcdCluster(Cluster):
-    """etcd with its defaults, where ETCD names its program or the PATH has it."""
+    """An etcd cluster with default settings, using the binary named by ETCD or found on the PATH."""
 
     name = "etcd"
     program = os.environ.get("ETCD") or shutil.which("etcd") or ""
@@ -258,7 +259,7 @@ class EtcdCluster(Cluster):
 
     @classmethod
     def installed(cls) -> bool:
-        """Whether etcd is there."""
+        """Whether etcd is installed."""
         return bool(cls.program)
 
     @property
@@ -267,7 +268,7 @@ class EtcdCluster(Cluster):
         return f"etcd {version_of(self.program, '--version')}"
 
     def command(self, member: int) -> list[str]:
-        """The words of a static cluster."""
+        """Return the command line for a member of a static cluster."""
         client, peer = (f"http://127.0.0.1:{port}" for port in (self.http[member], self.peers[member]))
         cluster = ",".join(f"s{number}=http://127.0.0.1:{port}" for number, port in enumerate(self.peers))
         return [
@@ -285,7 +286,7 @@ class EtcdCluster(Cluster):
         return b"POST /v3/kv/put HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s" % (len(body), body)
 
     def leader(self) -> int:
-        """The member that says of itself that it leads."""
+        """Return the member that reports itself as the leader."""
 
         def found() -> int | None:
             for member, process in enumerate(self.processes):
@@ -308,7 +309,7 @@ class EtcdCluster(Cluster):
 
 @contextlib.contextmanager
 def running(cluster: C) -> Iterator[C]:
-    """A cluster that is up; it ends with the block."""
+    """Run a cluster for the duration of the block."""
     try:
         for member in range(len(cluster.processes)):
             cluster.start(member)
@@ -319,5 +320,5 @@ def running(cluster: C) -> Iterator[C]:
 
 
 def value_of(number: int) -> bytes:
-    """A value of 100 bytes that no other write has."""
+    """Return a 100-byte value that is unique to this write."""
     return b"%0100d" % number

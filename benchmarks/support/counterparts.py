@@ -1,8 +1,8 @@
-"""What any HTTP server in Python has to do, to measure beside: `python -m benchmarks.support.counterparts KIND PORT`.
+"""Minimal Python servers, used as baselines: `python -m benchmarks.support.counterparts KIND PORT`.
 
-`bare` is the least there is, httptools' parser in a protocol on uvloop. It answers `GET /N` with a constant body of N
-bytes and a few headers, and any other request with `true`; it holds `GET /hold` until there is a `PUT /wake`, and tells
-at `GET /held` how many it holds. `echo` sends back every datagram.
+`bare` is the smallest possible HTTP server: httptools' parser in a protocol on uvloop. It answers `GET /N` with a
+constant body of N bytes and a few headers, and any other request with `true`. It holds `GET /hold` until a `PUT /wake`
+arrives, and `GET /held` returns the number of held requests. `echo` sends back every datagram.
 """
 
 import argparse
@@ -17,7 +17,7 @@ _SHOWN = "".join(f"{name}: {value}\r\n" for name, value in HEADERS.items())
 
 
 def body_of(path: str) -> bytes:
-    """The body that a path asks for."""
+    """Return the response body for a path."""
     size = path.strip("/")
     return b"x" * int(size) if size.isdigit() else b"true"
 

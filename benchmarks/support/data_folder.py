@@ -1,7 +1,7 @@
-"""Fills the data directory of a single server that has ended: with a long log, or with a large snapshot.
+"""Fills the data directory of a stopped single server with a long log or a large snapshot.
 
-The server must have led once, so that its configuration is in the log; what is added follows on that as if it had been
-written through it, only much faster than a client could.
+The server must have been the leader once, so that its configuration is in the log. The new data follows as if it had
+been written through the server, only much faster than a client could write it.
 """
 
 from collections.abc import Iterator
@@ -20,7 +20,7 @@ BATCH = 1000
 
 
 def puts(count: int, keys: int, size: int) -> Iterator[bytes]:
-    """Commands that write values of `size` bytes to so many keys in turn."""
+    """Generate commands that write values of `size` bytes to `keys` keys in rotation."""
     for number in range(count):
         entry = DirEntry(key=f"bench/{number % keys}", value=b"%0*d" % (size, number))
         yield encode_command(CommandType.KVS, KVSRequest(op="set", datacenter="dc1", dir_ent=entry))
@@ -49,7 +49,7 @@ def _save(storage: WriteAheadLog, loaded: LoadedLog, batch: list[Entry]) -> None
 
 
 def make_snapshot(data: Path, size: int) -> int:
-    """Replace the log below a data directory by a snapshot of about `size` bytes; returns its true size.
+    """Replace the log below a data directory with a snapshot of about `size` bytes; returns its actual size.
 
     The rows are keys with values of 1,000 bytes.
     """

@@ -1,4 +1,4 @@
-"""etcd's `KV.Put` through gRPC, as its own clients call it: as little HTTP/2 as that takes, for `http_load.load`."""
+"""A minimal HTTP/2 client for `http_load.load` that calls etcd's `KV.Put` over gRPC, as etcd's own clients do."""
 
 import asyncio
 import struct
@@ -55,7 +55,7 @@ class PutClient(Client):
         self._headers, self._has_message = self._indexed_headers, False
 
     def data_received(self, data: bytes) -> None:
-        """Handle the frames that are whole."""
+        """Handle all complete frames."""
         buffer = self.buffer + data
         while len(buffer) >= _FRAME.size:
             head, flags, _ = _FRAME.unpack_from(buffer)

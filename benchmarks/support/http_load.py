@@ -1,7 +1,7 @@
-"""A light closed-loop HTTP client: every connection sends a request, waits for its answer and sends the next.
+"""A light closed-loop HTTP client: each connection sends a request, waits for the response, and sends the next.
 
-It reads no more of an answer than its status and its end, so that on a machine with few cores the servers that are
-measured get most of them.
+It parses only the status and the end of each response, so that on a machine with few cores the servers under test get
+most of the CPU.
 """
 
 import asyncio
@@ -10,12 +10,12 @@ from collections.abc import Callable
 from typing import NamedTuple, cast
 
 ANSWER_SECONDS = 60.0
-"""Without any answer for so long, a load is given up."""
+"""Seconds without any response after which a load is aborted."""
 NextRequest = Callable[[], bytes]
 
 
 class Load(NamedTuple):
-    """What came of a load: answered requests, seconds it took, seconds that each answer took."""
+    """The result of a load: the number of responses, the total seconds, and the seconds for each response."""
 
     answered: int
     seconds: float
@@ -49,7 +49,7 @@ class Client(asyncio.Protocol):
         self.transport.write(request)
 
     def data_received(self, data: bytes) -> None:
-        """Go on when a response is whole."""
+        """Continue once a response is complete."""
         self.buffer += data
         end = answer_end(self.buffer)
         if end is None:
@@ -71,7 +71,7 @@ class Client(asyncio.Protocol):
 
 
 class LoadState:
-    """What the connections of a load share."""
+    """The state shared by the connections of a load."""
 
     def __init__(self, total: int, clients: int, next_request: NextRequest) -> None:
         self.left = total
@@ -94,7 +94,7 @@ class LoadState:
 
 
 def answer_end(buffer: bytes) -> int | None:
-    """Where the first answer in `buffer` ends; None while it is not whole."""
+    """Return the end offset of the first response in `buffer`; None while it is incomplete."""
     head = buffer.find(b"\r\n\r\n")
     if head < 0:
         return None
@@ -112,9 +112,9 @@ def answer_end(buffer: bytes) -> int | None:
 async def load(
     ports: list[int], next_request: NextRequest, total: int, clients: int, protocol: type[Client] = Client
 ) -> Load:
-    """Make `total` requests over `clients` connections, dealt out over the ports of 127.0.0.1.
+    """Make `total` requests over `clients` connections, distributed over the ports of 127.0.0.1.
 
-    Raises RuntimeError for an answer other than 200, OSError when a connection breaks, TimeoutError when answers stop.
+    Raises RuntimeError for a status other than 200, OSError when a connection breaks, TimeoutError when responses stop.
     """
     state = LoadState(total, clients, next_request)
     loop = asyncio.get_running_loop()

@@ -1,11 +1,12 @@
-"""Speaks for thousands of client agents on real sockets: `python -m benchmarks.support.many_clients COUNT SERVER…`.
+"""Simulates thousands of client agents on real sockets: `python -m benchmarks.support.many_clients COUNT SERVER…`.
 
-Each has a connection of its own to a server, from an address of its own, and runs the real anti-entropy for two
-services with checks, a blocking health query, and reports of its coordinate. One check fails or recovers for each
-600 agents and second, and a tenth of the agents is replaced each hour.
+Each has its own source address and connection to a server. It runs the real anti-entropy for two services with checks,
+a blocking health query, and coordinate updates. Per 600 agents, one check fails or recovers each second, and a tenth of
+the agents are replaced each hour.
 
-In the gossip pool, one member stands for all: it answers their pings, and sends each real member what it would get
-from them. For each line on standard input, it prints its state as JSON; the line `mark` begins a new count of `served`.
+In the gossip pool, one member represents them all: it answers their pings, and sends each real member the traffic that
+they would send. For each line on standard input, the process prints its state as JSON; the line `mark` resets the
+`served` count.
 """
 
 import asyncio
@@ -39,14 +40,14 @@ from rpc.long_poll import Follower
 HOST = "127.0.0.1"
 PREFIX = "many-"
 INSTANCES = 20
-"""Of each service."""
+"""Instances per service."""
 FLAP_INTERVAL = 600.0
 CHURN = 0.1 / 3600
 STARTS_PER_SECOND = 250
 
 
 class Echo(Broadcasts):
-    """A queue of broadcasts that also notes each new one."""
+    """A broadcast queue that also records each new message."""
 
     def __init__(self, news: list[bytes], prefix: bytes = b"") -> None:
         super().__init__(LAN.retransmit)
@@ -59,7 +60,7 @@ class Echo(Broadcasts):
 
 
 class Speaker(Gossip):
-    """The member that stands for many."""
+    """The gossip member that represents all simulated agents."""
 
     def __init__(self) -> None:
         super().__init__(Settings("speaker", HOST, 0, client_tags(str(uuid.uuid4()), "dc1", "1.16.4")), HOST)
@@ -69,7 +70,7 @@ class Speaker(Gossip):
         self._news: list[bytes] = []
 
     async def start(self) -> None:
-        """Listen, also in the name of the others."""
+        """Listen, also on behalf of the simulated agents."""
         await super().start()
         core = self.core
         core.pool.claims, core.pool.intents = Echo(self._news), Echo(self._news, bytes((wire.USER,)))
@@ -95,16 +96,16 @@ class Speaker(Gossip):
             (self.real.add if event.member.status is Status.ALIVE else self.real.discard)(event.member.name)
 
     def announce(self, claim: AliveClaim, is_news: bool = True) -> None:
-        """Make a claim for one of the many."""
+        """Announce a simulated agent as alive."""
         self.claims[claim.name] = claim
         self.core.table.on_alive(claim, is_news)
 
     def retire(self, name: str) -> None:
-        """Let one of them leave."""
+        """Make a simulated agent leave."""
         self.core.table.on_dead({"Node": name, "From": name, "Incarnation": self.claims.pop(name).incarnation})
 
     async def speak(self) -> None:
-        """Ping the real members, pass news on to them, and exchange states, as often as the many would."""
+        """Ping the real members, gossip to them, and push/pull, at the rate of all simulated agents together."""
         core, pool = self.core, self.core.pool
         queue, rounds = Broadcasts(LAN.retransmit), round(LAN.probe_interval / LAN.gossip_interval)
         while True:
@@ -126,7 +127,7 @@ class Speaker(Gossip):
 
 
 class ClientAgent:
-    """What a client agent does with its servers."""
+    """Simulates a client agent's traffic to its servers."""
 
     def __init__(self, number: int, count: int, speaker: Speaker) -> None:
         self.name, node_id = f"{PREFIX}{number}", str(uuid.uuid4())
@@ -151,7 +152,7 @@ class ClientAgent:
         self.served_at = time.monotonic()
 
     def start(self) -> None:
-        """Begin to talk to the servers."""
+        """Start calling the servers."""
         self.local.start()
         self._follower.start()
         vector = CoordinateVector(0.0, 1.5, 1e-5, [0.0] * 8)
@@ -160,7 +161,7 @@ class ClientAgent:
         )
 
     async def stop(self) -> None:
-        """End that."""
+        """Stop calling the servers."""
         self._follower.close()
         self._reports.cancel()
         await self.local.stop()
@@ -168,7 +169,7 @@ class ClientAgent:
 
 
 class Fleet:
-    """All of them."""
+    """All simulated agents."""
 
     def __init__(self, count: int) -> None:
         self.speaker, self.count = Speaker(), count
@@ -214,7 +215,7 @@ class Fleet:
                 agent.client.router.update(self._servers)
 
     def report(self, line: bytes) -> dict[str, int]:
-        """Return how many agents are in the catalog and have had a reply, and how often one was accused."""
+        """Count the agents that are synced and that have had a reply, and the suspect and dead messages about them."""
         if line.strip() == b"mark":
             self._mark = time.monotonic()
         return {

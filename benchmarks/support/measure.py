@@ -1,4 +1,4 @@
-"""What every table is made of: figures beside a counterpart and a goal, and what a process has used so far."""
+"""Shared by all benchmarks: figures with a counterpart and a goal, and the resource usage of processes."""
 
 import os
 import random
@@ -10,13 +10,13 @@ from typing import NamedTuple, TypeVar
 TICKS = os.sysconf("SC_CLK_TCK")
 T = TypeVar("T")
 LOST = "LOST"
-"""In place of a figure's goal: it is worse than the last release's, and the run ends with exit code 1."""
+"""Replaces the goal of a figure that has regressed since the last release; the run then exits with code 1."""
 
 
 class Figure(NamedTuple):
     """One line of a table.
 
-    `other` is the counterpart's figure in the same unit and run, `goal` what we want in words; either may be missing.
+    `other` is the counterpart's figure in the same unit and run, `goal` the target in words; either may be missing.
     """
 
     name: str
@@ -28,7 +28,7 @@ class Figure(NamedTuple):
 
 
 def _family(pid: int) -> list[int]:
-    """A process and those that it has started: a server's Raft engine is one."""
+    """Return a process and its descendants, such as a server's Raft engine."""
     found = [pid]
     for path in Path(f"/proc/{pid}/task").glob("*/children"):
         for child in path.read_text().split():
@@ -37,7 +37,7 @@ def _family(pid: int) -> list[int]:
 
 
 def cpu_seconds(pids: Iterable[int]) -> float:
-    """User and system time that these processes have used so far, with those that they have started."""
+    """Return the user and system time that these processes and their descendants have used so far."""
     total = 0
     for member in [member for pid in pids for member in _family(pid)]:
         fields = Path(f"/proc/{member}/stat").read_text().rpartition(")")[2].split()
@@ -46,12 +46,12 @@ def cpu_seconds(pids: Iterable[int]) -> float:
 
 
 def stolen_seconds() -> float:
-    """Return the CPU time for which the host of a virtual machine has let it wait, since its start."""
+    """Return the steal time of this virtual machine since boot."""
     return int(Path("/proc/stat").read_text().split()[8]) / os.sysconf("SC_CLK_TCK")
 
 
 def precise_cpu_seconds(pid: int) -> float:
-    """Time that the threads of a process, and of those that it has started, have been running so far, to the ns."""
+    """Return the run time so far of all threads of a process and its descendants, with nanosecond precision."""
     total = 0
     for member in _family(pid):
         for path in Path(f"/proc/{member}/task").glob("*/schedstat"):
@@ -60,12 +60,12 @@ def precise_cpu_seconds(pid: int) -> float:
 
 
 def resident_bytes(pid: int) -> int:
-    """Memory in RAM now of a process and those that it has started; what they share is counted once."""
+    """Return the current resident memory of a process and its descendants; shared memory is counted once."""
     return memory_together(_family(pid))
 
 
 def memory_together(pids: Iterable[int]) -> int:
-    """Memory in RAM of processes that run the same program: what each has alone, and once what they share."""
+    """Return the resident memory of processes that run the same program, counting shared memory once."""
     alone, shared = 0, 0
     for pid in pids:
         lines = Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines()[1:]
@@ -76,7 +76,7 @@ def memory_together(pids: Iterable[int]) -> int:
 
 
 async def alternate(measures: Sequence[Callable[[], Awaitable[T]]], turns: int) -> list[list[T]]:
-    """Return the results of each measure. They take turns, forth and back, so that other work falls on all alike."""
+    """Return the results of each measure. They alternate, in forward and reverse order, so noise affects all alike."""
     results: list[list[T]] = [[] for _ in measures]
     order = list(range(len(measures)))
     for _ in range(turns):
@@ -87,7 +87,7 @@ async def alternate(measures: Sequence[Callable[[], Awaitable[T]]], turns: int) 
 
 
 def percentile(values: Sequence[float], share: float) -> float:
-    """The value that `share` (0 to 1) of all values do not exceed. Raises ValueError when there is none."""
+    """Return the value that `share` (0 to 1) of all values do not exceed. Raises ValueError if there are none."""
     if not values:
         raise ValueError("nothing was measured")
     ordered = sorted(values)
@@ -98,10 +98,10 @@ _given: set[int] = set()
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports of 127.0.0.1 that nobody uses now, for TCP or UDP, and that were not given before.
+    """Return ports of 127.0.0.1 that are free for both TCP and UDP, and were not returned before.
 
-    They lie below those that the system gives to outgoing connections: one of those could otherwise take the port of a
-    member that is down for a moment.
+    They are below the ephemeral range: otherwise an outgoing connection could take the port of a member that is briefly
+    down.
     """
     found: list[int] = []
     while len(found) < count:
@@ -123,7 +123,7 @@ def _is_free(port: int) -> bool:
 
 
 def print_table(figures: Sequence[Figure]) -> None:
-    """Figure, counterpart, ratio and goal, a line each."""
+    """Print one line per figure, with its counterpart, ratio and goal."""
     if not figures:
         return
     width = max(len(figure.name) for figure in figures)

@@ -1,8 +1,8 @@
-"""A client that asks a server for one key every few milliseconds: `python -m benchmarks.support.probe PORT`.
+"""A client that reads one key from a server every few milliseconds: `python -m benchmarks.support.probe PORT`.
 
-When its standard input ends it prints, as JSON, how long its answers took (seconds): the longest and the 99th
-percentile. What a server's event loop does to others shows here. It is a process of its own, so that it is not held up
-by whoever makes the load.
+When its standard input ends, it prints its maximum and 99th percentile latency in seconds, as JSON. This shows how
+stalls of a server's event loop affect other clients. It is a separate process, so that the load generator does not
+delay it.
 """
 
 import json
@@ -18,7 +18,7 @@ PAUSE = 0.002
 
 
 def main() -> None:
-    """Ask until standard input ends."""
+    """Send reads until standard input ends."""
     took: list[float] = []
     with socket.create_connection(("127.0.0.1", int(sys.argv[1]))) as connection:
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

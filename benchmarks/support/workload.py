@@ -1,4 +1,4 @@
-"""Requests by the thousand: through `wrk` where it is installed (Debian: apt install wrk), else by our own client."""
+"""Generates load with `wrk` if it is installed (Debian: apt install wrk), otherwise with our own client."""
 
 import asyncio
 import itertools
@@ -13,9 +13,9 @@ from benchmarks.support.http_load import load
 
 @dataclass(frozen=True)
 class Workload:
-    """Requests that are all alike, but for a number.
+    """Requests that differ only in a number.
 
-    Each `%d` in `path` and `body` becomes a number from 0 up to `modulus`, each `%n` one that no other request has.
+    Each `%d` in `path` and `body` becomes a number from 0 up to `modulus`, each `%n` a number unique to the request.
     """
 
     method: str = "GET"
@@ -24,7 +24,7 @@ class Workload:
     modulus: int = 1 << 30
 
     def request(self, number: int) -> bytes:
-        """One request."""
+        """Return one request."""
         path, text = (
             part.replace("%d", str(number % self.modulus)).replace("%n", str(number)) for part in (self.path, self.body)
         )
@@ -33,7 +33,7 @@ class Workload:
         return f"{self.method} {path} HTTP/1.1\r\nHost: 127.0.0.1\r\n{length}\r\n".encode() + body
 
     def script(self, start: int) -> str:
-        """The same for wrk."""
+        """Return a wrk script that generates the same requests."""
 
         def expression(text: str) -> str:
             numbers = {"%d": "string.format('%d', n % m)", "%n": "string.format('%d', n)"}
@@ -52,14 +52,14 @@ _starts = itertools.count(1)
 
 
 def has_wrk() -> bool:
-    """Whether wrk is there."""
+    """Return whether wrk is installed."""
     return shutil.which("wrk") is not None
 
 
 async def drive(port: int, work: Workload, clients: int, seconds: float) -> int:
-    """Load a server on 127.0.0.1 for about so long and return how many requests it answered.
+    """Load a server on 127.0.0.1 for about `seconds`, and return how many requests it answered.
 
-    Every run begins at other numbers. Raises RuntimeError when a request is refused.
+    Each run starts at different numbers. Raises RuntimeError if a request is rejected.
     """
     start = next(_starts) * 1_000_003
     if not has_wrk():
@@ -88,7 +88,7 @@ async def drive(port: int, work: Workload, clients: int, seconds: float) -> int:
 
 
 async def _by_ourselves(port: int, work: Workload, clients: int, seconds: float, start: int) -> int:
-    """Batches until the time is over."""
+    """Send batches with our own client until the time is up."""
     numbers = itertools.count(start)
     loop = asyncio.get_running_loop()
     ends = loop.time() + seconds

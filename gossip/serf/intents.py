@@ -1,4 +1,4 @@
-"""Serf's view of members: intents tell a leave from a failure, and members that are gone for long are removed."""
+"""Serf's view of members: intents distinguish a leave from a failure, and long-gone members are reaped."""
 
 import math
 from typing import Any
@@ -92,7 +92,7 @@ class Serf:
             pool.outbox.append(MemberEvent(EventKind.LEAVE, pool.member(pool.nodes[name])))
         if prune and entry.status in (Status.LEFT, Status.FAILED):
             self._remove_member(name)
-        elif prune:  # It may be alive and object; and all members must receive the intent before it is removed.
+        elif prune:  # It may be alive and refute this, and the intent must reach all members before removal.
             self._prune_at[name] = pool.now + BROADCAST_TIMEOUT + pool.timing.propagate_delay
         return True
 
@@ -114,7 +114,7 @@ class Serf:
     # Removal
 
     def reap(self) -> None:
-        """Remove members that are gone for too long, intents about unknown members, and excess broadcasts."""
+        """Remove members that have been gone too long, intents about unknown members, and excess broadcasts."""
         pool = self._pool
         limits = {Status.FAILED: pool.timing.reap_failed, Status.LEFT: pool.timing.reap_left}
         expired = [name for name, deadline in self._prune_at.items() if pool.now >= deadline and name != pool.name]

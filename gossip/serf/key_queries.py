@@ -1,6 +1,6 @@
 """Serf's internal queries about keys: a member's response, and the evaluation of all responses.
 
-Keys are changed everywhere or an error is reported: an operation succeeds only when it does on every member.
+An operation succeeds only if it succeeds on every member; otherwise an error is reported.
 """
 
 import base64
@@ -22,7 +22,7 @@ SaveKeys = Callable[[list[bytes]], str]
 
 
 def encode_request(key: bytes) -> bytes:
-    """Encode the payload of a query about a key; empty for the list."""
+    """Encode the payload of a query about a key; empty when listing keys."""
     return wire.message(wire.KEY_REQUEST, {"Key": key})
 
 
@@ -138,7 +138,7 @@ class KeyReport:
 
 
 def build_report(members: int, responses: Mapping[str, bytes]) -> KeyReport:
-    """Evaluate all responses to a query about keys, in a pool of so many live members."""
+    """Aggregate the responses to a key query; `members` is the number of live members."""
     result = KeyReport(members)
     for member, payload in sorted(responses.items()):
         result.add_response(member, payload)

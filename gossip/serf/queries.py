@@ -1,4 +1,4 @@
-"""Serf's queries: a request to all members, or to those that filters select, and their responses.
+"""Serf's queries: a request to all members, or to those matching its filters, and their responses.
 
 Responses come directly, by UDP; with a relay factor some other members forward a copy. Queries whose name begins with
 `_serf_` are serf's own and handled here (`gossip.serf.key_queries` for those about keys); the others are events.
@@ -22,7 +22,7 @@ QUERY_BUFFER = 512
 MAX_QUERY = 1024
 MAX_RESPONSE = 1024
 TIMEOUT_ROUNDS = 16
-"""A query's time-out: so many gossip intervals for each round that it takes to reach all members."""
+"""Query timeout, in gossip intervals per round needed to reach all members."""
 MAX_RELAYS = 5
 _OWN_PREFIX = "_serf_"
 ACK = 1
@@ -33,7 +33,7 @@ _SECOND = 1_000_000_000
 
 @dataclass
 class Query:
-    """A query of this member that is under way."""
+    """An in-flight query sent by this member."""
 
     number: int
     ltime: int
@@ -59,11 +59,11 @@ class Queries:
 
     @property
     def deadline(self) -> float:
-        """When the first query of this member ends."""
+        """When this member's next query times out."""
         return min(query.deadline for query in self._pending.values()) if self._pending else math.inf
 
     def tick(self) -> None:
-        """Remove the queries whose time is over."""
+        """Remove the queries that have timed out."""
         for number, query in list(self._pending.items()):
             if self._pool.now >= query.deadline:
                 del self._pending[number]
@@ -83,8 +83,9 @@ class Queries:
         ack: bool = False,
         members: Collection[str] | None = None,
     ) -> Query:
-        """Send a query to all members, this one included, or straight to some. Raises GossipError when it is too
-        large.
+        """Send a query to all members, including this one, or directly to `members`.
+
+        Raises GossipError if it is too large.
         """
         pool = self._pool
         me, timeout = pool.own_claim, self.default_timeout()
@@ -163,12 +164,13 @@ class Queries:
         return True
 
     def respond(self, fields: dict[str, Any], payload: bytes) -> None:
-        """Respond to a query that is not Serf's own, if it is from a member. What is too large for a packet is not
-        sent.
+        """Respond to a query that is not Serf's own, if it came from a member.
+
+        A response too large for a packet is dropped.
         """
         pool = self._pool
         source = pool.nodes.get(wire.string_field(fields, "SourceNode"))
-        if source is not None:  # To the member's address, so that no sender can direct responses elsewhere.
+        if source is not None:  # Use the member's address, so that a sender cannot redirect responses.
             self._respond({**fields, "Addr": source.address, "Port": source.port or pool.settings.port}, 0, payload)
 
     def _execute(self, name: str, payload: bytes) -> bytes | None:
@@ -182,7 +184,7 @@ class Queries:
         return None
 
     def _find_claimant(self, name: str) -> bytes | None:
-        """Return the member with a name that several claim, as known here; the claimants themselves do not respond."""
+        """Return the local record of a member whose name is in conflict; the claimants themselves do not respond."""
         if name == self._pool.name:
             return None
         node = self._pool.nodes.get(name)

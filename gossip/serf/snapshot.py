@@ -4,7 +4,7 @@
     clock: N                    event-clock: N      query-clock: N
     leave                       this member left on purpose: the lines above count only with rejoin_after_leave
 
-The file of a real serf is read; ours is written anew when something changed.
+Files written by serf itself can be read; ours is rewritten whenever something changes.
 """
 
 from collections.abc import Iterable
@@ -17,7 +17,7 @@ from gossip.wire import MAX_WITNESSED
 MAX_BYTES = 2 << 20
 MAX_MEMBERS = 65536
 MAX_WRITTEN = 128
-"""Members of a larger pool that are written beside its servers: a single one is enough to find it again."""
+"""Maximum members of a large pool to write besides its servers; one is enough to rejoin."""
 
 
 @dataclass
@@ -31,7 +31,7 @@ class PoolSnapshot:
 
 
 def parse(text: str, rejoin_after_leave: bool = False) -> PoolSnapshot:
-    """Parse a snapshot. Invalid lines, and a last one that is cut off, are skipped."""
+    """Parse a snapshot. Invalid lines, and a truncated last line, are skipped."""
     snapshot = PoolSnapshot()
     for line in text[:MAX_BYTES].split("\n")[:-1]:
         kind, _, value = line.partition(": ")

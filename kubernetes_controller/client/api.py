@@ -26,23 +26,23 @@ APPLY = "application/apply-patch+yaml"
 PAGE_SIZE = 200
 """Objects in one page of a list."""
 REQUEST_TIMEOUT = 30.0
-"""Seconds for a response, or for the start of a watch."""
+"""Seconds to wait for a response, or for the start of a watch."""
 MAX_RESPONSE_BYTES = 1 << 30
 WATCH_TIMEOUT = 300
 """Seconds after which the API server ends a watch."""
 WATCH_SILENCE_TIMEOUT = WATCH_TIMEOUT + 30.0
 """Seconds without data after which a watch counts as dead."""
 MIN_PAUSE, MAX_PAUSE = 0.2, 10.0
-"""Seconds before a watch begins again after a failure: the first time, and at most."""
+"""Initial and maximum backoff, in seconds, before a failed watch is restarted."""
 MAX_EVENT_BYTES = 1 << 24
-"""Bytes of one event; etcd takes no object above 1.5 MB."""
+"""Maximum bytes per event; etcd accepts no object larger than 1.5 MB."""
 MAX_NESTING = 200
-"""Levels of JSON that are kept of an object that Python cannot decode; the API server takes 10,000."""
+"""JSON nesting levels to keep of an object that is too deep for Python; the API server accepts 10,000."""
 _STRING_OR_BRACKET = re.compile(rb'"(?:[^"\\]++|\\.)*+"|[\[\]{}]')
 
 
 class KubernetesError(Exception):
-    """The API server refuses, with its status and reason; status 0: it cannot be reached."""
+    """The API server rejected a request, with a status and reason; status 0 means it is unreachable."""
 
     def __init__(self, status: int, reason: str, text: str) -> None:
         super().__init__(text)
@@ -51,7 +51,7 @@ class KubernetesError(Exception):
 
 
 class Access(NamedTuple):
-    """How to reach an API server. `token` returns the current one: those of Pods change every hour."""
+    """How to reach an API server. `token` returns the current token: Pod tokens rotate every hour."""
 
     url: str
     tls: ssl.SSLContext | None
@@ -75,9 +75,10 @@ class ListMeta(msgspec.Struct, rename="camel"):
 
 
 class WatchEvent(NamedTuple, Generic[T]):
-    """An event of a watch. `kind` is ADDED, MODIFIED, DELETED, or without an object LISTING and SYNCED: all
-    present objects come between these two, at the beginning and whenever the API server has forgotten the
-    watch's version.
+    """A watch event. `kind` is ADDED, MODIFIED or DELETED, or LISTING or SYNCED, which have no object.
+
+    All existing objects are sent between LISTING and SYNCED: at the start, and whenever the watch's resource version
+    has expired.
     """
 
     kind: str
@@ -89,7 +90,7 @@ class _Bookmark(msgspec.Struct):
 
 
 class _Expired(Exception):
-    """The API server no longer knows what happened since then."""
+    """The resource version has expired on the API server."""
 
 
 class KubernetesApi:
@@ -144,7 +145,7 @@ class KubernetesApi:
         return _decode_object(await self.call("PATCH", f"{path}?fieldManager=lictor&force=true", body, APPLY))
 
     async def delete(self, path: str) -> None:
-        """Delete an object, if it is there. Raises KubernetesError."""
+        """Delete an object, if it exists. Raises KubernetesError."""
         try:
             await self.call("DELETE", path)
         except KubernetesError as error:
@@ -262,7 +263,7 @@ async def _decode(decoder: msgspec.json.Decoder[T], data: bytes | msgspec.Raw) -
 
 
 def _cut_nesting(data: bytes) -> bytes:
-    """Return JSON with null in the place of all that is deeper than MAX_NESTING."""
+    """Return JSON in which everything nested deeper than MAX_NESTING is replaced by null."""
     kept, start, depth = [], 0, 0
     for token in _STRING_OR_BRACKET.finditer(data):
         if token[0] in (b"[", b"{"):

@@ -10,7 +10,7 @@ log = logging.getLogger("lictor.kubernetes")
 
 MAX_REMEMBERED = 10_000
 MAX_MESSAGE = 1000
-"""Characters of a message; Kubernetes takes no more than 1,024."""
+"""Maximum characters per message; Kubernetes accepts at most 1,024."""
 
 
 class EventRecorder:
@@ -27,7 +27,7 @@ class EventRecorder:
             return
         now = timestamp()
         event = {
-            # The same name for the same text, so that a controller that starts anew does not repeat it.
+            # The same text gets the same name, so that a restarted controller does not repeat the event.
             "metadata": {"name": f"{about.name[:200]}.{digest}", "namespace": about.namespace or "default"},
             "involvedObject": {
                 "apiVersion": version,

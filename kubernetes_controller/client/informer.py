@@ -11,16 +11,16 @@ from kubernetes_controller.client.objects import Metadata
 
 
 class KubernetesObject(Protocol):
-    """An object of Kubernetes."""
+    """A Kubernetes object."""
 
     @property
     def metadata(self) -> Metadata:
-        """Its name, among other things."""
+        """The object's metadata, including its name."""
 
 
 T = TypeVar("T", bound=KubernetesObject)
 Handler = Callable[[T | None, T | None], None]
-"""Called with an object before and after a change; None: there was or is none."""
+"""Called with an object before and after a change; None where it did not or does not exist."""
 Key = tuple[str, str]
 """Namespace and name."""
 
@@ -36,7 +36,7 @@ class Informer(Generic[T]):
         self._objects: dict[Key, T] = {}
         self._handlers: list[Handler[T]] = []
         self.synced = asyncio.Event()
-        """Set once everything that there was is known."""
+        """Set once the initial list is complete."""
 
     def get(self, key: Key) -> T | None:
         """Return an object, None if there is none."""
@@ -46,7 +46,7 @@ class Informer(Generic[T]):
         return iter(list(self._objects.values()))
 
     async def is_gone(self, key: Key) -> bool:
-        """Return whether an object does not exist; the API server is asked, too.
+        """Return whether an object does not exist, confirming that with the API server.
 
         For steps that cannot be undone: a watch may have been dead for minutes before that is noticed.
         """
@@ -72,7 +72,7 @@ class Informer(Generic[T]):
             self._handlers.remove(handler)
 
     async def replay(self, handler: "Handler[T]") -> None:
-        """Call a handler for every present object, without holding the event loop; changes go on meanwhile."""
+        """Call a handler for every existing object without blocking the event loop; changes continue meanwhile."""
         for key in list(self._objects):
             await checkpoint()
             if (item := self._objects.get(key)) is not None:

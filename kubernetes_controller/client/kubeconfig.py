@@ -14,11 +14,11 @@ from kubernetes_controller.client.api import Access
 from rpc.contexts import skip_verification, trusting_context, use_certificate
 
 ACCOUNT_DIRECTORY = Path("/var/run/secrets/kubernetes.io/serviceaccount")
-"""Where a Pod finds its token, the API server's authority and its namespace."""
+"""Where a Pod finds its token, the API server's CA certificate and its namespace."""
 
 
 class AccessError(Exception):
-    """The API server cannot be found; the text says what is missing."""
+    """The API server cannot be found; the message says what is missing."""
 
 
 def find_access(file: str = "", environment: Mapping[str, str] = os.environ) -> Access:
@@ -51,7 +51,7 @@ def _pod_access(host: str, port: str) -> Access:
 
 
 def _token_reader(file: Path) -> Callable[[], str]:
-    """Return a function that reads the token when it is needed: such files are renewed long before it expires."""
+    """Return a function that reads the token on each use: such files are renewed long before it expires."""
     return lambda: file.read_text().strip()
 
 
@@ -75,7 +75,7 @@ def _kubeconfig_access(config: Mapping[str, Any], directory: Path) -> Access:
             use_certificate(tls, *files)
     fixed = str(user.get("token") or "")
     token = _token_reader(directory / user["tokenFile"]) if "tokenFile" in user else lambda: fixed
-    token()  # What cannot be read is better said now.
+    token()  # Fail early if the token cannot be read.
     return Access(cluster["server"].rstrip("/"), tls, token, context.get("namespace") or "default")
 
 

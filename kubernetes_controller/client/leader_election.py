@@ -31,7 +31,7 @@ class LeaderElector:
         self._identity = identity
         self._owners = {"ownerReferences": owners} if owners else {}
         self._observed: tuple[Any, float] = (None, 0.0)
-        """The lease's last spec, and since when it has been the same, by our own clock."""
+        """The lease's last spec, and when it last changed, by our own clock."""
 
     async def run(self, work: Callable[[], Awaitable[None]]) -> None:
         """Run the work whenever this candidate is the leader, until cancelled."""
@@ -46,13 +46,14 @@ class LeaderElector:
                     async with asyncio.timeout_at(min(started + RENEW_DEADLINE / 2, deadline)):
                         is_leader = await self._acquire_or_renew()
                 except (KubernetesError, TimeoutError) as error:
-                    # Without an answer, the leader goes on until another candidate could acquire the lease.
+                    # If the API server does not respond, the leader continues until another candidate could acquire the
+                    # lease.
                     is_leader = task is not None and clock() < deadline
                     log.warning("cannot renew the lease: lease=%s error=%s", self._name, str(error) or "no answer")
                 else:
                     renewed_at = started
                 if task is not None and task.done():
-                    await task  # It never ends by itself: raises what went wrong.
+                    await task  # It never returns, so this raises its error.
                 if is_leader and task is None:
                     log.info("leadership acquired: identity=%s", self._identity)
                     task = asyncio.ensure_future(work())

@@ -12,16 +12,16 @@ _LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration"
 
 
 def timestamp() -> str:
-    """Return the present time as Kubernetes writes it."""
+    """Return the current time in Kubernetes' format."""
     return datetime.datetime.now(datetime.UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
 class _Read(msgspec.Struct, rename="camel", frozen=True, omit_defaults=True):
-    """Base of what is read. Kubernetes leaves out what is empty."""
+    """Base class of the decoded structs. Kubernetes omits empty fields."""
 
 
 class OwnerReference(_Read, frozen=True, gc=False):
-    """The owner of an object; only that there is one is read."""
+    """The owner of an object; only its presence matters."""
 
 
 class Metadata(_Read, frozen=True):
@@ -49,14 +49,14 @@ class Metadata(_Read, frozen=True):
 
 
 class ContainerPort(_Read, frozen=True):
-    """A port that a container says it listens at."""
+    """A port that a container declares."""
 
     name: str = ""
     container_port: int = 0
 
 
 class Container(_Read, frozen=True):
-    """A container, as far as its ports go."""
+    """A container; only its ports are read."""
 
     name: str = ""
     ports: list[ContainerPort] = []
@@ -68,16 +68,16 @@ class PodSpec(_Read, frozen=True):
     node_name: str = ""
     service_account_name: str = ""
     host_users: bool | None = None
-    """False: its users are others than those of the same numbers on its node."""
+    """False if the Pod has its own user namespace, so that its user IDs differ from the node's."""
     containers: list[Container] = []
 
 
 class Running(_Read, frozen=True):
-    """The state of a container that runs."""
+    """The state of a running container."""
 
 
 class ContainerState(_Read, frozen=True):
-    """The state of a container, as far as it is read."""
+    """The fields of a container's state that are read."""
 
     running: Running | None = None
 
@@ -108,9 +108,7 @@ class Pod(_Read, frozen=True):
     status: PodStatus = PodStatus()
 
     def resolve_port(self, text: str) -> int:
-        """Return the number of a port that is given by its container's name for it, or as a number; 0 for an
-        invalid one.
-        """
+        """Resolve a container port's name or number to a number; 0 if it is invalid."""
         for container in self.spec.containers:
             for port in container.ports:
                 if port.name == text:
@@ -194,7 +192,7 @@ class Endpoint(_Read, frozen=True):
 
     @property
     def ready(self) -> bool:
-        """Whether it takes requests."""
+        """Whether it accepts requests."""
         return self.conditions.ready is not False and not self.conditions.terminating
 
 
@@ -206,7 +204,7 @@ class EndpointPort(_Read, frozen=True):
 
 
 SERVICE_NAME = "kubernetes.io/service-name"
-"""The label of a slice that says whose it is."""
+"""The label that names a slice's Service."""
 
 
 class EndpointSlice(_Read, frozen=True):
@@ -238,7 +236,7 @@ class Resource(_Read, frozen=True):
     """An object of a kind that is translated as a whole.
 
     A definition without a schema admits anything, and one object that cannot be decoded would end the watch of all.
-    So `spec` and `status` are always made dicts, and `defect` says why the spec is empty.
+    So `spec` and `status` are always coerced to dicts, and `defect` says why the spec is empty.
     """
 
     metadata: Metadata

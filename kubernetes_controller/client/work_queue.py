@@ -1,4 +1,4 @@
-"""A queue of keys whose work is retried until it succeeds. A key that changes during its work is done once more."""
+"""A queue of keys whose work is retried until it succeeds. A key that changes while in progress is processed again."""
 
 import asyncio
 import logging
@@ -15,7 +15,7 @@ K = TypeVar("K", bound=Hashable)
 MIN_PAUSE, MAX_PAUSE = 0.2, 30.0
 """Seconds before failed work is tried again."""
 MAX_CONCURRENCY = 16
-"""Keys that are processed at the same time."""
+"""Maximum number of keys processed concurrently."""
 
 
 class WorkQueue(Generic[K]):
@@ -41,7 +41,7 @@ class WorkQueue(Generic[K]):
         self._wakeup.set()
 
     def add_after(self, key: K, seconds: float) -> None:
-        """Add a key after a delay, unless it changes before."""
+        """Add a key after a delay, unless it changes first."""
         if key not in self._pending and key not in self._delayed:
             self._delayed[key] = asyncio.get_running_loop().call_later(seconds, self.add, key)
 

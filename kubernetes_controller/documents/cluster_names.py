@@ -1,4 +1,4 @@
-"""What the names in documents mean in this cluster, and which namespace may say something about a service."""
+"""Resolves the names in documents for this cluster, and decides which namespace may configure a service."""
 
 import contextlib
 from collections.abc import Iterator, Mapping, Sequence
@@ -36,7 +36,7 @@ _GATEWAY = "terminating-gateway"
 
 
 class ClusterNames(Names):
-    """Resolves the names in documents by what the cluster knows."""
+    """Resolves the names in documents against the cluster's state."""
 
     in_kubernetes = True
 
@@ -50,7 +50,7 @@ class ClusterNames(Names):
         deleted: Sequence[Service] = (),
         workloads: Workloads | None = None,
     ) -> None:
-        """`deleted` are Services that may come back; policies stay about them until then."""
+        """`deleted` are Services that may be recreated; policies keep applying to them in the meantime."""
         self._services = services
         self._selectable: dict[str, list[Service]] = {}
         """By namespace."""
@@ -66,7 +66,7 @@ class ClusterNames(Names):
         self._destinations = destinations
 
     def resource(self, namespace: str, name: str) -> str:
-        """Return the name of the entry for a gateway that is not run here; never that of one that is."""
+        """Return the entry name for a gateway that is not run here; it never collides with one that is."""
         return f"istio.{name}" if name.startswith("gateway.") else name
 
     def istio_gateway(self, namespace: str, name: str) -> str:
@@ -101,7 +101,7 @@ class ClusterNames(Names):
         return place if place.outside else place._replace(protocol=self.protocol(place.service, place.port) or "tcp")
 
     def udp_backend(self, namespace: str, name: str, port: int | None) -> Place:
-        """Return the same for a UDP port. Raises Unresolved."""
+        """Like `backend`, for a UDP port. Raises Unresolved."""
         assert self._destinations is not None, "without them nothing is bound to gateways"
         return self._destinations.resolve(namespace, name, port, transport="UDP")
 
@@ -134,7 +134,7 @@ class ClusterNames(Names):
         return sorted(name for name in set(names) if not self._owner_of(name, namespace))
 
     def selection(self, namespace: str, labels: Mapping[str, str], everywhere: bool) -> Selection:
-        """Return what has Pods with some labels, in a namespace or `everywhere`."""
+        """Return the services and gateways whose Pods have `labels`, in a namespace or `everywhere`."""
         workloads = self._workloads.by_namespace
         namespaces = {*self._selectable, *workloads} if everywhere else {namespace}
         services = {service for item in namespaces for service in self.selected(item, labels)}
@@ -152,7 +152,7 @@ class ClusterNames(Names):
         return Selection(sorted(services), sorted(services & others), sorted(gateways))
 
     def targeted(self, namespace: str, name: str) -> Selection:
-        """Return the namespace's own services that the Pods behind a Kubernetes Service are."""
+        """Return the namespace's own services that the Pods behind a Kubernetes Service belong to."""
         service = self._services.get((namespace, name))
         workloads = self._workloads.by_namespace.get(namespace, ())
         if service is not None and service.spec.selector and all(item.service != name for item in workloads):
@@ -171,24 +171,25 @@ class ClusterNames(Names):
         return sorted(self._workloads.ports.get(service, ())) or None
 
     def provider(self, namespace: str, name: str) -> str:
-        """Return a name that no other namespace gets, unless an earlier release made the entry without one."""
+        """Return a namespace-qualified provider name, unless an earlier release created the entry unqualified."""
         meta = getattr(self._entries.get(("jwt-provider", name)), "meta", None) or {}
         return (
             name if meta.get(MADE_OF, "").startswith(f"RequestAuthentication {namespace}/") else f"{name}.{namespace}"
         )
 
     def account(self, namespace: str, name: str) -> str:
-        """Return the service that a service account is the identity of: none, if another namespace owns that
-        service.
+        """Return the service that a service account identifies.
+
+        If another namespace owns that service, the returned name matches no service.
         """
-        return f"{name}.{namespace}" if self._owner_of(name, namespace) else name  # No service's name has a dot.
+        return f"{name}.{namespace}" if self._owner_of(name, namespace) else name  # Service names have no dots.
 
     def inside(self, namespace: str) -> Sequence[str] | None:
         """Return all services of a namespace."""
         return self.selected(namespace, {})
 
     def protocol(self, service: str, port: str = "") -> str:
-        """Return the protocol of a service by its entries. That it speaks TCP says nothing of its other ports."""
+        """Return a service's protocol according to its entries. TCP implies nothing about its other ports."""
         return configured_protocol(lambda kind, name: self._entries.get((kind, name)), service, port)
 
 
@@ -197,7 +198,7 @@ def find_foreign_documents(translation: Translation, owner_of: OwnerLookup) -> d
     problems = {}
     for entry in translation.entries:
         linked = [item.name for item in entry.entry.services or ()] if entry.key[0] == _GATEWAY else []
-        # A terminating gateway gets the identities of its services, and their calls.
+        # A terminating gateway receives the identities and the traffic of its services.
         keys = [entry.key, *(("service-defaults", name) for name in linked if name != "*")]
         for document, position in zip(entry.documents, entry.positions, strict=True):
             for key in keys:
@@ -227,10 +228,11 @@ def check_ownership(document: Reference, key: Key, owner_of: OwnerLookup) -> Pro
 def with_documented_services(
     translation: Translation, services: Informer[Service], owner_of: OwnerLookup, home: str
 ) -> OwnerLookup:
-    """Return an owner lookup that also knows services without Pods: a canary's, or one that only routes are for.
+    """Return an owner lookup that also covers services without Pods, such as canaries and routing-only services.
 
-    Of the namespaces whose documents describe such a service, the one with the oldest Service of that name owns it:
-    else routes of others could lead its callers away. Documents in the namespace `home` may be about all services.
+    Among the namespaces whose documents describe such a service, the one with the oldest Service of that name owns it;
+    otherwise routes in other namespaces could divert its callers. Documents in the namespace `home` may configure any
+    service.
     """
     claims: dict[str, tuple[str, str]] = {}
     for entry in translation.entries:
@@ -256,7 +258,7 @@ def routed_addresses(
 ) -> dict[str, str]:
     """Return the cluster IPs of the services that documents describe and that have no Pods.
 
-    So are those of services that fail over: their callers must not lose the address with the last Pod.
+    Services that fail over are included too: their callers must not lose the address when the last Pod goes away.
     """
     addresses = {}
     for entry in translation.entries:

@@ -58,13 +58,13 @@ class Definition(_Read, frozen=True):
 
     @property
     def has_effect(self) -> bool:
-        """Whether entries or peerings are made of the kind."""
+        """Whether documents of this kind produce entries or peerings."""
         group, kind = self.spec.group, self.spec.names.kind
         return (group, kind) in TRANSLATORS or (group == consul.GROUP and kind in PEERING_KINDS)
 
     @property
     def is_watched(self) -> bool:
-        """Whether the kind has an effect, or its documents are to be told that it has none."""
+        """Whether the kind has an effect, or its documents need a notice that it has none."""
         return self.has_effect or self.spec.group in _ISTIO
 
 

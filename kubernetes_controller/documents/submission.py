@@ -14,7 +14,7 @@ from mesh.documents.submissions import MAX_DOCUMENT
 from mesh.documents.translation import SourceDocument, read_reference, translate_all
 
 MAX_BYTES = (1 << 24) - (1 << 12)
-"""Bytes of all documents; the servers refuse a request of more than 16 MiB as a whole."""
+"""Maximum total bytes of documents; the servers reject any request larger than 16 MiB."""
 _NO_REFERENCE = Reference("", "", "", "")
 _METADATA = ("name", "namespace", "creationTimestamp", "annotations")
 _RULE_FIELDS = {
@@ -61,8 +61,8 @@ def encode_submission(
 ) -> Submission:
     """Encode translated documents, whose references `names` resolves.
 
-    Those that are too large, and if need be the largest of the namespace that has the most, are withheld, so that they
-    stop no others: they get a spec that the servers refuse. A policy then closes its services, and other documents
+    Oversized documents, and if necessary the largest ones in the largest namespace, are withheld so that they do not
+    block the others: they get a spec that the servers reject. A policy then closes its services, and other documents
     stay in force as they were.
     """
     references = [read_reference(document.value) or _NO_REFERENCE for document in written]
@@ -96,7 +96,7 @@ def _encode(document: SourceDocument, migrates: bool) -> bytes:
 
 
 def _withhold(value: Mapping[str, Any]) -> dict[str, Any]:
-    """Return an invalid document in place of one: of a policy, it has only what that applies to."""
+    """Return an invalid placeholder for a document; for a policy, only its scope is kept."""
     kind, spec = value["kind"], value["spec"]
     stub: Any = "withheld"
     if kind in _RULE_FIELDS and isinstance(spec, dict):

@@ -1,8 +1,8 @@
-"""Keeps configuration entries in step with Kubernetes' documents.
+"""Keeps configuration entries in sync with Kubernetes' documents.
 
 Whenever a document changes, all of them are sent to the servers, with the services that they refer to. The servers
 merge them with those of other sources, write the entries, and report problems. Entries whose document is gone are
-deleted, also when it was deleted while no controller ran. For the same reason documents get no finalizer, and
+deleted, even if it was deleted while no controller was running. For the same reason documents get no finalizer, and
 deleting one never waits for us.
 """
 
@@ -54,14 +54,14 @@ CHANNEL = f"{GATEWAY_API}/channel"
 _POLICY_GROUPS = (f"{security.GROUP}/", f"{smi.ACCESS}/")
 """The groups of documents that refer to Pods and accounts."""
 DEBOUNCE = 0.05
-"""Seconds after a change to wait for others."""
+"""Seconds to wait after a change for further changes."""
 RESYNC_INTERVAL = 60.0
-"""Seconds after which entries are compared though nothing has changed."""
+"""Seconds after which entries are compared even if nothing has changed."""
 RETRY_INTERVAL = 3.0
 DELETED_GRACE_PERIOD = 60.0
-"""Seconds for which policies about a deleted Service stay: it may be recreated at once."""
+"""Seconds to keep the policies for a deleted Service, which may be recreated immediately."""
 MAX_LOGGED_REASONS = 10
-"""Reasons that are logged when the servers refuse all documents."""
+"""Maximum reasons to log when the servers reject all documents."""
 
 
 class ConfigEntrySync:
@@ -82,8 +82,8 @@ class ConfigEntrySync:
         grants: Callable[[], Collection[Grant] | None] = lambda: None,
     ) -> None:
         """`kubernetes` identifies this Kubernetes cluster among others that write entries here. Documents in the
-        namespace `home` may be about all services; "" if all may, as without access control. Without
-        `gateways`, those of the Gateway API are ignored. Policies are resolved by the `pods` and `grants`.
+        namespace `home` may configure any service; "" allows that in every namespace, as when ACLs are disabled.
+        Without `gateways`, Gateway API documents are ignored. Policies are resolved using `pods` and `grants`.
         """
         self._documents = documents
         self._cluster = cluster
@@ -102,17 +102,17 @@ class ConfigEntrySync:
         """Documents that are not submitted while they have this spec, and why."""
         self._changed = asyncio.Event()
         self._last_sync: tuple[object, float] = None, 0.0
-        """The entries as they were at last, and when everything was looked at."""
+        """The entry versions at the last sync, and the time of that sync."""
         self._submitted: tuple[object, list[Problem]] = None, []
-        """A digest of the documents and the entries as they were at last, and what was wrong with the documents."""
+        """A digest of the documents and entries at the last submission, and the problems that it reported."""
         self._entries: dict[bytes, Any] = {}
-        """The entries as they were at last, by the digests of their JSON."""
+        """The entries as last read, by the digest of their JSON."""
         self._deleted: dict[tuple[str, str], tuple[float, Service]] = {}
         """Services by namespace and name, and when they were deleted."""
         self._addresses: dict[str, str] = {}
-        """The addresses that services without Pods were given."""
+        """The addresses assigned to services without Pods."""
         self._observed: dict[Reference, int] = {}
-        """The generations of documents whose statuses were written: definitions of consul-k8s keep none in a status."""
+        """The generation of each document's last written status; consul-k8s' CRDs do not store it there."""
 
     def _service_changed(self, before: Service | None, after: Service | None) -> None:
         """Trigger a sync if selectors or ports changed: documents may refer to all services of a namespace, to those
@@ -141,7 +141,7 @@ class ConfigEntrySync:
                 await self._pods.replay(self._templates.update)
             while True:
                 await self._services.synced.wait()
-                await self._documents.wait_until_synced()  # Else entries of unknown documents would be deleted.
+                await self._documents.wait_until_synced()  # Otherwise entries of unseen documents would be deleted.
                 await self._mesh_services.synced.wait()
                 if self._gateways is not None:
                     await self._gateways.wait_until_synced()
@@ -154,7 +154,7 @@ class ConfigEntrySync:
                 except (ClusterError, KubernetesError) as error:
                     log.warning("cannot update the configuration entries: error=%s", error)
                     pause = RETRY_INTERVAL
-                    self._last_sync = None, 0.0  # What has changed here is to be tried again.
+                    self._last_sync = None, 0.0  # Force a retry of the local changes.
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(pause):
                         await self._changed.wait()
@@ -176,7 +176,7 @@ class ConfigEntrySync:
         """
         entries = await self._read_entries()
         if not self._documents.is_synced:
-            self._changed.set()  # A kind has another version since: its documents are not gone.
+            self._changed.set()  # A kind changed its version: its documents were not deleted.
             return False
         versions = sorted((key, entry.modify_index) for key, entry in entries.items() if key[0] != BOUND)
         now = asyncio.get_running_loop().time()
@@ -225,7 +225,7 @@ class ConfigEntrySync:
         pods: Sequence[Pod] = (),
         grants: Collection[Grant] | None = None,
     ) -> "_Draft":
-        """Translate all documents, the oldest first. That takes long: call it in a thread."""
+        """Translate all documents, the oldest first. This is slow: call it in a thread."""
         present.sort(key=lambda item: (item[1].metadata.creation_timestamp, item[1].metadata.key))
         resources = {
             _reference_to(resource): (path, resource) for path, resource in present if _is_mesh_document(resource)
@@ -266,7 +266,8 @@ class ConfigEntrySync:
         is_contested = any(owner_of(service.metadata.name, service.metadata.namespace) for service in subset_services)
         foreign = [problem for _, problem in withdrawn.values()]
         if is_contested or find_foreign_documents(translation, owner_of):
-            # Neither a policy nor a gateway's route may take another namespace's service for a Service of its name.
+            # Neither a policy nor a gateway route may mistake another namespace's service for a Service of the same
+            # name.
             names = names_for(owner_of)
             while True:
                 written = _to_written(documents, names)
@@ -285,7 +286,7 @@ class ConfigEntrySync:
         self._changed.set()
 
     async def _submit(self, draft: "_Draft", versions: object) -> list[Problem]:
-        """Send the documents to the servers, unless they and the entries' `versions` are as before; returns the
+        """Send the documents to the servers, unless they and the entries' `versions` are unchanged; returns the
         documents' problems.
         """
         submission = draft.submission
@@ -304,7 +305,7 @@ class ConfigEntrySync:
             log.info("%s a configuration entry: %s/%s", verb, change["Kind"], change["Name"])
         problems = submission.problems(reply["Problems"])
         if reply["Changes"]:
-            self.trigger()  # What services speak decides where routes of others may lead.
+            self.trigger()  # Service protocols determine where other routes may lead.
         else:
             self._submitted = digest, problems
         return problems
@@ -326,7 +327,7 @@ class ConfigEntrySync:
 
     async def _assign_addresses(self, addresses: dict[str, str]) -> None:
         """Assign cluster IPs to services that may have no Pods, for transparent proxies. Those that are no longer
-        needed are taken back: Kubernetes gives them to other Services.
+        needed are released: Kubernetes reuses them for other Services.
         """
         for name in {name for name, _ in addresses.items() ^ self._addresses.items()}:
             body = {"Service": name, "ManualVIPs": [addresses[name]] if name in addresses else []}
@@ -344,7 +345,7 @@ class ConfigEntrySync:
     # Reporting
 
     async def _report(self, path: str, resource: Resource, problems: list[Problem]) -> None:
-        """Report the result in the status of a document of consul-k8s, by an event, or for Istio's policies by both."""
+        """Report the result: in the status (consul-k8s), as an event (other documents), or both (Istio policies)."""
         text = "; ".join(f"{problem.field} {problem.reason}".strip() for problem in problems)
         text = f"spec {resource.defect}" if resource.defect else text
         if not path.startswith(f"/apis/{GROUP}/"):
@@ -365,7 +366,7 @@ class ConfigEntrySync:
 
 
 class _Draft(NamedTuple):
-    """The result of a translation, before the servers have it."""
+    """The result of a translation, before it is submitted."""
 
     resources: dict[Reference, tuple[str, Resource]]
     """The documents that are about the mesh, with the paths of their kinds."""
@@ -378,7 +379,7 @@ class _Draft(NamedTuple):
 
 
 def _content(resource: Resource) -> dict[str, Any]:
-    """Return what the servers keep of a document: nothing else that changes makes them compile all again."""
+    """Return the part of a document that the servers store, so that other changes cause no recompilation."""
     metadata = resource.metadata
     about: dict[str, Any] = {"name": metadata.name, "namespace": metadata.namespace}
     about["creationTimestamp"] = metadata.creation_timestamp
@@ -394,8 +395,10 @@ def _to_written(documents: Sequence[Any], names: Names) -> list[SourceDocument]:
 
 
 def _is_mesh_document(resource: Resource) -> bool:
-    """Return whether a document is about the mesh. Of the Gateway API's only routes between services are: the rest
-    may be for other controllers, and `GatewayController.bind` picks ours.
+    """Return whether a document concerns the mesh.
+
+    For the Gateway API, only routes between services do: the rest may be for other controllers, and
+    `GatewayController.bind` picks ours.
     """
     if not resource.api_version.startswith(GATEWAY_API):
         return resource.kind not in PEERING_KINDS

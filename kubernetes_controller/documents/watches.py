@@ -17,7 +17,7 @@ log = logging.getLogger("lictor.kubernetes")
 
 MIGRATE = f"{GROUP}/migrate-entry"
 FINALIZER = f"finalizers.{GROUP}"
-"""consul-k8s leaves it on documents, which then could not be deleted any more."""
+"""The finalizer that consul-k8s leaves on documents, which would block their deletion."""
 
 
 class Documents:
@@ -42,7 +42,7 @@ class Documents:
 
     @property
     def is_synced(self) -> bool:
-        """Whether a document that is not here does not exist."""
+        """Whether the local copy is complete, so that a missing document does not exist."""
         return self._definitions.synced.is_set() and all(kind.synced.is_set() for kind in self._kinds.values())
 
     async def wait_until_synced(self) -> None:
@@ -53,7 +53,7 @@ class Documents:
 
     @contextlib.contextmanager
     def subscribe(self, handler: Handler[Resource]) -> Iterator[None]:
-        """Call a handler for every change while the block lasts; without any document when a whole kind is gone."""
+        """Call a handler for every change within the `with` block; it gets no document when a whole kind is removed."""
         self._handlers.append(handler)
         try:
             yield
@@ -71,7 +71,7 @@ class Documents:
             with self._definitions.subscribe(self._definition_changed):
                 await self._definitions.run()
         finally:
-            self._definitions.synced.clear()  # Should this begin again, no document is gone meanwhile.
+            self._definitions.synced.clear()  # Until a restart has synced, no document counts as deleted.
             watches, self._watches, self._kinds = self._watches, {}, {}
             for tasks in (*watches.values(), self._closing):
                 await tasks.close()
@@ -103,7 +103,7 @@ class Documents:
         await self._patch(f"{document_path(path, resource)}/status", {"status": status})
 
     async def release(self, path: str, resource: Resource) -> None:
-        """Let a deleted document go that only a finalizer of consul-k8s keeps."""
+        """Remove consul-k8s' finalizer from a deleted document, if nothing else blocks the deletion."""
         if FINALIZER in resource.metadata.finalizers:
             finalizers = [name for name in resource.metadata.finalizers if name != FINALIZER]
             await self._patch(document_path(path, resource), {"metadata": {"finalizers": finalizers}})
@@ -123,15 +123,16 @@ def document_path(path: str, resource: Resource) -> str:
 
 
 def may_take_over(resource: Resource) -> bool:
-    """Return whether a document asks to take over what someone else has written."""
+    """Return whether a document asks to take over what another source has written."""
     return resource.metadata.annotations.get(MIGRATE, "").lower() == "true"
 
 
 def synced_status(
     resource: Resource, refused: bool, text: str, observed: int = -1, reason: str = "Refused"
 ) -> dict[str, Any] | None:
-    """Return a document's new status; None if it is the same for this generation, or if that was `observed`
-    already. If it is `refused`, it does not have the effect that it asks for, for this `reason`.
+    """Return a document's new status, or None if it is unchanged for this generation or was already `observed`.
+
+    `refused` means that the document did not take effect, for the given `reason`.
     """
     new_condition = {
         "type": "Synced",
@@ -140,7 +141,7 @@ def synced_status(
     }
     if text:
         new_condition["message"] = text[:1000]
-    conditions = resource.status.get("conditions")  # The status may hold anything: others may write it, too.
+    conditions = resource.status.get("conditions")  # The status may hold anything: others write it too.
     previous: dict[str, Any] = {}
     others = []  # A patch replaces the whole list.
     for condition in conditions if isinstance(conditions, list) else ():

@@ -1,7 +1,7 @@
 """The Gateway API: Gateways run by lictor, and the routes that are attached to them.
 
-objects        the API's documents, as far as they are read
-references     references to certificates and authorities, and the grants that they need (pure)
+objects        the API's documents: the fields that are read
+references     references to certificates and CAs, and the grants that they need (pure)
 certificates   the Secrets and ConfigMaps behind them
 attaching      which routes are attached to which listeners, and their problems (pure)
 policies       which BackendTLSPolicy applies to which Service, and their problems (pure)

@@ -1,4 +1,4 @@
-"""Lets gateways log in: their account may be any gateway, and read the services behind them."""
+"""Lets gateways log in: their account may act as any gateway, and read the services behind them."""
 
 from kubernetes_controller.cluster import ClusterApi
 from kubernetes_controller.gateways.deployments import ACCOUNT

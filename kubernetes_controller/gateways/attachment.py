@@ -1,6 +1,6 @@
 """Attaches routes to the listeners of Gateways, and finds the problems of both. Pure.
 
-The results are the conditions that the Gateway API defines, in its own words.
+The results are the conditions that the Gateway API defines, in its terminology.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -38,7 +38,7 @@ KINDS = {
     "TLS": ("TLSRoute",),
     "UDP": ("UDPRoute",),
 }
-"""The routes that a listener of each protocol can have."""
+"""The route kinds that a listener of each protocol supports."""
 RESERVED_PORTS = (19000, 21000)
 """Ports that the gateway's Envoy uses itself."""
 
@@ -50,7 +50,7 @@ LabelsOf = Callable[[str], Mapping[str, str]]
 class AttachedListener(NamedTuple):
     """A listener with its conditions and the routes that are attached to it. `certificates` are the valid ones.
 
-    `source` is the document that has it: the Gateway, or a ListenerSet. `authorities` are the valid ConfigMaps by
+    `source` is the document that defines it: the Gateway, or a ListenerSet. `authorities` are the valid ConfigMaps by
     which it validates clients.
     """
 
@@ -76,7 +76,7 @@ class AttachedListener(NamedTuple):
 
     @property
     def is_working(self) -> bool:
-        """Whether it takes connections."""
+        """Whether it accepts connections."""
         return all(condition.holds for condition in self.conditions if condition.type in ("Accepted", "ResolvedRefs"))
 
     @property
@@ -93,7 +93,7 @@ class AttachedListenerSet(NamedTuple):
 
 
 class AttachedGateway(NamedTuple):
-    """A Gateway with its listeners, also those of its ListenerSets.
+    """A Gateway with its listeners, including those of its ListenerSets.
 
     It presents the `client_certificate` to Services, unless that has a `certificate_problem`.
     """
@@ -112,7 +112,7 @@ class AttachedGateway(NamedTuple):
         return self.document.metadata.key
 
     def listeners_of(self, source: Resource) -> list[AttachedListener]:
-        """Return the listeners that a document has, the Gateway's own or one of its ListenerSets."""
+        """Return the listeners defined by `source`: the Gateway itself, or one of its ListenerSets."""
         wanted = source.kind, source.metadata.key
         return [item for item in self.listeners if (item.source.kind, item.source.metadata.key) == wanted]
 
@@ -198,7 +198,7 @@ def _listener_accepted_condition(listener: Listener, conflict: str) -> Condition
 
 
 def _allowed_kinds(listener: Listener) -> tuple[tuple[str, ...], Condition | None]:
-    """Return the kinds of routes that a listener accepts; with a condition if it requests others, too."""
+    """Return the route kinds that a listener accepts, and a condition if it also requests unsupported ones."""
     possible = KINDS.get(listener.protocol, ())
     requested = listener.allowed_routes.kinds
     if not requested:
@@ -237,7 +237,7 @@ def _with_clients(
     grants: ReferenceGrants,
     problem_of: ProblemOf,
 ) -> AttachedListener:
-    """Return a listener that validates its clients; without any valid authority it is not accepted."""
+    """Return a listener that validates its clients; without any valid CA it is not accepted."""
     authorities, problem = resolve_authorities(validation.ca_certificate_refs, gateway, grants, problem_of)
     accepted, resolved, conflicted = attached.conditions
     if problem is not None:
@@ -271,9 +271,9 @@ def _gateway_accepted_condition(spec: GatewaySpec, listeners: Iterable[AttachedL
 
 
 def _listeners_condition(listeners: Iterable[AttachedListener], is_set: bool = False) -> Condition:
-    """Return whether a document is accepted that has these listeners: one has to be valid.
+    """Return whether a document with these listeners is accepted: at least one must be valid.
 
-    In a ListenerSet, one without its certificate is not.
+    In a ListenerSet, a listener without its certificate is invalid.
     """
     valid = {item.spec.name: item.is_working if is_set else item.is_accepted for item in listeners}
     rejected = [name for name, is_valid in valid.items() if not is_valid]

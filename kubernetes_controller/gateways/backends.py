@@ -1,7 +1,7 @@
 """Registrations for gateways: of the Services behind their routes, and of their own Pods.
 
-A Service whose Pods are in the mesh is in the catalog already, and gateways call it through its proxies. Of any
-other, each port that a route leads to is a service of its own there, called by gateways directly.
+A Service whose Pods are in the mesh is in the catalog already, and gateways call it through its proxies. For any other
+Service, each port that a route targets is registered as a separate service, which gateways call directly.
 """
 
 import asyncio
@@ -24,14 +24,14 @@ from mesh.documents.names import NOT_FOUND, Part, Place, Unresolved
 GATEWAY_ANNOTATION = "lictor.io/gateway"
 """An annotation of our Services: the Gateway that they belong to, as NAMESPACE/NAME."""
 REGISTRATION_TIMEOUT = 10.0
-"""Seconds for which routes wait until the Services behind them are registered."""
+"""Seconds that routes wait for their backend Services to be registered."""
 
 Ports = Mapping[Key, frozenset[str]]
-"""The labels of ports, by the Service that has them."""
+"""Port labels by Service."""
 
 
 def port_label(port: int, transport: str) -> str:
-    """Return what tells a port of a Service from its others: one for UDP may have the same number."""
+    """Return a label that identifies a port within its Service; a UDP port may share its number with another."""
     return f"{port}-udp" if transport == "UDP" else str(port)
 
 
@@ -46,8 +46,9 @@ class Backends:
     """Shared by the sync of Services and the translation of routes."""
 
     def __init__(self, home: str, mesh_services: MeshServices, on_change: Callable[[], None]) -> None:
-        """`home` is our own namespace, in which gateways run. `on_change` is called when a route may lead
-        elsewhere than before, or a gateway is ready.
+        """`home` is our own namespace, in which gateways run.
+
+        `on_change` is called when a route's destination may have changed, or a gateway becomes ready.
         """
         self._home = home
         self._mesh_services = mesh_services
@@ -56,20 +57,21 @@ class Backends:
         """Called with each Service that has to be registered again."""
         self._required_ports: Ports = {}
         self.is_known = asyncio.Event()
-        """Set once the destinations of routes are known; before, no registration counts as stale."""
+        """Set once the destinations of routes are known; until then, no registration counts as stale."""
         self._in_progress: dict[Key, frozenset[str] | None] = {}
-        """By Service, for which ports it is being registered."""
+        """The ports that are currently being registered, by Service."""
         self._unregistered: set[Key] = set()
         self._all_registered = asyncio.Event()
         self._all_registered.set()
         self.ready_gateways: set[Key] = set()
-        """Services of gateways one of whose Pods takes connections."""
+        """The Services of gateways with at least one Pod that accepts connections."""
 
     def resolve(
         self, service: Service | None, port: int | None, subset: Part | None = None, transport: str = "TCP"
     ) -> Place:
-        """Resolve a port of a Service, which may be a `subset` of one in the mesh, for gateways; without a number, its
-        only one. Raises Unresolved.
+        """Resolve a Service port for gateways; the Service may be a `subset` of one in the mesh.
+
+        Without a port number, its only port is used. Raises Unresolved.
         """
         if service is None:
             raise Unresolved(NOT_FOUND, "leads to a Service that does not exist")
@@ -96,9 +98,9 @@ class Backends:
         self.is_known.set()
 
     async def require_ports(self, ports: Ports) -> None:
-        """Register ports before routes lead there, in addition to those of present routes.
+        """Register ports before routes use them, in addition to the ports of current routes.
 
-        It waits for a limited time: one that cannot be registered now must not delay all others.
+        The wait is bounded, so that a port that cannot be registered now does not delay the others.
         """
         keys = self._required_ports.keys() | ports.keys()
         self.set_required_ports(

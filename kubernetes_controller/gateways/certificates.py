@@ -1,4 +1,4 @@
-"""The certificates of Gateways in Secrets, and the authorities that they trust in ConfigMaps."""
+"""The certificates of Gateways in Secrets, and the CAs that they trust in ConfigMaps."""
 
 import asyncio
 from collections.abc import Callable
@@ -14,10 +14,10 @@ from model.errors import RpcError
 
 
 class Certificates:
-    """Watches both kinds. Checks take a while, so they may run in a thread; a document is what was checked last."""
+    """Watches both kinds. Checks are slow and may run in a thread; documents use the version last checked."""
 
     def __init__(self, api: KubernetesApi) -> None:
-        # Of all Secrets only certificates are read, and only where Gateways were asked for.
+        # Only TLS Secrets are read, and only if Gateways are enabled.
         self.secrets = Informer(api, "/api/v1/secrets", Secret, fieldSelector="type=kubernetes.io/tls")
         self.config_maps = Informer(api, "/api/v1/configmaps", ConfigMap)
         self._checked_secrets: dict[Key, tuple[Secret, str]] = {}
@@ -37,7 +37,7 @@ class Certificates:
                 group.create_task(self.config_maps.run())
 
     async def wait_until_synced(self) -> None:
-        """Wait until all are known."""
+        """Wait until both informers have synced."""
         await self.secrets.synced.wait()
         await self.config_maps.synced.wait()
 
@@ -58,7 +58,7 @@ class Certificates:
         return problem
 
     def authority_problem(self, key: Key) -> str:
-        """Return the problem of the authorities in a ConfigMap, or ""."""
+        """Return the problem of the CA certificates in a ConfigMap, or ""."""
         config_map = self.config_maps.get(key)
         text = config_map.data.certificates if config_map is not None else None
         if text is None:
@@ -75,7 +75,7 @@ class Certificates:
         return {**_document("Secret", key, secret.data if secret else {}), "type": "kubernetes.io/tls"}
 
     def config_map_document(self, key: Key) -> dict[str, Any]:
-        """Return the document of checked authorities."""
+        """Return the document for the checked CA certificates of a ConfigMap."""
         return _document("ConfigMap", key, {CA_KEY: self._checked_authorities.get(key, ("",))[0]})
 
 

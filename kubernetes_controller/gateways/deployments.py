@@ -1,6 +1,6 @@
 """The objects of a Gateway: a Deployment of Envoys, and the Service at which callers reach it. Pure.
 
-Both are in our own namespace. So we need no right to run anything elsewhere, and users with write access to the
+Both are in our own namespace. So we need no permission to run anything elsewhere, and users with write access to the
 Gateway's namespace get neither its token nor its keys. There it has only an alias, for callers in the cluster.
 """
 
@@ -28,7 +28,7 @@ GATEWAY_NAME = f"{GROUP}/gateway-name"
 """The label by which the Gateway API finds the objects of a Gateway."""
 _SERVICE_NAME = re.compile(r"[a-z][a-z0-9-]{0,61}[a-z0-9]")
 DRAIN = 5
-"""Seconds for which a terminating gateway keeps serving, until callers have noticed."""
+"""Seconds for which a terminating gateway keeps serving, so that callers have time to notice."""
 
 
 def compose_objects(gateway: AttachedGateway, injection: Injection, home: str) -> list[dict[str, Any]]:
@@ -64,7 +64,7 @@ def compose_objects(gateway: AttachedGateway, injection: Injection, home: str) -
             "type": "LoadBalancer",
             "selector": selector,
             "ports": [_service_port(*port) for port in ports],
-            # It takes one address; the status names others as missing.
+            # A Service takes only one address; the status reports the others as missing.
             **({"loadBalancerIP": requested[0]} if requested else {}),
         },
     }
@@ -76,7 +76,7 @@ def compose_alias(gateway: AttachedGateway, home: str) -> dict[str, Any]:
     document, object_name = gateway.document, gateway_object_name(*gateway.key)
     name = f"{document.metadata.name}-{gateway.spec.gateway_class_name}"
     annotations = _user_metadata(gateway.spec.infrastructure.annotations)
-    # It would publish the Gateway's hosts a second time, with a name that only the cluster knows.
+    # external-dns would publish the Gateway's hosts a second time, with a name that resolves only inside the cluster.
     annotations = {key: value for key, value in annotations.items() if not key.startswith("external-dns.")}
     owner = {"apiVersion": document.api_version, "kind": document.kind, "name": document.metadata.name}
     alias = {
@@ -107,13 +107,14 @@ def _service_port(port: int, transport: str) -> dict[str, Any]:
 
 def _gateway_labels(gateway: AttachedGateway) -> dict[str, str]:
     name = gateway.key[1]
-    label = name if len(name) < 64 else gateway_object_name(*gateway.key)  # A label cannot have the longest names.
+    label = name if len(name) < 64 else gateway_object_name(*gateway.key)  # Labels are shorter than names.
     return {**_user_metadata(gateway.spec.infrastructure.labels), GATEWAY_NAME: label}
 
 
 def _user_metadata(metadata: Mapping[str, str]) -> dict[str, str]:
-    """Remove what configures a Service for us: it would count as set by our own namespace, which may give a
-    Service any name in the catalog.
+    """Remove the keys that configure a Service for lictor.
+
+    They would count as set by our own namespace, which may give a Service any name in the catalog.
     """
     return {key: value for key, value in metadata.items() if not key.startswith((PREFIX, "lictor.io/"))}
 
@@ -128,7 +129,7 @@ def _pod_spec(injection: Injection) -> dict[str, Any]:
     return {
         "serviceAccountName": ACCOUNT,
         "automountServiceAccountToken": False,
-        # It listens at 80 and 443 without any right to do more.
+        # Lets it listen on ports 80 and 443 without further privileges.
         "securityContext": {"sysctls": [{"name": "net.ipv4.ip_unprivileged_port_start", "value": "0"}]},
         "containers": [container],
         "volumes": list(volumes()),
@@ -142,7 +143,7 @@ def addresses(service: Service | None) -> Sequence[str]:
 
 
 def object_paths(service: Service) -> Iterator[str]:
-    """Yield the API paths of a Gateway's objects, the Service last: by it the rest is found."""
+    """Yield the API paths of a Gateway's objects, the Service last, since the others are found through it."""
     namespace, name = service.metadata.key
     yield f"/apis/apps/v1/namespaces/{namespace}/deployments/{name}"
     yield f"/api/v1/namespaces/{namespace}/services/{name}"

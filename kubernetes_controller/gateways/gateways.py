@@ -1,7 +1,7 @@
-"""Runs Gateways, and writes the statuses of their documents and of those of their routes.
+"""Runs Gateways, and writes the statuses of Gateways and their routes.
 
 `ConfigEntrySync` translates all documents together. It first passes those of the Gateway API to `bind`, so that the
-translation sees only what is in force, and returns the problems that it found.
+translation sees only what is in force, and then passes back the problems that it found.
 """
 
 import datetime
@@ -63,7 +63,7 @@ class Binding(NamedTuple):
     istio: Mapping[Key, IstioGateway]
     documents: tuple[dict[str, Any], ...]
     live_objects: frozenset[str]
-    """The objects of all Gateways, also of those that are invalid just now: these keep running."""
+    """The objects of all Gateways, including currently invalid ones: these keep running."""
     is_experimental: bool
 
     @property
@@ -94,7 +94,7 @@ class Binding(NamedTuple):
 
     @property
     def problems(self) -> list[Problem]:
-        """Those of Istio's Gateways that the translation cannot know of."""
+        """The problems of Istio's Gateways that the translation cannot detect."""
         return [
             Problem(Reference(*_ISTIO_GATEWAY, *key), "", text)
             for key, item in self.istio.items()
@@ -114,7 +114,7 @@ class GatewayController:
         mesh_services: MeshServices,
         on_change: Callable[[], None],
     ) -> None:
-        """`labels_of` returns those of a namespace; `on_change` is called when documents have to be translated
+        """`labels_of` returns a namespace's labels; `on_change` is called when documents have to be translated
         again.
         """
         self._api = api
@@ -127,7 +127,7 @@ class GatewayController:
         self.certificates = Certificates(api)
 
     async def run(self) -> None:
-        """Watch what Gateways depend on beside their documents, until cancelled."""
+        """Watch the objects that Gateways depend on besides their documents, until cancelled."""
         with self._services.subscribe(lambda *_: self._on_change()):
             await self.certificates.run(self._on_change)
 
@@ -196,7 +196,7 @@ class GatewayController:
         binding = Binding(
             tuple(classes.values()),
             gateways,
-            # Those that have lost all their parents must no longer say that one of them takes them.
+            # Routes that have lost all their parents must no longer report being accepted by one.
             tuple(
                 (resource, attachments)
                 for resource, attachments in routes
@@ -217,7 +217,7 @@ class GatewayController:
         return self._services.get(key) is not None
 
     def _list_documents(self, binding: Binding) -> Iterator[dict[str, Any]]:
-        """Yield what is in force of Gateways, routes and policies, with the certificates that these need."""
+        """Yield the effective Gateways, routes and policies, with the certificates that these need."""
         secrets = {key: source for item in binding.istio.values() for key, source in item.certificates.items()}
         authorities = set[Key]()
         for gateway in binding.gateways.values():
@@ -290,7 +290,7 @@ class GatewayController:
             )
 
     async def _remove_unused(self, live_objects: frozenset[str]) -> None:
-        """Remove the objects of Gateways that are gone, or are another controller's now."""
+        """Remove the objects of Gateways that are gone, or now belong to another controller."""
         for service in self._services:
             key, annotations = service.metadata.key, service.metadata.annotations
             if key[0] == self._home and GATEWAY_ANNOTATION in annotations and key[1] not in live_objects:
@@ -301,7 +301,7 @@ class GatewayController:
                 await self._api.delete(f"/api/v1/namespaces/{key[0]}/services/{key[1]}")
 
     async def _apply_alias(self, gateway: AttachedGateway) -> None:
-        """Apply the Service in a Gateway's own namespace, unless one of somebody else has its name."""
+        """Apply the Service in a Gateway's own namespace, unless an unrelated Service has that name."""
         alias = deployments.compose_alias(gateway, self._home)
         metadata = alias["metadata"]
         present = self._services.get((metadata["namespace"], metadata["name"]))
@@ -328,7 +328,7 @@ class GatewayController:
         deployment, service = documents
         service_path = f"/api/v1/namespaces/{self._home}/services/{name}"
         try:
-            if present is None:  # By its Service a Gateway is found when it has to go: nothing may be there without it.
+            if present is None:  # Cleanup finds a Gateway by its Service, so create that first.
                 annotations = {
                     key: value
                     for key, value in service["metadata"]["annotations"].items()
@@ -342,7 +342,7 @@ class GatewayController:
         except KubernetesError as error:
             if not 400 <= error.status < 500:
                 raise
-            return str(error)  # Such as a label that is none: others' gateways must not wait for it.
+            return str(error)  # E.g. an invalid label: it must not block other gateways.
         log.info("applied a gateway: %s/%s", *gateway.key)
         return ""
 
@@ -355,7 +355,7 @@ class GatewayController:
             return
         namespace, name = resource.metadata.key
         collection = f"namespaces/{namespace}/{plural(resource.kind)}" if namespace else plural(resource.kind)
-        # Of a document that has changed since, others may know more: it will be looked at again.
+        # Fail on a version conflict: the changed document will be processed again.
         body = {"metadata": {"resourceVersion": resource.metadata.resource_version}, "status": status}
         try:
             await self._api.merge(f"/apis/{resource.api_version}/{collection}/{name}/status", body)
@@ -371,7 +371,7 @@ class GatewayController:
 
 
 def _parse_or_skip(resource: Resource, parse: Callable[[Resource], T]) -> Iterator[T]:
-    """Parse a document; yield nothing for an invalid one: it does not affect the others."""
+    """Parse a document; yield nothing for an invalid one, so that it does not affect the others."""
     try:
         yield parse(resource)
     except (msgspec.ValidationError, LookupError, TypeError) as error:
@@ -412,7 +412,7 @@ def config_entry_name(kind: str, namespace: str, name: str) -> str:
     """Return the name of the entry that a document of the Gateway API becomes."""
     if kind == "Gateway":
         return gateway_service_name(namespace, name)
-    # These make the same kind of entry as an HTTPRoute or a TCPRoute, which may have the same name.
+    # These produce the same kind of entry as an HTTPRoute or a TCPRoute, which may have the same name.
     return f"{namespace}.{name}{_KIND_SUFFIXES.get(kind, '')}"
 
 

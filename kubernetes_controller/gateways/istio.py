@@ -37,7 +37,7 @@ class _Spec(msgspec.Struct, frozen=True):
 
 
 class IstioGateway(NamedTuple):
-    """A Gateway to run. `certificates` has the valid Secret for each that it names, `problems` are those of others."""
+    """A Gateway to run. `certificates` has the valid Secrets that it names; `problems` describes the invalid ones."""
 
     gateway: AttachedGateway
     certificates: dict[Key, Key]
@@ -50,14 +50,14 @@ def is_istio_gateway(resource: Resource) -> bool:
 
 
 def running_key(key: Key) -> Key:
-    """Return the key under which it runs: a Gateway of the Gateway API may have its name, as its successor."""
+    """Return the key under which it runs, distinct from that of a Gateway API successor with the same name."""
     return key[0], f"istio.{key[1]}"
 
 
 def parse_istio_gateway(document: Resource, certificate_problem: ProblemOf) -> IstioGateway | None:
     """Parse a Gateway; None for one that is not to be run. Raises msgspec.ValidationError.
 
-    Istio looks for certificates where its gateway runs, so those of its own namespace count, too.
+    Istio looks for certificates where its gateway runs, so those in Istio's own namespace count too.
     """
     spec = msgspec.convert(document.spec, _Spec)
     if not spec.selector or not spec.selector.items() <= INGRESS_LABELS:

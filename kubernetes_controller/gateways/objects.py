@@ -1,6 +1,6 @@
-"""Documents of the Gateway API, as far as they decide which routes are attached where.
+"""The fields of Gateway API documents that decide which routes are attached where.
 
-`mesh.documents` reads the rules of routes. The API server has validated all documents by their schema.
+`mesh.documents` reads the rules of routes. The API server has validated all documents against their schema.
 """
 
 import hashlib
@@ -13,9 +13,9 @@ from mesh.documents.gateway_api.listeners import CA_KEY
 
 GROUP = "gateway.networking.k8s.io"
 CONTROLLER = "lictor.io/gateways"
-"""What a GatewayClass calls us by."""
+"""The controller name by which a GatewayClass refers to us."""
 SERVICE_PREFIX = "gateway."
-"""What the names of gateways begin with in the catalog."""
+"""The prefix of gateway names in the catalog."""
 ROUTES = ("HTTPRoute", "GRPCRoute", "TCPRoute", "TLSRoute", "UDPRoute")
 BACKEND_POLICY = "BackendTLSPolicy"
 Key = tuple[str, str]
@@ -23,7 +23,7 @@ Key = tuple[str, str]
 
 
 class _Read(msgspec.Struct, rename="camel", frozen=True, omit_defaults=True):
-    """Base of what is read."""
+    """Base class of the decoded structs."""
 
 
 class ParametersReference(_Read, frozen=True):
@@ -50,7 +50,7 @@ class SecretReference(_Read, frozen=True):
 
 
 class AuthorityReference(_Read, frozen=True):
-    """The certificates of some authorities."""
+    """A reference to CA certificates."""
 
     name: str
     group: str = ""
@@ -59,20 +59,20 @@ class AuthorityReference(_Read, frozen=True):
 
 
 class ClientValidation(_Read, frozen=True):
-    """The authorities of the certificates that clients must present."""
+    """The CAs for the certificates that clients must present."""
 
     ca_certificate_refs: list[AuthorityReference] = []
     mode: str = "AllowValidOnly"
 
 
 class ClientTls(_Read, frozen=True):
-    """What is asked of the clients of HTTPS listeners."""
+    """The requirements for clients of HTTPS listeners."""
 
     validation: ClientValidation | None = None
 
 
 class PortTls(_Read, frozen=True):
-    """The same for one port."""
+    """The client requirements for one port."""
 
     port: int
     tls: ClientTls = ClientTls()
@@ -149,7 +149,7 @@ class RouteNamespaces(_Read, frozen=True):
     selector: Selector = Selector()
 
     def include(self, namespace: str, own: str, labels_of: Callable[[str], Mapping[str, str]]) -> bool:
-        """Return whether a namespace is one of them; `own` is that of the document which says this."""
+        """Return whether a namespace is one of them; `own` is the namespace of the containing document."""
         if self.from_ == "Selector":
             return self.selector.matches(labels_of(namespace))
         return self.from_ == "All" or (self.from_ == "Same" and namespace == own)
@@ -181,7 +181,7 @@ class Listener(_Read, frozen=True):
 
     @property
     def ends_tls(self) -> bool:
-        """Whether the gateway ends TLS here, for which it needs a certificate."""
+        """Whether the gateway terminates TLS here, for which it needs a certificate."""
         return self.protocol in ("HTTPS", "TLS") and (self.tls is None or self.tls.mode == "Terminate")
 
 
@@ -193,7 +193,7 @@ class Address(_Read, frozen=True):
 
 
 class Infrastructure(_Read, frozen=True):
-    """Labels and annotations for the objects that make a Gateway."""
+    """Labels and annotations for the objects that make up a Gateway."""
 
     labels: dict[str, str] = {}
     annotations: dict[str, str] = {}
@@ -257,7 +257,7 @@ class PolicyTarget(_Read, frozen=True):
 
 
 class BackendValidation(_Read, frozen=True):
-    """The authorities of a Service's certificates."""
+    """The CAs for a Service's certificates."""
 
     ca_certificate_refs: list[AuthorityReference] = []
     well_known: str = msgspec.field(default="", name="wellKnownCACertificates")
@@ -277,7 +277,7 @@ class AuthorityData(_Read, frozen=True):
 
 
 class ConfigMap(_Read, frozen=True):
-    """A ConfigMap that may have the certificates of authorities."""
+    """A ConfigMap that may hold CA certificates."""
 
     metadata: Metadata
     data: AuthorityData = AuthorityData()

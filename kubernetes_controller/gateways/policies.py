@@ -16,7 +16,7 @@ from kubernetes_controller.gateways.references import (
 
 
 class BackendPolicy(NamedTuple):
-    """A policy with the `targets` at which no older one applies, and its valid `authorities`.
+    """A policy with the `targets` that no older policy covers, and its valid `authorities`.
 
     `gateways` are those that have a route to one of its Services.
     """
@@ -30,7 +30,7 @@ class BackendPolicy(NamedTuple):
 
 
 def backend_references(route: Resource) -> Iterator[tuple[Key, Any]]:
-    """Yield the Services that the rules of a route lead or copy requests to, each with its port."""
+    """Yield the Services that the rules of a route forward or mirror requests to, each with its port."""
     for rule in route.spec.get("rules") or ():
         mirrors = ((item.get("requestMirror") or {}).get("backendRef") for item in rule.get("filters") or ())
         for reference in (*(rule.get("backendRefs") or ()), *filter(None, mirrors)):
@@ -54,7 +54,7 @@ def attach_policies(
     service_of: Callable[[Key], Service | None],
     authority_problem: ProblemOf,
 ) -> Iterator[BackendPolicy]:
-    """Yield policies, which come the oldest first, with their conditions."""
+    """Yield the policies, which must be given oldest first, with their conditions."""
     winners: dict[tuple[Key, str], Resource] = {}
     for document, spec in policies:
         namespace, validation = document.metadata.namespace, spec.validation

@@ -1,4 +1,4 @@
-"""Resolves references to certificates and authorities, and the grants that those to other namespaces need. Pure."""
+"""Resolves references to certificates and CAs, and the grants that cross-namespace references need. Pure."""
 
 from collections.abc import Callable, Iterable
 from typing import NamedTuple

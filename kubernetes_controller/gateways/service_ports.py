@@ -13,8 +13,8 @@ from mesh.documents.names import NOT_FOUND, Port, Unresolved
 def resolve_port(service: Service, wanted: int | str, whole: Service, named: Set[str]) -> Port:
     """Return a Service's port, by its number or name. Raises Unresolved.
 
-    `whole` is the Service of all Pods of its mesh service, and `named` has the names of those of its ports that are
-    not the default one. Transparent proxies lead all other numbers to the default one.
+    `whole` is the Service of all Pods of its mesh service, and `named` has the names of its non-default ports.
+    Transparent proxies send all other port numbers to the default port.
     """
     ports = [port for port in service.spec.ports if port.protocol == "TCP"]
     targets = {port.target_port or port.port: port.name for port in whole.spec.ports if port.name in named}
@@ -32,9 +32,9 @@ def resolve_port(service: Service, wanted: int | str, whole: Service, named: Set
 def service_documents(
     parts: Iterable[Service], resources: Iterable[Resource], service_of: Callable[[Key], Service | None]
 ) -> list[dict[str, Any]]:
-    """Return the documents of Services: of the `parts` of others, and of those that consumers have routes for.
+    """Return documents for the Services that are `parts` of others, and for those that consumers have routes for.
 
-    A consumer may not set the protocol of another namespace's service. Its Service does, where it declares one.
+    A consumer may not set the protocol of another namespace's service; the Service does, if it declares one.
     """
     ports: dict[Key, dict[int, str]] = {service.metadata.key: {} for service in parts}
     for key, wanted in (item for resource in resources for item in _consumed_ports(resource)):

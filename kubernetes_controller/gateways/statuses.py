@@ -20,9 +20,9 @@ from kubernetes_controller.gateways.references import Condition
 from mesh.documents.document import Problem
 
 MAX_MESSAGE = 1000
-"""Characters of a message."""
+"""Maximum characters per message."""
 MAX_ANCESTORS = 16
-"""Gateways that the status of a policy may name."""
+"""Maximum number of Gateways in a policy's status."""
 _INSECURE = "InsecureFrontendValidationMode"
 SUPPORTED_FEATURES = (
     "BackendTLSPolicy",
@@ -71,15 +71,15 @@ SUPPORTED_FEATURES = (
     "TLSRouteModeTerminate",
     "UDPRoute",
 )
-"""The features that the API's conformance tests try, by their names there."""
+"""The supported features, as named by the API's conformance tests."""
 EXPERIMENTAL_FEATURES = ("HTTPRouteRetry", "HTTPRouteRetryBackendTimeout", "HTTPRouteRetryConnectionError")
-"""Those whose fields only the definitions of the experimental channel have."""
+"""The features whose fields exist only in the experimental channel's definitions."""
 
 
 def merge_conditions(
     before: Iterable[Mapping[str, Any]], current: Iterable[Condition], generation: int, now: str
 ) -> list[dict[str, Any]]:
-    """Return the updated conditions of a document; `before` are the present ones."""
+    """Return the updated conditions of a document; `before` are the existing ones."""
     merged = {condition.get("type"): dict(condition) for condition in before}
     for condition in current:
         old = merged.get(condition.type, {})
@@ -96,7 +96,7 @@ def merge_conditions(
 
 
 def gateway_class_status(document: Resource, spec: GatewayClassSpec, now: str, is_experimental: bool) -> dict[str, Any]:
-    """Return the status of a GatewayClass; `is_experimental` is about the installed definitions."""
+    """Return the status of a GatewayClass; `is_experimental` refers to the installed definitions."""
     features = sorted((*SUPPORTED_FEATURES, *(EXPERIMENTAL_FEATURES if is_experimental else ())))
     accepted = Condition("Accepted", True, "Accepted")
     if spec.parameters_ref is not None:
@@ -130,13 +130,13 @@ def gateway_status(
         "addresses": [{"type": "IPAddress" if _is_ip(item) else "Hostname", "value": item} for item in addresses],
         "conditions": merge_conditions(kept, conditions, generation, now),
         "listeners": _listener_statuses(gateway, document, programmed.holds, now),
-        # Without any, the field stays out: older definitions do not have it.
+        # Omit the field when it is empty: older definitions do not have it.
         **({"attachedListenerSets": attached_sets} if attached_sets or "attachedListenerSets" in before else {}),
     }
 
 
 def _tls_conditions(gateway: AttachedGateway) -> Iterable[Condition]:
-    """Yield whether the references of a Gateway are valid, and a warning if it lets clients in unverified."""
+    """Yield a condition on a Gateway's references, and a warning if it admits unverified clients."""
     listeners = gateway.listeners_of(gateway.document)
     unresolved = ", ".join(item.spec.name for item in listeners if not item.conditions[1].holds)
     reason = "ListenersNotResolved" if unresolved else "ResolvedRefs"
@@ -240,7 +240,7 @@ def route_status(
 
 
 def has_own_parent(route: Resource) -> bool:
-    """Return whether the status of a route has parts of ours."""
+    """Return whether the status of a route has entries written by this controller."""
     return any(_is_own(parent) for parent in route.status.get("parents") or ())
 
 

@@ -25,10 +25,10 @@ def gateway_document(gateway: AttachedGateway) -> dict[str, Any]:
             "port": attached.spec.port,
             "protocol": attached.spec.protocol,
             "hostname": attached.spec.hostname,
-            "allowedRoutes": {"namespaces": {"from": "All"}},  # Which routes it accepts was decided here.
+            "allowedRoutes": {"namespaces": {"from": "All"}},  # Already decided here.
         }
         if attached.spec.ends_tls:
-            # A listener whose certificates are missing is closed; and no Secret can be called `-`.
+            # A listener whose certificates are missing is closed; no Secret can be named `-`.
             certificates = attached.certificates or ((resource.metadata.namespace, "-"),)
             listener["tls"] = {"certificateRefs": _references(certificates)}
         listeners.append(listener)
@@ -54,7 +54,7 @@ def _gateway_tls(gateway: AttachedGateway) -> dict[str, Any]:
 
 
 def policy_document(policy: BackendPolicy) -> dict[str, Any]:
-    """Return a BackendTLSPolicy with the targets at which it wins, and with its valid authorities."""
+    """Return a BackendTLSPolicy with the targets at which it wins, and with its valid CAs."""
     resource = policy.document
     validation = {**(resource.spec.get("validation") or {}), "caCertificateRefs": _references(policy.authorities)}
     targets = [{"name": target.name, "sectionName": target.section_name} for target in policy.targets]
@@ -67,7 +67,7 @@ def policy_document(policy: BackendPolicy) -> dict[str, Any]:
 
 
 def certificate_grants(gateway: AttachedGateway) -> Iterator[dict[str, Any]]:
-    """Yield what lets the Gateway have the certificates of its ListenerSets, which was decided here."""
+    """Yield the grants that let a Gateway use the certificates of its ListenerSets, as already decided here."""
     source = {"group": GROUP, "kind": GATEWAY, "namespace": gateway.key[0]}
     foreign = [item for item in gateway.listeners if item.source.kind == LISTENER_SET]
     for namespace, name in dict.fromkeys(key for item in foreign for key in item.certificates):

@@ -1,6 +1,6 @@
 """The installation as YAML, or as a chart for Helm. Pure: values in, text out.
 
-No part of it is a secret: those are generated where they are needed, in Secrets that are applied empty.
+It contains no secrets: those are generated where they are needed, and stored in Secrets that are applied empty.
 """
 
 from collections.abc import Iterator
@@ -29,7 +29,7 @@ def manifests(values: Values) -> str:
 
 
 def documents(choices: TemplateValues) -> Iterator[str]:
-    """Yield everything that is in the namespace, or belongs to the whole cluster."""
+    """Yield everything that is in the namespace, or is cluster-scoped."""
     yield from resources.documents()
     yield from documents_if(choices.own_servers, servers.documents(choices))
     yield from controllers.documents(choices)

@@ -1,6 +1,6 @@
 """The same installation as a Helm chart. Pure.
 
-The documents are those of `lictor kubernetes manifests`, with Helm's expressions in the places of the values.
+The documents are those of `lictor kubernetes manifests`, with Helm's expressions in place of the values.
 """
 
 import json
@@ -20,10 +20,10 @@ from kubernetes_controller.manifests.values import (
 from kubernetes_controller.manifests.yaml_text import Commented, Expression, Loop, document
 
 MIN_KUBERNETES = (1, 28)
-"""The oldest version in which Pods may have sidecars."""
+"""The oldest version that supports sidecar containers."""
 
 _VARIABLES = {
-    # `helm upgrade --reuse-values` has none of the values that an earlier chart lacked.
+    # With `helm upgrade --reuse-values`, values that the earlier chart lacked are missing.
     "values": f"mergeOverwrite (fromJson `{json.dumps(values_tree(lambda setting: setting.default))}`) .Values",
     "image": "$values.global.image",
     "namespace": ".Release.Namespace",
@@ -151,7 +151,7 @@ WARNING: this chart does not know these values, and they have no effect (`helm s
 {{ . }}
 {{- end }}
 """
-"""Helm's notes after an installation: they warn of values of consul-k8s that have no effect."""
+"""Helm's notes after an installation: they warn about consul-k8s values that have no effect."""
 
 
 def compose_chart(version: str) -> dict[str, str]:

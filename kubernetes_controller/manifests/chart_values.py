@@ -202,6 +202,6 @@ def values_schema() -> dict[str, Any]:
 
 
 def known_values(schema: dict[str, Any]) -> Any:
-    """Return the names that a schema knows, as a tree; those of a list are the names in its items."""
+    """Return the names that a schema defines, as a tree; those of a list are the names in its items."""
     properties = schema.get("items", schema).get("properties")
     return {name: known_values(inner) for name, inner in properties.items()} if properties else True

@@ -1,4 +1,4 @@
-"""The controller: its rights, and its webhooks."""
+"""The controller's permissions and webhooks."""
 
 from collections.abc import Iterator
 from typing import Any
@@ -65,7 +65,8 @@ def documents(values: TemplateValues) -> Iterator[str]:
     tokens = parts.rule(
         "Peering tokens, in the namespaces of their documents.", "core", "secrets", f"{_READ} create patch delete"
     )
-    # It is there without peering, too, and then empty: so the right ends, and uninstalling removes it in any case.
+    # Without peering the role is empty rather than absent, so that the permission is revoked and uninstalling always
+    # removes it.
     yield parts.rights("", PEERING_ROLE, namespace, Conditional(values.peering, [tokens], []), account=NAME)
     yield from _reviewer(namespace)
     ports = {"webhook": (443, _PORT)}
@@ -191,7 +192,8 @@ def _injection_webhook(values: TemplateValues) -> str:
     annotations = "has(object.metadata.annotations)"
     is_annotated = f"{annotations} && '{INJECT}' in object.metadata.annotations"
     annotated_only = {"name": "says-something", "expression": is_annotated}
-    # These never get a proxy, and a cluster's own network is made by such Pods: it must not wait for a controller.
+    # Host-network Pods never get a proxy, and they provide the cluster's own network, which must not wait for a
+    # controller.
     own_network = {"name": "own-network", "expression": "!has(object.spec.hostNetwork) || !object.spec.hostNetwork"}
     other_namespaces = {
         "key": "kubernetes.io/metadata.name",

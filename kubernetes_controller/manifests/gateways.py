@@ -1,4 +1,4 @@
-"""The controller's rights for Gateways, and the account that they run as."""
+"""The controller's permissions for Gateways, and the account that they run as."""
 
 from collections.abc import Iterator
 from typing import Any
@@ -15,7 +15,8 @@ RIGHTS = "lictor-gateways"
 
 def documents(values: TemplateValues) -> Iterator[str]:
     """Yield everything that Gateways need, in our own namespace and beyond."""
-    # It is there without gateways, too, and then empty: so their rights end, and uninstalling removes it in any case.
+    # Without gateways the role is empty rather than absent, so that the permissions are revoked and uninstalling always
+    # removes it.
     cluster_rules = Conditional(values.gateways, list(_cluster_rules()), [])
     yield parts.rights("", RIGHTS, values.namespace, cluster_rules, account=NAME)
     yield from documents_if(values.gateways, list(_namespace_documents(values.namespace)))

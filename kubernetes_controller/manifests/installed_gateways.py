@@ -18,7 +18,7 @@ from kubernetes_controller.manifests.yaml_text import (
 from kubernetes_controller.pods.injection import READY_PORT, Injection, proxy_container, volumes
 
 _FILES = "/consul/userconfig"
-"""Where a terminating gateway has the files of its volumes, as with consul-k8s."""
+"""Where a terminating gateway's volumes are mounted, as in consul-k8s."""
 
 
 def documents(values: TemplateValues) -> Iterator[str]:

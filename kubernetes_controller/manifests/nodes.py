@@ -1,4 +1,4 @@
-"""The proxies of nodes: one Envoy for all Pods of each."""
+"""The node proxies: one Envoy for all Pods on each node."""
 
 from collections.abc import Iterator
 

@@ -11,7 +11,7 @@ RBAC = "rbac.authorization.k8s.io"
 
 
 def metadata(name: str, namespace: str = "", component: str = "") -> dict[str, Any]:
-    """Return name, namespace (none for what belongs to the whole cluster) and labels."""
+    """Return name, namespace (none for cluster-scoped objects) and labels."""
     result: dict[str, Any] = {"name": name}
     if namespace:
         result["namespace"] = namespace
@@ -24,7 +24,7 @@ def labels(component: str = "") -> dict[str, str]:
 
 
 def rule(comment: str, groups: str, resources: str, verbs: str, names: Sequence[str] = ()) -> Commented:
-    """Return a rule of a role, with a comment. Lists are words; the core group is called `core`."""
+    """Return a rule of a role, with a comment. Lists are space-separated; the core group is called `core`."""
     fields: dict[str, Any] = {
         "apiGroups": ["" if group == "core" else group for group in groups.split()],
         "resources": resources.split(),
@@ -75,7 +75,7 @@ def account(comment: str, name: str, namespace: str) -> str:
 def service(
     comment: str, name: str, namespace: str, component: str, ports: Mapping[str, tuple[int, int]], **extra: Any
 ) -> str:
-    """Return a Service; `ports` has its port and that of its Pods by their names."""
+    """Return a Service; `ports` maps each name to the Service's port and the target port."""
     port_entries = []
     for key, (port, target) in ports.items():
         udp = {"protocol": "UDP"} if key.endswith("udp") else {}
@@ -99,9 +99,7 @@ def budget(comment: str, name: str, namespace: str, component: str) -> str:
 
 
 def anti_affinity(component: str, required: bool) -> dict[str, Any]:
-    """Return the affinity that keeps the Pods of a component on different nodes: always, or where there are
-    enough.
-    """
+    """Return the anti-affinity that spreads a component's Pods across nodes, either required or preferred."""
     term = {"labelSelector": {"matchLabels": labels(component)}, "topologyKey": "kubernetes.io/hostname"}
     if required:
         return {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}
@@ -124,7 +122,7 @@ POD_SECURITY = {
 }
 """The security context of our Pods."""
 AUTHORITY_FILE = "/etc/lictor/servers/ca.crt"
-"""Where Pods find the servers' CA certificate that have the following volume and mount."""
+"""The path of the servers' CA certificate in Pods that have the following volume and mount."""
 AUTHORITY_VOLUME = {"name": "servers", "secret": {"secretName": SECRET, "items": [{"key": "ca.crt", "path": "ca.crt"}]}}
 AUTHORITY_MOUNT = {"name": "servers", "mountPath": "/etc/lictor/servers", "readOnly": True}
 

@@ -19,7 +19,7 @@ from model.structs.config_rpc import CONFIG_ENTRY_KINDS
 Schema = dict[str, Any]
 _OPEN: Schema = {"x-kubernetes-preserve-unknown-fields": True}
 _ENTRY_FIELDS = frozenset(("Kind", "Name", "Hash", "CreateIndex", "ModifyIndex"))
-"""Fields that a document has elsewhere, or that the servers set."""
+"""Fields that are outside a document's spec, or that the servers set."""
 _SCALARS: dict[Any, Schema] = {
     str: {"type": "string"},
     int: {"type": "integer"},

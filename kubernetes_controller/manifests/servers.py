@@ -1,4 +1,4 @@
-"""The servers: their rights, their disks, and their Services."""
+"""The servers: their permissions, their disks, and their Services."""
 
 from collections.abc import Iterator
 
@@ -70,7 +70,7 @@ def _stateful_set(values: TemplateValues) -> str:
             {"name": "dns-tcp", "containerPort": _DNS},
         ],
         "readinessProbe": {
-            # A read that needs a leader and no token: /v1/status/leader answers with 200 though there is none.
+            # A read that needs a leader and no token: /v1/status/leader returns 200 even without a leader.
             "httpGet": {"scheme": "HTTPS", "path": "/v1/catalog/node/ready", "port": DATA_PORT},
             "periodSeconds": 3,
             "timeoutSeconds": 5,

@@ -12,16 +12,16 @@ from kubernetes_controller.manifests.yaml_text import Condition, Expression, Loo
 DATA_PORT = 8501
 XDS_PORT = 8503
 SECRET = "lictor"
-"""The Secret with the servers' authority and the first token."""
+"""The Secret with the servers' CA and the initial token."""
 SERVER = "lictor-server"
 """The Service at which Pods reach servers that run in the cluster."""
 OWN_API = "https://kubernetes.default.svc"
 PROXIES = ("pod", "node", "both")
 SERVICE_TYPES = ("ClusterIP", "NodePort", "LoadBalancer")
 GATEWAY_NAME = "[a-z0-9]([a-z0-9-]{0,54}[a-z0-9])?"
-"""Shorter than other names: those of its objects begin with `lictor-`."""
+"""Shorter than other names, since the names of its objects are prefixed with `lictor-`."""
 RESERVED_NAMES = ("controller", "default", "dns", "gateway", "node", "server", "servers")
-"""Gateways of these names would have the objects of something else."""
+"""Gateways with these names would collide with other objects."""
 GATEWAY_RESOURCES = {"requests": {"cpu": "100m", "memory": "100Mi"}}
 INGRESS_PORTS = (8080, 8443)
 WAN_PORT = 443
@@ -29,11 +29,11 @@ _NAME = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
 
 
 class InvalidValue(ValueError):
-    """A value is invalid; the text names it."""
+    """A value is invalid; the message names it."""
 
 
 class Values(msgspec.Struct, frozen=True, kw_only=True):
-    """The values, all with a default that works."""
+    """The installation's values, each with a working default."""
 
     image: str = "lictor"
     namespace: str = "lictor"
@@ -45,22 +45,22 @@ class Values(msgspec.Struct, frozen=True, kw_only=True):
     storage_class: str = ""
     controllers: int = 2
     inject_all: bool = False
-    """Whether Pods get a proxy unless they say no; else they have to say yes."""
+    """Whether Pods get a proxy unless they opt out; otherwise they must opt in."""
     transparent: bool | None = None
     """None: the controller decides."""
     proxies: str = "pod"
-    """Whose proxies there are: `pod`, `node`, or `both`."""
+    """The proxy mode: `pod`, `node`, or `both`."""
     sync: bool = False
     """Whether Services that are not in the mesh go into the catalog."""
     metrics: bool = False
     auth_method: str = "kubernetes"
-    """With which Pods log in; Kubernetes clusters that share their servers need one each."""
+    """The auth method with which Pods log in; Kubernetes clusters that share servers need one each."""
     api_url: str = ""
     """Where servers that run elsewhere reach the API server; needed for access control."""
     gateways: bool = False
     """Whether lictor runs the Gateways of the Gateway API."""
     show_in: str = ""
-    """The namespace where the cluster's other services are shown as Services; "": nowhere."""
+    """The namespace into which the cluster's other services are imported as Services; "" disables this."""
     peering: bool = False
     mesh_gateway: bool = False
     mesh_gateway_service: str = "LoadBalancer"
@@ -202,7 +202,7 @@ class ServicePort(msgspec.Struct, frozen=True):
 
 
 class Volume(msgspec.Struct, frozen=True):
-    """A Secret or ConfigMap whose files a gateway has."""
+    """A Secret or ConfigMap that is mounted in a gateway."""
 
     name: str
     is_secret: Condition = True
@@ -233,7 +233,7 @@ class MeshGateway(Gateway, frozen=True, kw_only=True):
 
 
 class TemplateValues(msgspec.Struct, frozen=True, kw_only=True):
-    """The values that the documents are made of, or Helm's expressions in their places."""
+    """The values that the documents are made of, or Helm's expressions in their place."""
 
     image: str
     namespace: str

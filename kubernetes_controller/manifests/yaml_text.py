@@ -14,7 +14,7 @@ T = TypeVar("T")
 _PLAIN_SCALAR = re.compile(r"[A-Za-z/][A-Za-z0-9_./ (),-]*[A-Za-z0-9)]|[A-Za-z]")
 _RESERVED_WORD = re.compile(r"(?i)true|false|yes|no|on|off|null|y|n")
 _MAX_INLINE_LIST = 60
-"""Characters of a list in one line."""
+"""Maximum characters in a single-line list."""
 
 
 class Commented(NamedTuple):
@@ -37,7 +37,7 @@ Condition = bool | Expression
 
 
 class Conditional(NamedTuple):
-    """A part that depends on a condition; else another one takes its place, or none."""
+    """A part that depends on a condition, with an optional alternative."""
 
     condition: Condition
     value: Any
@@ -45,7 +45,7 @@ class Conditional(NamedTuple):
 
 
 class Loop(NamedTuple, Generic[T]):
-    """A list that only Helm knows: the actions that begin its `range`, and an item with expressions for its values."""
+    """A list that only Helm can expand: the actions that open its `range`, and an item template."""
 
     actions: tuple[str, ...]
     item: T
@@ -56,12 +56,12 @@ class Loop(NamedTuple, Generic[T]):
 
 
 def items_for(items: tuple[T, ...] | Loop[T], compose: Callable[[T], Any]) -> list[Any]:
-    """Return items of a list, one for each of some values."""
+    """Return one list item for each of `items`."""
     return [Loop(items.actions, compose(items.item))] if isinstance(items, Loop) else list(map(compose, items))
 
 
 def documents_for(items: tuple[T, ...] | Loop[T], compose: Callable[[T], Iterable[str]]) -> Iterator[str]:
-    """Yield documents for each of some values."""
+    """Yield documents for each of `items`."""
     if isinstance(items, Loop):
         yield from (f"{line}\n" for line in items.lines())
         yield from compose(items.item)
@@ -163,7 +163,7 @@ def _item_lines(item: Any) -> Iterator[str]:
 
 
 def _scalar(value: Any) -> str:
-    """Return a scalar, with quotes unless it is unambiguous without; JSON is YAML, too."""
+    """Return a scalar, quoted unless it is unambiguous as is; JSON is valid YAML."""
     if (
         isinstance(value, str)
         and _PLAIN_SCALAR.fullmatch(value)

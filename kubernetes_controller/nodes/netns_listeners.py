@@ -21,13 +21,13 @@ SOCKET_NAME = "\0lictor-node-proxy"
 _CLONE_NEWNET = 0x40000000
 """Restricts `setns` to network namespaces."""
 MAX_CONNECTIONS = 8
-"""Connections per Pod: it must not exhaust the sockets that all others need, too."""
+"""Maximum connections per Pod, so that one Pod cannot exhaust the shared sockets."""
 CONNECTION_TIMEOUT = 75.0
-"""Seconds for one connection; clients wait a minute at most for their proxy."""
+"""Timeout in seconds for one connection; clients wait at most a minute for their proxy."""
 CONNECTION_COOLDOWN = 1.0
-"""Seconds for which a closed connection still counts: each costs work in a process that all Pods need."""
+"""Seconds for which a closed connection still counts: each one costs work in a process shared by all Pods."""
 MAX_REQUEST_BYTES = 64 << 10
-"""Bytes of a request."""
+"""Maximum bytes per request."""
 _libc = ctypes.CDLL(None, use_errno=True)
 
 Handler = Callable[[str, asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
@@ -35,7 +35,7 @@ Handler = Callable[[str, asyncio.StreamReader, asyncio.StreamWriter], Awaitable[
 
 
 def open_listener(network: Path) -> socket.socket:
-    """Open a listening socket in a network namespace. Raises OSError, also when another process has it."""
+    """Open a listening socket in a network namespace. Raises OSError, including when another process holds it."""
     result: list[socket.socket | OSError] = []
 
     def open_in_namespace() -> None:
@@ -54,7 +54,7 @@ def open_listener(network: Path) -> socket.socket:
         except OSError as error:
             result.append(error)
 
-    thread = threading.Thread(target=open_in_namespace)  # The thread ends in that namespace: each thread has its own.
+    thread = threading.Thread(target=open_in_namespace)  # Namespaces are per thread; this one exits there.
     thread.start()
     thread.join()
     if isinstance(result[0], OSError):
@@ -87,7 +87,7 @@ class NetnsListeners:
     async def refresh(self) -> set[str]:
         """Open missing listeners, and close those whose namespace is gone; returns all namespaces.
 
-        Raises OSError when the directory cannot be read, or this process lacks the right to enter namespaces.
+        Raises OSError when the directory cannot be read, or this process lacks permission to enter namespaces.
         """
         if self._closed:
             return set()
@@ -100,7 +100,7 @@ class NetnsListeners:
             except OSError as error:
                 if error.errno == errno.EPERM:
                     raise
-                continue  # Another process may have it still, or the runtime has made the file and not the network.
+                continue  # Another process may still hold it, or the runtime has created the file but not the network.
             connections: set[asyncio.StreamWriter] = set()
             server = await asyncio.start_unix_server(
                 self._connection_handler(name, connections), sock=listener, limit=MAX_REQUEST_BYTES

@@ -33,7 +33,7 @@ class JoinRequest(msgspec.Struct, frozen=True, kw_only=True):
     name: _Name
     uid: _Name
     auth_method: Annotated[str, msgspec.Meta(max_length=256)] = ""
-    """With which its service account logs in; "": there is no access control."""
+    """The auth method with which its service account logs in; "" if ACLs are disabled."""
     credential: str = ""
     """The token of its service account."""
 
@@ -57,7 +57,7 @@ class Login(Protocol):
     """The login of one Pod to the mesh. Called in a thread."""
 
     def __call__(self) -> ProxyIdentity | str:
-        """Try to log in; returns the reason to wait while that is not possible yet."""
+        """Try to log in; return the reason to wait if that is not possible yet."""
 
 
 class PodRegistry:
@@ -73,7 +73,7 @@ class PodRegistry:
         self._ipv6 = ipv6
         self._login = login
         self._records: dict[str, tuple[tuple[int, int], PodRecord]] = {}
-        """With inode and modification time of the file."""
+        """Each record with the inode and modification time of its file."""
         self._join_tasks: dict[str, asyncio.Task[None]] = {}
 
     def register(self, network: str, request: JoinRequest) -> None:

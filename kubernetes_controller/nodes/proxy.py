@@ -1,7 +1,7 @@
 """The process beside a node's Envoy: accepts Pods, keeps their records, and configures Envoy as their proxy.
 
-It may run twice on a node: the new one takes over all Pods while the old one still serves them. Both Envoys listen at
-the same addresses then, and the old one asks its callers to reconnect before it ends.
+It may run twice on a node: the new one takes over all Pods while the old one still serves them. Both Envoys listen on
+the same addresses then, and the old one asks its callers to reconnect before it exits.
 """
 
 import asyncio
@@ -29,14 +29,14 @@ log = logging.getLogger("lictor.kubernetes")
 REFRESH_INTERVAL = 0.25
 """Seconds between two refreshes of the network namespaces."""
 REQUEST_TIMEOUT = 10.0
-"""Seconds for a Pod's request."""
+"""Seconds to wait for a Pod's request."""
 DRAIN_TIME, SHUTDOWN_TIMEOUT = 5, 15
-"""Seconds in which callers are asked to reconnect, and after which a process that ends waits no longer."""
+"""Seconds during which callers are asked to reconnect, and the maximum seconds that an exiting process waits."""
 ADMIN_TIMEOUT = 5.0
-"""Seconds for a response of Envoy's admin interface."""
+"""Seconds to wait for a response from Envoy's admin interface."""
 MAX_RESPONSE_BYTES = 256 << 20
 ACCEPTED, READY = b"taken\n", b"ready\n"
-"""Responses to a Pod: it may disconnect now; its proxy runs."""
+"""Responses to a Pod: it may disconnect now; its proxy is running."""
 
 
 class EnvoyAdmin:
@@ -77,8 +77,8 @@ class NodeProxy:
         self._refresh_lock = asyncio.Lock()
 
     async def run(self, command: list[str]) -> int:
-        """Run Envoy by a command until it ends, or this is cancelled; returns its exit code."""
-        await self._refresh()  # Envoy's first configuration is complete.
+        """Run Envoy with `command` until it exits or this is cancelled; return its exit code."""
+        await self._refresh()  # Envoy's first configuration must be complete.
         envoy = await asyncio.create_subprocess_exec(*command, stdin=asyncio.subprocess.DEVNULL)
         tasks = Tasks(log)
         tasks.keep("looking which Pods there are", self._refresh_loop)
@@ -110,11 +110,11 @@ class NodeProxy:
 
     async def _refresh(self) -> None:
         async with self._refresh_lock:
-            if networks := await self._listeners.refresh():  # This process is in one itself.
+            if networks := await self._listeners.refresh():  # Empty is implausible: this process has one.
                 self._relay.declare_proxies(self._registry.refresh(networks, self._listeners.has))
 
     async def _serve_pod(self, network: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Register a Pod, and respond when its proxy runs."""
+        """Register a Pod, and respond once its proxy is running."""
         async with asyncio.timeout(REQUEST_TIMEOUT):
             request = msgspec.json.decode(await reader.readline(), type=JoinRequest)
         try:
@@ -141,6 +141,6 @@ class NodeProxy:
                 await asyncio.sleep(DRAIN_TIME)
             await self._admin.request("/drain_listeners", "POST")
             for _ in range(SHUTDOWN_TIMEOUT - DRAIN_TIME):
-                await asyncio.sleep(1)  # The last connections show up only now.
+                await asyncio.sleep(1)  # The last connections take a moment to show up.
                 if not await self._admin.has_connections():
                     return

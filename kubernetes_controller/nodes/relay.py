@@ -1,4 +1,4 @@
-"""Relays the streams between a node's Envoy and the servers, and declares the Pods whose proxy the Envoy is."""
+"""Relays the streams between a node's Envoy and the servers, and declares the Pods that the Envoy serves."""
 
 import asyncio
 import logging
@@ -16,7 +16,7 @@ log = logging.getLogger("lictor.kubernetes")
 XDS_METHOD = "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources"
 ACCESS_LOG_METHOD = "/envoy.service.accesslog.v3.AccessLogService/StreamAccessLogs"
 MAX_MESSAGE_BYTES = 256 << 20
-"""Bytes of one message of a server: it configures the proxies of all Pods of a node."""
+"""Maximum bytes per server message, which configures the proxies of all Pods on a node."""
 
 SERVER_TIMEOUT = 15.0
 """Seconds without an acknowledgement after which a server counts as dead: new Pods wait for it."""
@@ -48,7 +48,7 @@ class XdsRelay:
         self._streams.discard(stream)
 
     async def listen(self, path: str) -> None:
-        """Listen for Envoy at a Unix socket. Raises OSError."""
+        """Listen for Envoy on a Unix socket. Raises OSError."""
         await asyncio.get_running_loop().create_unix_server(self._grpc.make_protocol, path)
 
     def declare_proxies(self, proxies: list[PodProxy]) -> None:
@@ -84,7 +84,7 @@ class _Stream:
             while True:
                 self._call.send(await self._server.receive())
                 await self._call.drain()
-                # The server must see whether Envoy is busy, so nothing of it is read until Envoy reads on.
+                # Propagate backpressure: stop reading from the server until Envoy reads again.
                 has_read = asyncio.Event()
                 self._call.call_when_read(has_read.set)
                 await has_read.wait()

@@ -1,7 +1,7 @@
 """Decides the next step for a PeeringAcceptor or PeeringDialer. Pure.
 
 A token can be used once, and a new one invalidates the last. So no step is taken without a reason that the document,
-its Secret or the peering shows: a controller that starts anew changes nothing.
+its Secret or the peering shows: a restarted controller changes nothing.
 """
 
 import base64
@@ -19,30 +19,30 @@ from kubernetes_controller.pods.annotations import PREFIX
 from model.structs.peering import ACTIVE, DELETING, ESTABLISHING, PENDING, TERMINATED
 
 VERSION = f"{PREFIX}peering-version"
-"""An annotation of documents: a higher number asks for a new token."""
+"""An annotation of documents: a higher number requests a new token."""
 TOKEN_LABEL = f"{PREFIX}peering-token"
 """The label of Secrets with tokens, whose changes are noticed at once."""
 WRITTEN_FOR = "lictor.io/peering"
 """An annotation of the Secrets that we write: KUBERNETES/PEER. A copy in another cluster is not that cluster's."""
 OWNER = "lictor-kubernetes"
-"""Metadata of the peerings that documents have made: KUBERNETES/NAMESPACE."""
+"""Metadata of the peerings that documents have created: KUBERNETES/NAMESPACE."""
 _PEER_NAME = "[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?"
 _SECRET_FIELDS = {"name": "[a-z0-9]([-.a-z0-9]{0,251}[a-z0-9])?", "key": "[-._a-zA-Z0-9]{1,253}"}
 
 
 class Refused(Exception):
-    """A document cannot take effect as things are; the text says why."""
+    """A document cannot take effect in the current state; the message says why."""
 
 
 class Secret(msgspec.Struct, frozen=True):
-    """A Secret, as far as it is read."""
+    """The fields of a Secret that are read."""
 
     metadata: Metadata
     data: dict[str, bytes] = {}
 
 
 class Peering(msgspec.Struct, frozen=True, rename={"id": "ID", "peer_id": "PeerID", "state": "State", "meta": "Meta"}):
-    """A peering, as far as it is read. It has a `peer_id` where this cluster dials."""
+    """The fields of a peering that are read. It has a `peer_id` if this cluster is the dialer."""
 
     id: str
     state: str
@@ -51,7 +51,7 @@ class Peering(msgspec.Struct, frozen=True, rename={"id": "ID", "peer_id": "PeerI
 
 
 class Request(NamedTuple):
-    """What a document asks for."""
+    """The peering that a document requests."""
 
     document: Resource
     secret: str
@@ -60,7 +60,7 @@ class Request(NamedTuple):
 
     @property
     def accepts(self) -> bool:
-        """Whether this cluster makes the token."""
+        """Whether this cluster generates the token."""
         return self.document.kind == ACCEPTOR
 
     def token_in(self, secret: Secret | None) -> str:
@@ -69,13 +69,13 @@ class Request(NamedTuple):
 
 
 class Step(enum.Enum):
-    """What is to be done."""
+    """The next action to take."""
 
     NOTHING = enum.auto()
     GENERATE = enum.auto()
     ESTABLISH = enum.auto()
     DELETE = enum.auto()
-    """The peering is that of an earlier document of this name."""
+    """The peering belongs to an earlier document with this name."""
 
 
 def parse_request(document: Resource) -> Request:
@@ -120,7 +120,8 @@ def next_step(
         raise Refused(f'someone else has made a peering of this name; to take it over, annotate {MIGRATE}: "true"')
     status = request.document.status
     if request.accepts:
-        # Documents that are applied together take effect in any order: an unused token follows the `mesh` entry.
+        # Documents that are applied together take effect in any order, so an unused token is regenerated when the
+        # `mesh` entry changes.
         is_misled = peering.state == PENDING and status.get("throughMeshGateways", through_gateways) != through_gateways
         is_renewed = "secret" in status and _latest_version(request) != status.get("latestPeeringVersion")
         return Step.GENERATE if not has_token or is_misled or is_renewed else Step.NOTHING
@@ -149,7 +150,7 @@ def owner(request: Request, kubernetes: str) -> str:
 
 
 def is_made_in(peering: Peering, kubernetes: str) -> bool:
-    """Return whether a document of this Kubernetes cluster has made a peering."""
+    """Return whether a peering was created by a document in this Kubernetes cluster."""
     return peering.meta.get(OWNER, "").startswith(f"{kubernetes}/")
 
 
@@ -159,7 +160,7 @@ def written_for(kubernetes: str, peer: str) -> str:
 
 
 def compose_secret(request: Request, token: str, kubernetes: str) -> dict[str, Any]:
-    """Return the Secret of an acceptor. It has no owner reference: a copy in the peer's cluster would be collected."""
+    """Return an acceptor's Secret. It has no owner reference, or a copy in the peer's cluster would be deleted."""
     namespace, peer = request.document.metadata.key
     metadata = {
         "name": request.secret,
@@ -194,7 +195,7 @@ class _Token(msgspec.Struct, rename={"peer_id": "PeerID"}):
 
 
 def _peer_id(token: str) -> str:
-    """Return the ID of the peering that a token is for; "" if it is none. No other secret is sent to the servers."""
+    """Return the peering ID in a token, or "" if it is not a token, so that no other secret is sent to the servers."""
     try:
         return msgspec.json.decode(base64.b64decode(token), type=_Token).peer_id
     except (ValueError, msgspec.DecodeError, RecursionError):

@@ -1,7 +1,7 @@
-"""Keeps peerings in step with their documents.
+"""Keeps peerings in sync with their documents.
 
-Documents get no finalizer. Peerings and Secrets say which cluster's document has made them, so they are deleted also
-when that went while no controller ran.
+Documents get no finalizer. Peerings and Secrets record which cluster's document created them, so they are deleted even
+if that document was removed while no controller was running.
 """
 
 import asyncio
@@ -28,7 +28,7 @@ log = logging.getLogger("lictor.kubernetes")
 T = TypeVar("T")
 
 RESYNC_INTERVAL = "10s"
-"""After so long, all is compared: Secrets without the label and broken streams are not reported."""
+"""Interval between full comparisons: Secrets without the label and broken streams produce no events."""
 RETRY_INTERVAL = 3.0
 DISABLED = "lictor is installed without peering: add -peering to its manifests (Helm: global.peering.enabled)"
 _PATHS = {kind: f"/apis/{GROUP}/v1alpha1/{kind.lower()}s" for kind in PEERING_KINDS}
@@ -40,8 +40,9 @@ class PeeringSync:
     def __init__(
         self, api: KubernetesApi, cluster: ClusterApi, documents: Documents, kubernetes: str, enabled: bool
     ) -> None:
-        """`kubernetes` identifies this Kubernetes cluster. Unless `enabled`, there is no right to read Secrets, and
-        documents are only told so.
+        """`kubernetes` identifies this Kubernetes cluster.
+
+        Unless `enabled`, the controller may not read Secrets, and only reports that on the documents.
         """
         self._api = api
         self._cluster = cluster
@@ -51,7 +52,7 @@ class PeeringSync:
         self._secrets = Informer(api, "/api/v1/secrets", Secret, labelSelector=f"{plan.TOKEN_LABEL}=true")
         self._queue = WorkQueue[str]("peering with", self._sync)
         self._in_force: set[str] = set()
-        """Peers whose documents have taken effect: peerings that were taken over do not say so themselves."""
+        """Peers whose documents have taken effect: peerings that were taken over carry no mark of that."""
 
     async def run(self) -> None:
         """Sync until cancelled."""
@@ -72,7 +73,7 @@ class PeeringSync:
 
     def _document_changed(self, before: Resource | None, after: Resource | None) -> None:
         def wish(document: Resource | None) -> object:
-            """Return all but the status: reporting a failure must not end the pause before the next attempt."""
+            """Return everything but the status: reporting a failure must not cut the retry backoff short."""
             return document and (document.spec, msgspec.structs.replace(document.metadata, resource_version=""))
 
         document = after or before
@@ -90,7 +91,7 @@ class PeeringSync:
                 self._queue.add(document.metadata.name)
 
     async def _follow_peerings(self) -> None:
-        """Compare all peers whenever a peering changes, and now and then."""
+        """Compare all peers whenever a peering changes, and periodically."""
         index = ""
         while True:
             try:
@@ -126,7 +127,7 @@ class PeeringSync:
             await self._sync_document(first)
 
     async def _sync_document(self, document: Resource) -> None:
-        """Let a document take effect, and report how that went."""
+        """Apply a document, and report the result."""
         # The watch may not have our last status yet, and the last step would be repeated.
         current = await self._read(document_path(_PATHS[document.kind], document), Resource)
         if current is None:
@@ -135,7 +136,7 @@ class PeeringSync:
         try:
             status = await self._apply(plan.parse_request(current))
         except (Refused, ClusterError, KubernetesError) as error:
-            text = " ".join(dict.fromkeys(map(str.strip, str(error).splitlines()))).strip()  # Attempts fail alike.
+            text = " ".join(dict.fromkeys(map(str.strip, str(error).splitlines()))).strip()  # Deduplicate retries.
             await self._report(current, text, await self._state(peer))
             raise Refused(text) from None
         self._in_force.add(peer)
@@ -193,7 +194,7 @@ class PeeringSync:
         return None if row is None else msgspec.convert(row, Peering)
 
     async def _state(self, peer: str) -> dict[str, Any]:
-        """Return the field of a status with the peering's state; none while the servers cannot tell."""
+        """Return the status field with the peering's state; empty while the servers cannot provide it."""
         try:
             peering = await self._peering(peer)
         except ClusterError:

@@ -1,8 +1,7 @@
-"""Lets Pods log in: the auth method by which the servers verify service accounts. `identities` decides what they
-may be.
+"""Sets up the auth method with which Pods log in, by having the servers verify their service accounts.
 
-Written by the controller whenever it becomes the leader, so an upgrade brings what it needs, and what was deleted
-comes back.
+`identities` decides which services they may act as. The controller writes the method whenever it becomes the leader, so
+upgrades take effect and deleted objects are restored.
 """
 
 from pathlib import Path
@@ -13,13 +12,13 @@ from kubernetes_controller.cluster import ClusterApi, ClusterError
 _DNS_POLICY = "lictor-dns"
 _ANONYMOUS_TOKEN = "00000000-0000-0000-0000-000000000002"
 _FORMER_DESCRIPTION = "Service accounts of Kubernetes, kept by lictor's controller"
-"""Describes the auth method of controllers that did not tell Kubernetes clusters apart."""
+"""The auth method description written by older controllers, which did not distinguish Kubernetes clusters."""
 _FORMER_RULE = {
     "Description": "A service account is the service of its name",
     "BindType": "service",
     "BindName": "${serviceaccount.name}",
 }
-"""With it, an account `web` of any namespace was the service `web`."""
+"""The old binding rule, which mapped an account `web` in any namespace to the service `web`."""
 
 
 class Reviewer(NamedTuple):
@@ -36,7 +35,7 @@ def load_reviewer(directory: Path, url: str) -> Reviewer:
 
 
 async def is_acl_enabled(cluster: ClusterApi) -> bool:
-    """Return whether the cluster has access control. Raises ClusterError when it cannot be reached."""
+    """Return whether ACLs are enabled in the cluster. Raises ClusterError when it cannot be reached."""
     try:
         await cluster.get("/v1/acl/token/self")
     except ClusterError as error:
@@ -74,8 +73,9 @@ async def allow_logins(cluster: ClusterApi, name: str, kubernetes: str, reviewer
 async def grant_role(
     cluster: ClusterApi, method: str, account: tuple[str, str], name: str, description: str, rules: str
 ) -> None:
-    """Let the logins of a service account, by namespace and name, have some rules: write a policy and a role called
-    `name`, and a binding rule. Raises ClusterError.
+    """Grant `rules` to the logins of a service account, given by namespace and name.
+
+    Writes a policy and a role called `name`, and a binding rule. Raises ClusterError.
     """
     policy = await cluster.get(f"/v1/acl/policy/name/{name}")
     if policy is None or policy["Rules"] != rules:

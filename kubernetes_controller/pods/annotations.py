@@ -1,7 +1,7 @@
 """Parses Pod annotations, in the format of consul-k8s.
 
-An invalid annotation is ignored and reported as an event on the Pod: a Pod must not fail to start for it. None of
-them grants a right; those come from the service account.
+An invalid annotation is ignored and reported as an event on the Pod: a Pod must not fail to start because of it.
+Annotations grant no permissions; those come from the service account.
 """
 
 import json
@@ -22,16 +22,16 @@ STATUS = f"{PREFIX}connect-inject-status"
 TRANSPARENT_STATUS = f"{PREFIX}transparent-proxy-status"
 MANAGED_BY = f"{PREFIX}connect-inject-managed-by"
 MANAGER = "consul-k8s-endpoints-controller"
-"""What consul-k8s' controller calls itself, in labels and in the catalog; dashboards and scripts look for it."""
+"""The name of consul-k8s' controller in labels and in the catalog; dashboards and scripts depend on it."""
 EXPOSED = "lictor.io/exposed-paths"
 """Written by the injection: probes that go through the proxy."""
 PROXY = "lictor.io/proxy"
-"""Of a Pod or namespace: `pod` for a proxy of its own, `node` for the one of its node."""
+"""On a Pod or namespace: `pod` selects a sidecar proxy, `node` the node's proxy."""
 META = "service-meta-"
 IGNORE = f"{PREFIX}service-ignore"
 MAX_UPSTREAMS = 500
 MAX_SERVICES = 16
-"""Services of one Pod."""
+"""Maximum number of services per Pod."""
 
 _MANAGED_ANNOTATIONS = (
     "connect-inject-status",
@@ -59,7 +59,7 @@ _SIDECAR_ONLY = (
     "consul-envoy-proxy-concurrency",
     "enable-metrics-merging",
 )
-"""Annotations about an Envoy that is the Pod's own."""
+"""Annotations that only apply to a sidecar Envoy."""
 
 T = TypeVar("T")
 
@@ -69,27 +69,27 @@ class Defaults(msgspec.Struct, frozen=True):
 
     inject: bool = False
     proxies: str = "pod"
-    """Whose proxies there are: `pod`, `node`, or `both`: then Pods have their own unless they say otherwise."""
+    """The proxy mode: `pod`, `node`, or `both`, in which Pods get a sidecar unless they specify otherwise."""
     transparent: bool = False
     metrics: bool = False
     drain: int = 5
 
 
 class PodSettings(msgspec.Struct, frozen=True):
-    """What a Pod's annotations ask for: its proxy, and its services in the catalog."""
+    """The proxy and catalog settings from a Pod's annotations."""
 
     inject: bool = False
     service: str = ""
-    """Its name in the mesh; "" is that of its Kubernetes Service."""
+    """Its name in the mesh; "" means the name of its Kubernetes Service."""
     kubernetes_service: str = ""
-    """The only one of its Kubernetes Services that counts; "" are all."""
+    """The only Kubernetes Service to use for this Pod; "" means all."""
     port: int = 0
     ports: tuple[int, ...] = ()
-    """All ports that it has in the mesh, if an annotation names them; else they are those of its Kubernetes Service."""
+    """All its mesh ports, if an annotation lists them; otherwise the ports of its Kubernetes Service are used."""
     beside: dict[str, int] = {}
-    """Further services that it is, with their ports; each has a proxy of its own."""
+    """Additional services that the Pod provides, with their ports; each has its own proxy."""
     shared: bool = False
-    """Whether it has the proxy of its node."""
+    """Whether it uses its node's proxy."""
     upstreams: tuple[dict[str, Any], ...] = ()
     tags: tuple[str, ...] = ()
     meta: dict[str, str] = {}
@@ -103,10 +103,10 @@ class PodSettings(msgspec.Struct, frozen=True):
     metrics_port: int = 0
     metrics_path: str = "/metrics"
     service_metrics_port: int = 0
-    """Where the Pod's own metrics are, which the proxy puts behind its own; 0: it does not."""
+    """The port of the Pod's own metrics, which the proxy appends to its own; 0 disables merging."""
     service_metrics_path: str = "/metrics"
     drain: int = 5
-    """Seconds for which a Pod that ends goes on serving, so that all callers hear of it first."""
+    """Seconds that a terminating Pod keeps serving, so that all callers are updated first."""
     envoy_arguments: tuple[str, ...] = ()
     resources: dict[str, dict[str, str]] = {}
     problems: tuple[str, ...] = ()
@@ -119,7 +119,7 @@ class _InvalidValue(ValueError):
 def parse_annotations(
     pod: Pod, defaults: Defaults = Defaults(), namespace_labels: Mapping[str, str] | None = None
 ) -> PodSettings:
-    """Parse the annotations of a Pod; labels of its namespace stand in for some that are missing."""
+    """Parse the annotations of a Pod; its namespace's labels supply defaults for some."""
     return _Parser(pod, namespace_labels or {}).parse(defaults)
 
 
@@ -208,7 +208,8 @@ class _Parser:
             return False
         reason = "a Pod that is several services has proxies of its own" if has_several else ""
         if transparent and self._pod.spec.host_users is False:
-            # The node's proxy is known by its user. Here it would be nobody, and its connections lead back to it.
+            # The node's proxy is recognized by its user ID. Here that would map to `nobody`, and its connections would
+            # loop back to it.
             reason = "a Pod with hostUsers: false and a transparent proxy has one of its own"
         if reason:
             if annotation:
@@ -275,7 +276,7 @@ class _Parser:
         return resources
 
     def _upstreams(self) -> tuple[dict[str, Any], ...]:
-        """Parse each upstream by itself: an invalid one does not affect the others."""
+        """Parse each upstream separately: an invalid one does not affect the others."""
         upstreams: list[dict[str, Any]] = []
         taken: set[Any] = set()
         for text in self._unread.pop("connect-service-upstreams", "").replace("\n", ",").split(","):
@@ -285,7 +286,7 @@ class _Parser:
                 if len(upstreams) == MAX_UPSTREAMS:
                     raise _InvalidValue(f"has more than {MAX_UPSTREAMS}")
                 upstream = self._parse_upstream(text.strip())
-                # The catalog refuses a proxy that has one of them twice.
+                # The catalog rejects a proxy with a duplicate target or address.
                 target = tuple(upstream.get(key) for key in _TARGET_FIELDS)
                 address = upstream.get("LocalBindAddress") or "127.0.0.1", upstream["LocalBindPort"]
                 if not taken.isdisjoint((target, address)):
@@ -424,7 +425,7 @@ def _parse_object(text: str) -> dict[str, Any]:
 
 
 def _parse_quantity(text: str) -> str:
-    """Validate a quantity in Kubernetes' notation; the API server would refuse the Pod for any other."""
+    """Validate a quantity in Kubernetes' notation; the API server would reject a Pod with an invalid one."""
     import re
 
     if re.fullmatch(r"\d{1,9}(\.\d{1,3})?(m|k|[KMGT]i?)?", text) is None:

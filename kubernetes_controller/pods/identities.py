@@ -1,9 +1,9 @@
 """Which namespace owns which service.
 
 The service account `web` of one namespace is the service `web`, and no other account is. A name belongs to the
-namespace that used it first, for as long as that exists: creating service accounts in another one does not give their
-identity. Ownership is stored as the servers' binding rules, by which they authorize logins; so it holds for them and
-for the controller alike, and operators manage it with `lictor acl binding-rule`.
+namespace that used it first, for as long as that exists: creating service accounts in another one does not confer that
+identity. Ownership is stored as the servers' binding rules, by which they authorize logins; so it applies to the
+servers and the controller alike, and operators manage it with `lictor acl binding-rule`.
 """
 
 import asyncio
@@ -21,14 +21,14 @@ _SELECTOR = re.compile(
     r'\s*serviceaccount\.namespace\s*==\s*"?([a-z0-9-]+)"?\s+and\s+serviceaccount\.name\s*==\s*"?([a-z0-9.-]+)"?\s*'
 )
 _PROXY = "-sidecar-proxy"
-"""Ends the names of proxies. Who is `web` may change what the catalog says of `web-sidecar-proxy`, too."""
+"""The suffix of proxy names. The identity `web` may also change the catalog entry of `web-sidecar-proxy`."""
 
 OwnerLookup = Callable[[str, str], str]
 """Returns the namespace that owns a service, if it is not the given one; else ""."""
 
 
 class Grant(NamedTuple):
-    """The right of a namespace's service account to be a service."""
+    """The permission for a namespace's service account to act as a service."""
 
     namespace: str
     account: str
@@ -47,7 +47,7 @@ def binding_rule(method: str, grant: Grant) -> dict[str, Any]:
 
 
 def parse_grant(rule: dict[str, Any]) -> Grant | None:
-    """Parse the grant of a binding rule, also of one that an operator wrote; None for rules of another kind."""
+    """Parse the grant of a binding rule, including one that an operator wrote; None for rules of another kind."""
     match = _SELECTOR.fullmatch(rule.get("Selector") or "")
     return Grant(match[1], match[2], rule["BindName"]) if match and rule["BindType"] == "service" else None
 
@@ -64,10 +64,13 @@ class ServiceOwners:
         home: str,
         on_claim: Callable[[], None] = lambda: None,
     ) -> None:
-        """`method` is the auth method with which this cluster's Pods log in; "": there is no access control, and
-        every Pod may be any service. Documents in the namespace `home` may be about all services.
+        """`method` is the auth method with which this cluster's Pods log in.
 
-        `on_claim` is called when the grants change: they decide whom policies mean, and which documents are valid.
+        If it is "", ACLs are disabled and any Pod may act as any service. Documents in the namespace `home` may
+        configure any service.
+
+        `on_claim` is called when the grants change: they decide which services policies refer to, and which documents
+        are valid.
         """
         self._cluster = cluster
         self.method = method
@@ -75,13 +78,13 @@ class ServiceOwners:
         self._accounts = accounts
         self._home = home
         self._owners = self._reserved_names()
-        """Namespaces by service, also those of other clusters: a namespace is the same one everywhere."""
+        """Owning namespaces by service, including those of other clusters: equal names mean the same namespace."""
         self._on_claim = on_claim
         self._granted: set[Grant] = set()
-        """What our auth method's rules say."""
+        """The grants in our auth method's rules."""
         self._unwritten: set[Grant] = set()
         self._known: frozenset[Grant] = frozenset()
-        """What the rules of all auth methods said at the last refresh."""
+        """The grants in the rules of all auth methods at the last refresh."""
         self._lock = asyncio.Lock()
 
     def _reserved_names(self) -> dict[str, set[str]]:
@@ -89,11 +92,11 @@ class ServiceOwners:
         return {"consul": {self._home}, "*": {self._home, ISTIO_ROOT}} if self.method else {}
 
     def claim_problem(self, pod: Pod, service: str, others: Container[str] = ()) -> str:
-        """Claim a service for a Pod: return why it may not be that service, or "". A free name belongs to the
-        Pod's namespace from now on.
+        """Claim a service for a Pod: return why it may not act as that service, or "".
 
-        `others` are services that the Pod's annotations name. It may be those if its namespace has their accounts:
-        with the right to create Pods one could as well create a Pod with such an account.
+        An unclaimed name belongs to the Pod's namespace from now on. `others` are services that the Pod's annotations
+        name. It may act as those if its namespace has their accounts: a user who can create Pods could equally create a
+        Pod with such an account.
         """
         grant = Grant(pod.metadata.namespace, pod.spec.service_account_name, service)
         if not self.method or self.is_granted(pod, service):
@@ -118,7 +121,7 @@ class ServiceOwners:
         return ""
 
     def is_granted(self, pod: Pod, service: str) -> bool:
-        """Return whether the servers already let a Pod's account be a service."""
+        """Return whether the servers already let a Pod's account act as a service."""
         return Grant(pod.metadata.namespace, pod.spec.service_account_name, service) in self._granted
 
     def grants(self) -> frozenset[Grant] | None:
@@ -127,7 +130,7 @@ class ServiceOwners:
 
     def owner_of(self, service: str, namespace: str) -> str:
         """Return the namespace that owns a service, if it is neither this one nor the controller's own; else ""."""
-        # To the catalog `Web` is `web`.
+        # Catalog names are case-insensitive: `Web` is `web`.
         owners = self._owners.get(service.lower().removesuffix(_PROXY), ())
         if not owners or namespace in (*owners, self._home):
             return ""
@@ -162,9 +165,9 @@ class ServiceOwners:
                 continue
             namespaces = owners.setdefault(grant.service.lower(), set())
             if rule["AuthMethod"] == self.method:
-                # Controllers of two clusters may have given one name away at the same time: the first rule counts.
+                # Controllers of two clusters may have granted the same name concurrently: the first rule wins.
                 is_conflicting = bool(namespaces) and grant.namespace not in namespaces
-                # What operators have written is theirs: they may do so before there is the namespace.
+                # Leave rules written by operators alone: they may predate the namespace.
                 is_ours = rule.get("Description") == binding_rule(self.method, grant)["Description"]
                 if is_ours and (is_conflicting or await self._namespaces.is_gone(("", grant.namespace))):
                     withdrawn.append(rule)
@@ -185,8 +188,10 @@ class ServiceOwners:
         return bool(revoked)
 
     async def _withdraw(self, rules: list[dict[str, Any]], retained: set[str]) -> None:
-        """Delete rules, and before them the tokens that they gave: the next owner of a name must not share it
-        with a holder of an old token. Tokens of services in `retained` may be those of other namespaces.
+        """Delete rules, after deleting the tokens issued through them.
+
+        The next owner of a name must not share it with the holder of an old token. Tokens for services in `retained`
+        may belong to other namespaces.
         """
         services = {rule["BindName"] for rule in rules} - retained
         for token in await self._cluster.get("/v1/acl/tokens", authmethod=self.method) or ():

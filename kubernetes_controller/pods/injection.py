@@ -38,9 +38,9 @@ READY_PORT = 21000
 FIRST_EXPOSED_PORT = 20300
 """The first port for probes that bypass mTLS."""
 NATIVE_SIDECARS, PRESTOP_SLEEP = 29, 30
-"""The minor versions of Kubernetes 1 since which it has sidecars, and a pause before containers are ended."""
+"""The Kubernetes minor versions that introduced native sidecars and the preStop sleep action."""
 DEFAULT_GRACE_PERIOD = 30
-"""Seconds that Kubernetes gives a Pod to end unless it says something else."""
+"""The default termination grace period of a Pod, in seconds."""
 _UNPRIVILEGED: dict[str, Any] = {
     "runAsUser": USER,
     "runAsGroup": USER,
@@ -52,7 +52,7 @@ _UNPRIVILEGED: dict[str, Any] = {
 }
 """The security context of containers that run as the proxy's user."""
 _VARIABLE = re.compile(r"[A-Z_.][A-Z0-9_.]*")
-"""What can be the name of an environment variable."""
+"""Matches valid environment variable names."""
 
 
 class Injection(msgspec.Struct, frozen=True, kw_only=True):
@@ -60,17 +60,17 @@ class Injection(msgspec.Struct, frozen=True, kw_only=True):
 
     image: str
     servers: str
-    """Addresses or names of the servers, with commas between them."""
+    """Comma-separated addresses or names of the servers."""
     http_port: int = 8501
     grpc_port: int = 8503
     ca: str = ""
-    """Authorities (PEM) of the servers; "": they speak without TLS."""
+    """The servers' CA certificates (PEM); "" if they do not use TLS."""
     datacenter: str = "dc1"
     auth_method: str = ""
-    """With which the Pod's service account logs in; "": there is no access control."""
+    """The auth method with which the Pod's service account logs in; "" if ACLs are disabled."""
     defaults: Defaults = Defaults()
     prefers_transparent: bool = False
-    """Whether proxies are transparent where nothing says otherwise, and their Pods would run with that."""
+    """Whether proxies are transparent by default, for Pods that can run that way."""
     minor: int = 37
     """The cluster's version: Kubernetes 1.minor."""
 
@@ -85,7 +85,7 @@ def read_pod_settings(
 def inject(
     pod: Mapping[str, Any], injection: Injection, labels: Mapping[str, str] | None = None
 ) -> dict[str, Any] | None:
-    """Return the Pod with its proxy; None if it wants none or has one. `labels` are those of its namespace.
+    """Return the Pod with its proxy; None if it needs none or already has one. `labels` are those of its namespace.
 
     Raises msgspec.ValidationError for an invalid Pod.
     """
@@ -152,7 +152,7 @@ def _sidecar(settings: PodSettings, injection: Injection, number: int) -> dict[s
 
 
 def _wait_container(settings: PodSettings, injection: Injection) -> dict[str, Any]:
-    """Return the init container that ends once the Pod's proxies run; the other containers start only then.
+    """Return the init container that exits once the Pod's proxies are running; the other containers start only then.
 
     A `postStart` hook of the proxy could not do this. Before Kubernetes 1.36, a kubelet reports the Pod's address only
     after the hook, but the proxy is configured only once the Pod has an address.
@@ -260,7 +260,7 @@ def _set_upstream_variables(container: dict[str, Any], settings: PodSettings) ->
         words = upstream["DestinationName"], upstream.get("DestinationPort", "")
         name = "_".join(word for word in words if word).upper().replace("-", "_")
         if _VARIABLE.fullmatch(name) is None:
-            continue  # Many versions of Kubernetes would refuse the Pod.
+            continue  # Many versions of Kubernetes would reject the Pod.
         values = {"HOST": upstream.get("LocalBindAddress") or "127.0.0.1", "PORT": str(upstream["LocalBindPort"])}
         for suffix, value in values.items():
             variable = f"{name}_CONNECT_SERVICE_{suffix}"
@@ -299,7 +299,7 @@ def _redirect_probes(containers: list[dict[str, Any]]) -> list[dict[str, Any]]:
 
 
 def _delay_shutdown(containers: list[dict[str, Any]], seconds: int, grace: int) -> None:
-    """Keep containers serving for a while after the Pod began to end: until callers have noticed."""
+    """Keep containers serving for a while after the Pod starts terminating, so that callers have time to notice."""
     seconds = min(seconds, grace - 1)
     for container in containers:
         lifecycle = container.get("lifecycle") or {}

@@ -1,4 +1,4 @@
-"""Injects proxies into documents without a webhook: where none may be installed, or everything is kept in Git."""
+"""Injects proxies into documents without a webhook, for clusters that allow none or keep everything in Git."""
 
 import copy
 from collections.abc import Iterable, Iterator, Mapping
@@ -16,11 +16,11 @@ _POD_PATHS = {
         ("Deployment", "StatefulSet", "DaemonSet", "ReplicaSet", "ReplicationController", "Job"), ("spec", "template")
     ),
 }
-"""Where in a document of a kind its Pod is."""
+"""The path to the Pod within a document, by kind."""
 
 
 class InjectError(ValueError):
-    """A document cannot be read; the text says which and why."""
+    """A document cannot be read; the message says which and why."""
 
 
 def inject_documents(texts: Iterable[str], injection: Injection) -> tuple[list[dict[str, Any]], list[str]]:

@@ -17,7 +17,7 @@ from kubernetes_controller.pods.annotations import PREFIX, STATUS, PodSettings
 
 _Words = tuple[str, ...]
 _KEY_MARK = "/"
-"""Begins the names of such Services, which no object of Kubernetes can have."""
+"""Prefix of synthetic Service names; no Kubernetes object can have such a name."""
 
 
 def key_of(pod: Key) -> Key:
@@ -26,12 +26,12 @@ def key_of(pod: Key) -> Key:
 
 
 def pod_of(key: Key) -> Key | None:
-    """Return the key of the Pod that a synthetic Service stands for; None for a Service of Kubernetes."""
+    """Return the key of the Pod that a synthetic Service stands for; None for a real Service."""
     return (key[0], key[1][1:]) if key[1].startswith(_KEY_MARK) else None
 
 
 def is_in_mesh(pod: Pod) -> bool:
-    """Return whether a Pod has a proxy and has not ended."""
+    """Return whether a Pod has a proxy and has not terminated."""
     return pod.metadata.annotations.get(STATUS) == "injected" and pod.status.phase not in ("Succeeded", "Failed")
 
 
@@ -40,10 +40,10 @@ class Selectors:
 
     def __init__(self) -> None:
         self._by_namespace: dict[str, dict[_Words, dict[_Words, set[str]]]] = {}
-        """Names by the keys of their selectors, of which a namespace has few combinations, and then by the values."""
+        """Service names by selector keys (a namespace has few combinations of them), then by selector values."""
 
     def update(self, before: Service | None, after: Service | None) -> None:
-        """Follow the change of a Service."""
+        """Update the index after a Service changed."""
         if before is not None and before.spec.selector:
             (namespace, name), (keys, values) = before.metadata.key, _split(before.spec.selector)
             by_keys = self._by_namespace.get(namespace, {})
@@ -73,7 +73,7 @@ def _split(selector: dict[str, str]) -> tuple[_Words, _Words]:
 
 
 def synthetic_service(pod: Pod, settings: PodSettings) -> tuple[Service, EndpointSlice]:
-    """Return a synthetic Service for a Pod, named as its annotations say, or else as its service account."""
+    """Return a synthetic Service for a Pod, named by its annotations, or else after its service account."""
     namespace = pod.metadata.namespace
     service = Service(
         metadata=Metadata(

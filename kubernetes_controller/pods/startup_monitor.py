@@ -1,4 +1,4 @@
-"""Tells Pods why they do not become ready: they wait for their proxies."""
+"""Reports on Pods that are not ready because they are waiting for their proxies."""
 
 import asyncio
 import time
@@ -46,7 +46,7 @@ class StartupMonitor:
             await asyncio.sleep(CHECK_INTERVAL)
 
     async def check(self, now: float) -> None:
-        """Record what is due at this time."""
+        """Record the events that are due at `now`."""
         waiting = {pod.metadata.uid: pod for pod in self._pods if waiting_container(pod)}
         self._waiting_since = {uid: self._waiting_since.get(uid, now) for uid in waiting}
         for uid, pod in waiting.items():

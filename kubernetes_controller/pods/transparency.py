@@ -1,6 +1,6 @@
-"""Transparent proxies as the default: in new installations, for the Pods that would run with one. Pure.
+"""Transparent proxies as the default: in new installations, for the Pods that can run with one. Pure.
 
-Annotations, labels of namespaces and the flag `-transparent` decide before any of this.
+Annotations, labels of namespaces and the flag `-transparent` take precedence over this default.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -16,7 +16,7 @@ _POD_SECURITY = "pod-security.kubernetes.io/enforce"
 
 
 def suits_installation(pods: Iterable[Pod]) -> bool:
-    """Return whether a new installation may have the default: Pods that an earlier one has left keep what they had."""
+    """Return whether a new installation may use the default: Pods left by an earlier one must keep their mode."""
     injected = [pod.metadata.annotations for pod in pods if pod.metadata.annotations.get(STATUS) == "injected"]
     return any(BY_DEFAULT in annotations for annotations in injected) or all(
         annotations.get(TRANSPARENT_STATUS) == "enabled" for annotations in injected

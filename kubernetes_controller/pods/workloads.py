@@ -17,7 +17,7 @@ class PodTemplates:
     """One Pod for each set of Pods that no policy can tell apart."""
 
     def __init__(self, on_change: Callable[[], None]) -> None:
-        """`on_change` is called when the first Pod of a set appears, or its last one ends."""
+        """`on_change` is called when the first Pod of a set appears, or its last one terminates."""
         self._on_change = on_change
         self._pods: dict[object, dict[Key, Pod]] = {}
 
@@ -25,7 +25,7 @@ class PodTemplates:
         return (next(iter(pods.values())) for pods in self._pods.values())
 
     def update(self, before: Pod | None, after: Pod | None) -> None:
-        """Follow the change of a Pod."""
+        """Update the sets after a Pod changed."""
         old, new = _template_key(before), _template_key(after)
         if after is not None and new is not None:
             if new not in self._pods:
@@ -51,18 +51,18 @@ def _template_key(pod: Pod | None) -> object:
 
 
 class Workload(NamedTuple):
-    """Pods as one of their services; `ports` has at least those at which they take calls."""
+    """A set of Pods as one of their services; `ports` includes at least those on which they accept calls."""
 
     service: str
     account: str
     labels: Mapping[str, str]
     ports: frozenset[int]
     is_permitted: bool
-    """Whether their account may be that service."""
+    """Whether their account may act as that service."""
 
 
 class RunningGateway(NamedTuple):
-    """A gateway with what its Pods would have in Istio; policies of the `namespaces` may select it."""
+    """A gateway with the attributes that its Pods would have in Istio; policies in `namespaces` may select it."""
 
     service: str
     namespaces: Collection[str]
@@ -82,7 +82,7 @@ class Workloads:
         owner_of: OwnerLookup = lambda service, namespace: "",
         gateways: Sequence[RunningGateway] = (),
     ) -> None:
-        """Without `grants` there is no access control, and every account may be any service."""
+        """Without `grants` there is no access control, and every account may act as any service."""
         self._pods = pods
         self._services = {service.metadata.key: service for service in services}
         self._grants = grants
@@ -129,7 +129,7 @@ class Workloads:
 
     @cached_property
     def _identities(self) -> dict[str, set[Key]]:
-        """The accounts that may be each service. One without any is assumed to have an account of its name."""
+        """The accounts that may act as each service. A service with none is assumed to have an account of its name."""
         result: dict[str, set[Key]] = {}
         for grant in self._grants or ():
             result.setdefault(grant.service, set()).add((grant.namespace, grant.account))
@@ -162,7 +162,7 @@ class Workloads:
                     for service in services if fnmatchcase(f"/ns/{namespace}/sa/{account}", pattern) else ():
                         matching.setdefault(service, set()).add((namespace, account))
             if match and match[2] != "*" and not self._owner_of(match[2], match[1]):
-                matching.setdefault(match[2], set()).add((match[1], match[2]))  # Perhaps it runs on hosts.
+                matching.setdefault(match[2], set()).add((match[1], match[2]))  # It may run on VMs.
         certain = [
             service for service, accounts in matching.items() if accounts >= self._identities.get(service, set())
         ]

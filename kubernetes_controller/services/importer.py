@@ -1,6 +1,6 @@
 """Imports the cluster's other services into Kubernetes: each as a Service that is an alias of its DNS name.
 
-As consul-k8s has it: `db` on a VM is `db` for Pods, and resolves to `db.service.consul`. Services that Kubernetes
+As in consul-k8s: `db` on a VM is `db` for Pods, and resolves to `db.service.consul`. Services that Kubernetes
 itself registered are left out, and a Service that this module did not create is never touched.
 """
 
@@ -20,7 +20,7 @@ from kubernetes_controller.services.registrations import SYNTHETIC
 log = logging.getLogger("lictor.kubernetes")
 
 LABEL = "consul"
-"""Of the Services that were made here; consul-k8s has the same, so they can be taken over."""
+"""The label of imported Services; consul-k8s uses the same one, so its Services can be taken over."""
 ROLE = "lictor-services"
 """The Role and RoleBinding by which they are written."""
 _NAME = re.compile(r"[a-z]([a-z0-9-]{0,61}[a-z0-9])?")
@@ -44,7 +44,7 @@ class ServiceImporter:
         self._cluster = cluster
         self._services = services
         self._namespace = namespace
-        # Neither proxies, nor Pods, nor what the catalog sync has put there.
+        # Exclude proxies, Pods, and services registered by the catalog sync.
         tagged = f"{json.dumps(tag)} in ServiceTags"
         self._filter = f'ServiceKind == "" and NodeMeta["{SYNTHETIC}"] != "true" and not {tagged}'
         self._path = f"/api/v1/namespaces/{namespace}/services"

@@ -1,7 +1,7 @@
 """Which Services are in the mesh, under which names, and which are subsets of such a service.
 
-A canary has a Service of its own beside the one for all versions: `web-v2` selects what `web` does, by one label
-more. Its Pods are the service `web`, so calls to `web-v2` in the mesh go to the instances of `web` that have the
+A canary has a Service of its own beside the one for all versions: `web-v2` has the selector of `web` plus one more
+label. Its Pods are the service `web`, so calls to `web-v2` in the mesh go to the instances of `web` that have the
 label. A second Service for all Pods stands for all instances.
 """
 
@@ -20,7 +20,7 @@ class MeshServices:
     """The names and ports of Services in the mesh, learned from their registrations."""
 
     def __init__(self, on_change: Callable[[], None]) -> None:
-        """`on_change` is called when documents may refer to other services than before."""
+        """`on_change` is called when documents may now resolve to different services."""
         self._on_change = on_change
         self._names: dict[Key, str] = {}
         self._ports: dict[Key, frozenset[str]] = {}
@@ -28,8 +28,9 @@ class MeshServices:
         """Set once all Services have been registered."""
 
     def update(self, key: Key, registrations: Registrations) -> None:
-        """Learn the mesh name of a Service once one of its Pods is ready there. It stays while all of them are
-        down: callers must not bypass the mesh then.
+        """Record a Service's mesh name once one of its Pods is ready in the mesh.
+
+        The name is kept while all Pods are down, so that callers do not bypass the mesh.
         """
         proxies = [
             body["Service"]["Proxy"]
@@ -67,7 +68,7 @@ class SelectorIndex:
         self._by_name: dict[Key, list[Labels]] = {}
         """By namespace and name in the mesh."""
         self._by_label: dict[tuple[str, str, str], list[Service]] = {}
-        """By namespace and the one of a Service's labels that fewest others select: some labels all of them have."""
+        """By namespace and the Service's least common selector label: some labels are shared by all Services."""
         named = [(service, name) for service in services if (name := mesh_services.name(service.metadata.key))]
         label_counts = Counter(
             (service.metadata.namespace, *label) for service, _ in named for label in service.spec.selector.items()

@@ -53,7 +53,7 @@ class Problem(NamedTuple):
 
     about: Pod | Service
     service: str
-    """The service that it may not be."""
+    """The service that it may not act as."""
     text: str
 
 
@@ -61,10 +61,10 @@ class Options(msgspec.Struct, frozen=True):
     """The settings of the catalog sync for the whole cluster."""
 
     sync: bool = False
-    """Whether Services that are not in the mesh go into the catalog unless they say no; else they have to say yes."""
+    """Whether Services outside the mesh are synced to the catalog unless they opt out; otherwise they must opt in."""
     tag: str = "k8s"
     prefix: str = ""
-    """Before the names of Services that are not in the mesh."""
+    """The prefix for the names of Services that are not in the mesh."""
 
 
 def node_name(node: str) -> str:
@@ -73,7 +73,7 @@ def node_name(node: str) -> str:
 
 
 def instance_id(pod: Pod, service: str) -> ID:
-    """Return where the catalog has a Pod as a service in the mesh."""
+    """Return the catalog node and service ID of a Pod's mesh service."""
     return node_name(pod.spec.node_name), f"{pod.metadata.name}-{service}"
 
 
@@ -85,7 +85,7 @@ def compose_registrations(
     options: Options,
     identities: ServiceOwners,
 ) -> tuple[Registrations, list[Problem]]:
-    """Return all registrations of one Service. An endpoint counts once, though several slices may list it."""
+    """Return all registrations of one Service. An endpoint counts once, even if several slices may list it."""
     result: Registrations = {}
     problems: list[Problem] = []
     if service.metadata.labels.get(IGNORE) == "true":
@@ -93,7 +93,7 @@ def compose_registrations(
     slices = list(slices)
     synced = _ExternalService(service, options)
     if synced.is_wanted and not _NAME.fullmatch(synced.name):
-        # Names with dots are those of ports to which gateways lead.
+        # Names with dots are reserved for the ports that gateways route to.
         problems.append(Problem(service, synced.name, f"{synced.name[:64]!r} is not the name of a service"))
         synced.is_wanted = False
     if synced.is_wanted and (owner := identities.owner_of(synced.name, service.metadata.namespace)):
@@ -103,7 +103,7 @@ def compose_registrations(
     for endpoint_slice in slices:
         for endpoint in endpoint_slice.endpoints or ():
             target, pod = endpoint.target_ref, None
-            # Slices can be written by hand: one must not say where another namespace's Pod is.
+            # Slices can be written by hand, and must not set the address of another namespace's Pod.
             if target is not None and target.kind == "Pod" and target.namespace == service.metadata.namespace:
                 pod = pod_of((target.namespace, target.name))
             if pod is not None and pod.metadata.annotations.get(STATUS) == "injected":
@@ -128,12 +128,12 @@ def _mesh_registrations(
 ) -> Registrations:
     """Return the registrations of a Pod as one of its services, and of that service's proxy."""
     number = [*settings.beside].index(name) + 1 if name in settings.beside else 0
-    if number:  # Upstreams and metrics are the first one's.
+    if number:  # Upstreams and metrics belong to the first service.
         settings = msgspec.structs.replace(settings, port=settings.beside[name], upstreams=(), metrics_port=0)
     if not (pod.spec.node_name and pod.status.host_ip and endpoint.addresses):
-        return {}  # It is told once Kubernetes knows where it is.
+        return {}  # It is registered once Kubernetes has assigned its node and address.
     address = pod_address(pod, endpoint)
-    # Labels tell versions apart; Istio's subsets are about them, too.
+    # Labels distinguish versions; Istio's subsets select by them too.
     labels = [(key, value) for key, value in pod.metadata.labels.items() if METADATA_KEY.fullmatch(key)]
     fixed_meta = {**settings.meta, **origin_metadata(service, pod)}
     meta = {**dict(labels[: MAX_PAIRS - len(fixed_meta)]), **fixed_meta}
@@ -147,7 +147,7 @@ def _mesh_registrations(
     }
     if any(map(is_raw_setting, settings.proxy_settings)):
         proxy["Config"][UNPRIVILEGED] = True  # It is registered with the controller's token, not with the Pod's.
-    if not settings.port:  # Containers need not say where they listen.
+    if not settings.port:  # Containers need not declare their ports.
         first = next((port for port_name in service.spec.ports if (port := _target_port(port_name, pod))), 0)
         settings = msgspec.structs.replace(settings, port=first)
     ports = _named_ports(service, pod, settings) if not settings.beside else {}
@@ -161,7 +161,8 @@ def _mesh_registrations(
         if service.spec.cluster_ip == "None" or STATEFUL_POD in pod.metadata.labels:
             proxy["TransparentProxy"] = {"DialedDirectly": True}  # Callers look up this Pod's own address.
     if service.spec.cluster_ip not in ("", "None"):
-        # Transparent callers go there, whatever this proxy is. They know the Service's ports, not the Pod's.
+        # Transparent callers dial the cluster IP, whatever this proxy's mode. They use the Service's ports, not the
+        # Pod's.
         virtual_ports = {"virtual": settings.port, **{f"virtual:{name}": port for name, port in others.items()}}
         common["TaggedAddresses"] = {
             tag: {"Address": service.spec.cluster_ip, "Port": _service_port(service, pod, port)}
@@ -184,7 +185,7 @@ def _mesh_registrations(
 
 
 def pod_address(pod: Pod, endpoint: Endpoint) -> str:
-    """Return the address at which a Pod is registered: always that of its first family.
+    """Return the address at which a Pod is registered: always that of its first IP family.
 
     With two families it has an endpoint of each, in slices that change one after the other.
     """
@@ -206,7 +207,8 @@ def origin_metadata(service: Service, pod: Pod) -> dict[str, str]:
 def node_registrations(pod: Pod, endpoint: Endpoint, *services: dict[str, Any]) -> Registrations:
     """Return the registrations of a Pod's services, with its readiness as their check.
 
-    A terminating Pod is not ready, unless its Service publishes addresses that are not: Kubernetes has decided that.
+    A terminating Pod is not ready, unless its Service publishes not-ready addresses; Kubernetes has already decided
+    that.
     """
     ready = endpoint.ready
     output = _PASSING if ready else f'Pod "{pod.metadata.namespace}/{pod.metadata.name}" is not ready'
@@ -240,7 +242,7 @@ def _exposed_paths(pod: Pod) -> list[dict[str, Any]]:
     try:
         return msgspec.json.decode(pod.metadata.annotations.get(EXPOSED, "[]"), type=list[dict[str, Any]])
     except (msgspec.DecodeError, msgspec.ValidationError):
-        return []  # Somebody has changed what the injection wrote.
+        return []  # The injected annotation was modified.
 
 
 def _named_ports(service: Service, pod: Pod, settings: PodSettings) -> dict[str, int]:

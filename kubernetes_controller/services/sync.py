@@ -1,4 +1,4 @@
-"""Keeps the catalog in step with Kubernetes' Services and Pods.
+"""Keeps the catalog in sync with Kubernetes' Services and Pods.
 
 Changes are written as they come. Once a minute, and when this controller becomes the leader, the catalog is read and
 compared: registrations that others deleted are restored, and stale ones of ours are removed.
@@ -46,11 +46,11 @@ log = logging.getLogger("lictor.kubernetes")
 
 COMPARE_INTERVAL = 60.0
 MAX_CONCURRENT_WRITES = 32
-"""Registrations of one Service that are written concurrently."""
+"""Maximum concurrent registration writes per Service."""
 PIECE = 50
-"""Endpoints whose registrations are composed in one turn of the event loop."""
+"""Endpoints whose registrations are composed in one event loop iteration."""
 NOTE_PREFIX = "lictor"
-"""How the notes of our checks begin; the Kubernetes cluster and a digest of what was registered follow."""
+"""The prefix of our checks' notes; the Kubernetes cluster and a digest of the registration follow."""
 _LEGACY_NOTE = re.compile(f"{NOTE_PREFIX} [0-9a-f]{{16}}")
 """The notes of controllers that supported only one Kubernetes cluster."""
 
@@ -84,9 +84,9 @@ class ServiceSync:
         gateways: Backends | None = None,
         installed: InstalledGateways | None = None,
     ) -> None:
-        """`identities` decides which services Pods may be, `kubernetes` identifies their cluster in the catalog,
+        """`identities` decides which services Pods may act as, `kubernetes` identifies their cluster in the catalog,
         `gateways` adds the registrations that the Gateway API needs, `installed` those of other gateways;
-        `mesh_services` learns what is in the mesh.
+        `mesh_services` records which Services are in the mesh.
         """
         self._informers = informers
         self._cluster = cluster
@@ -131,7 +131,7 @@ class ServiceSync:
             if not slices:
                 self._slices.pop(before.service, None)
             for pod in _pods_of(before):
-                # A slice may still list a Pod after its end.
+                # A slice may still list a Pod after it has terminated.
                 if self._informers.pods.get(pod) is None and pod in self._services_of_pod:
                     self._services_of_pod[pod].discard(before.service)
                     if not self._services_of_pod[pod]:
@@ -210,7 +210,7 @@ class ServiceSync:
                 for service_id, body in registrations.items():
                     desired.setdefault(service_id, body)
                 problems += obstacles
-                await checkpoint()  # Not before: names are claimed in the order of the queue.
+                await checkpoint()  # Not earlier: names must be claimed in queue order.
             await self._identities.write_grants()
             if standalone_pod is None:
                 self._mesh_services.update(key, desired)
@@ -231,7 +231,7 @@ class ServiceSync:
         (self._rejected.add if problems else self._rejected.discard)(key)
         removed = [service_id for service_id in before.keys() - desired.keys() if self._owners.get(service_id) == key]
         for service_id in removed:
-            del self._owners[service_id]  # At once: what cannot be removed now is removed when the catalog is compared.
+            del self._owners[service_id]  # Now: if removal fails, the next comparison retries it.
         owned = [(service_id, body) for service_id, body in desired.items() if self._owners[service_id] == key]
         release_gradually(list(before.values()))
         del before
@@ -258,9 +258,7 @@ class ServiceSync:
             self._gateways.mark_registered(key)
 
     def _find_name_conflicts(self, key: Key, desired: Registrations, pods: list[Pod]) -> Iterator[Problem]:
-        """Yield a problem for each Pod that shares its node and name with a Pod of another namespace, which the
-        catalog has instead.
-        """
+        """Yield a problem for each Pod displaced by another namespace's Pod with the same node and name."""
         for service_id, body in desired.items():
             namespace = self._owners[service_id][0]
             if namespace == key[0]:
@@ -301,7 +299,7 @@ class ServiceSync:
             remaining = await self._cluster.get(f"/v1/catalog/node-services/{quote(node, safe='')}")
             if (
                 remaining is not None and not remaining["Services"]
-            ):  # Others may have theirs on a node of the same name.
+            ):  # Others may have registered services on a node with the same name.
                 await self._cluster.put("/v1/catalog/deregister", {"Node": node})
 
     # Reporting
@@ -313,11 +311,11 @@ class ServiceSync:
             and SERVICE not in metadata.annotations
             and self._has_other_identity(subject, problem.service)
         ):
-            return  # It is what its account says, through another one of its Services.
+            return  # It is registered under its account's name through another of its Services.
         await self._events.warn(type(subject).__name__, "v1", metadata, "NotRegistered", problem.text)
 
     def _has_other_identity(self, pod: Pod, service: str) -> bool:
-        """Return whether a Pod is another service by one of its Services, or will be once that is processed."""
+        """Return whether one of a Pod's Services registers it as another service, or will once it is processed."""
         account = pod.spec.service_account_name
         if service == account:
             return False
@@ -348,7 +346,7 @@ class ServiceSync:
             for node in await self._cluster.get("/v1/catalog/nodes", **{"node-meta": meta}) or ():
                 name = node["Node"]
                 for check in await self._cluster.get(f"/v1/health/node/{quote(name, safe='')}") or ():
-                    # consul-k8s, and controllers of other clusters, have registered theirs in the same way.
+                    # consul-k8s and the controllers of other clusters register their services in the same way.
                     notes = check["Notes"]
                     if check["ServiceID"] and (notes.startswith(self._note_prefix) or _LEGACY_NOTE.fullmatch(notes)):
                         digests[name, check["ServiceID"]] = notes
@@ -357,7 +355,7 @@ class ServiceSync:
             if current is None and service_id in before:
                 digests.pop(service_id, None)
             elif current is not None and current != before.get(service_id):
-                digests[service_id] = current  # It was written while the catalog was read, which may have been earlier.
+                digests[service_id] = current  # Written during the catalog read, which may have missed it.
         self._written_digests = digests
 
     async def _wait_until_idle(self) -> None:
@@ -366,7 +364,7 @@ class ServiceSync:
             await asyncio.sleep(0.2)
 
     async def _compare(self) -> None:
-        """Remove stale registrations from the catalog and restore missing ones, again and again."""
+        """Periodically remove stale registrations from the catalog and restore missing ones."""
         await self._wait_until_idle()
         self._mesh_services.synced.set()
         if self._gateways is not None:
@@ -400,7 +398,7 @@ class ServiceSync:
             await asyncio.sleep(COMPARE_INTERVAL)
 
     async def _delete_stale_tokens(self) -> None:
-        """Delete the tokens that no proxy uses any longer, since it could not log out itself.
+        """Delete the tokens left behind by proxies that could not log out.
 
         Those are the tokens of Pods that are gone, all but the last of a proxy that was restarted, and those for
         services that belong to another namespace now.
@@ -413,7 +411,7 @@ class ServiceSync:
             pod = _pod_metadata(metadata)
             if pod is None:
                 continue
-            # A login may claim to be any Pod: it must not end the token of a Pod that is another service.
+            # A login may claim to be any Pod: it must not revoke the token of a Pod that is another service.
             services = sorted(
                 service_identity["ServiceName"] for service_identity in token.get("ServiceIdentities") or ()
             )
@@ -438,7 +436,7 @@ def _pods_of(endpoint_slice: EndpointSlice) -> Iterator[Key]:
 
 
 def _pieces(slices: list[EndpointSlice]) -> list[list[EndpointSlice]]:
-    """Return the endpoints of a Service in lists of one small slice; one empty list if it has none."""
+    """Split a Service's endpoints into lists of one small slice each; one empty list if it has none."""
     pieces = [
         [msgspec.structs.replace(whole, endpoints=whole.endpoints[start : start + PIECE])]
         for whole in slices

@@ -9,9 +9,9 @@
     document        a document, its problems, and access to its fields
     names           the service that a host, a label or an account refers to
     recorded_names  these names, stored with a document of Kubernetes
-    draft           the entries of one translation while it runs
-    definitions     what documents about gateways define for one another
-    routing         routes and shares of any kind of document → service-router, service-splitter
+    draft           the entries of a translation in progress
+    definitions     definitions that gateway documents share
+    routing         routes and weights of any kind of document → service-router, service-splitter
     access          access rules of any kind of document → service-intentions
     enforcement     composes intentions and TLS modes from the rules of all documents
     timeouts        lifts Envoy's default timeouts where routes allow requests more time

@@ -1,11 +1,11 @@
-"""Access rules from any kind of document, as the intentions of a service.
+"""Converts access rules from any kind of document into the intentions of a service.
 
-Documents add up: a denial by one of them holds; once one of them allows something, all the rest is denied. Of
-intentions the one with the most exact names decides alone. So each source that some rule names gets all the rules that
-apply to it, including those for all sources and all services.
+Documents are additive: a denial in any of them holds, and once one of them allows something, everything else is denied.
+Among intentions, only the most specific one applies. So each source named by a rule gets all the rules that apply to
+it, including those for all sources and all services.
 
-Manual intentions stay, and no document overrides them: a manual denial outweighs what documents allow, and documents
-that only deny leave everything else as it would be without them.
+Manual intentions are kept, and no document overrides them: a manual denial takes precedence over what documents allow,
+and deny-only documents leave everything else as it would be without them.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -28,7 +28,7 @@ _EVERY_REQUEST = IntentionHTTPPermission(path_prefix="/")
 
 
 class AccessRule(NamedTuple):
-    """Allows or denies some callers something.
+    """A rule that allows or denies access for some callers.
 
     Without `requests` it applies to whole connections; without `sources`, a rule that allows only states that nothing
     else is allowed.
@@ -67,7 +67,7 @@ class Baseline(NamedTuple):
     """Why conditions on requests cannot be stored for some services, by their names."""
 
     def sources_of(self, service: str, peer: str = "") -> dict[str, SourceIntention]:
-        """Return the manual intentions for callers of a service from this cluster, or from a peer."""
+        """Return the manual intentions for a service's callers in this cluster or in a peer."""
         entry = self.entries.get(("service-intentions", service))
         return {
             source.name: source
@@ -89,9 +89,9 @@ class Caller(NamedTuple):
 class MergedIntentions(NamedTuple):
     """The intentions of a service.
 
-    `held` are callers that documents allow something and manual intentions deny everything; `kept` those that manual
-    intentions allow something and documents do not; `overruled` those whose manual intentions make the documents
-    pointless.
+    `held` are callers that documents allow something but manual intentions deny entirely. `kept` are callers that
+    manual intentions allow something but documents do not. `overruled` are callers whose manual intentions make the
+    documents ineffective.
     """
 
     entry: ServiceIntentionsConfigEntry
@@ -112,7 +112,7 @@ def compose_intentions(
 ) -> MergedIntentions:
     """Compose the intentions from all rules about a service and its manual ones.
 
-    Requests with invalid `tokens` are refused.
+    Requests with invalid `tokens` are rejected.
     """
     sources_named = {source for rule in rules for source in (*rule.sources, *rule.excepted)} - {WILDCARD}
     manual = baseline.sources_of(service)
@@ -144,7 +144,7 @@ def _denies_all(source: SourceIntention | None) -> bool:
 
 
 def keep_denials(entry: ServiceIntentionsConfigEntry) -> ServiceIntentionsConfigEntry | None:
-    """Return an entry without what it allows; None if nothing is left, and itself if nothing changes."""
+    """Return an entry with only its denials; None if there are none, and the same object if nothing changes."""
     denials = [source for source in entry.sources or () if _denies_all(source)]
     if len(denials) == len(entry.sources or ()):
         return entry
@@ -182,9 +182,9 @@ def _merge_allowing(
     manual: Mapping[str, SourceIntention],
     common: Mapping[str, SourceIntention],
 ) -> MergedIntentions:
-    """Merge rules of which some allow: only what a rule or a manual intention allows is allowed.
+    """Merge rules that include allow rules: only what a rule or a manual intention allows is allowed.
 
-    Manual denials of everything win.
+    Manual blanket denials take precedence.
     """
     names = (*sorted(sources_named), WILDCARD)
     documented = {name: _compose_source(name, [rule for rule in rules if rule.applies_to(name)]) for name in names}
@@ -291,7 +291,7 @@ def _apply_denials(intention: SourceIntention, rules: Iterable[AccessRule]) -> S
 
 
 def _compose_source(name: str, rules: Sequence[AccessRule]) -> SourceIntention:
-    """Compose one caller's intention where some rule allows something."""
+    """Compose one caller's intention when there is at least one allow rule."""
     denied = [rule for rule in rules if not rule.allows]
     allowed = [rule for rule in rules if rule.allows]
     if any(not rule.requests for rule in denied):
@@ -316,7 +316,7 @@ def _merge_denying(
     default_allow: bool,
     all_callers: bool,
 ) -> list[SourceIntention]:
-    """Merge rules that only deny: all other calls are decided as without any rule.
+    """Merge deny-only rules: all other calls are decided as if there were no rules.
 
     An intention for all callers of this service replaces those for all services, so it has to repeat them. There is
     one if a rule applies to `all_callers`, or a manual one exists.

@@ -45,7 +45,7 @@ from mesh.entries.plan import (
 )
 
 MAX_ROUNDS = 100
-"""Maximum number of translations, each without the documents that the last one refused."""
+"""Maximum number of translation passes; each omits the documents that the previous one rejected."""
 
 
 def compile_entries(
@@ -53,7 +53,7 @@ def compile_entries(
 ) -> Outcome:
     """Find the changes that bring a cluster in line with a submission and with all earlier ones.
 
-    `may_write` returns whether the submitter may write an entry: only then the unfinished changes of others are
+    `may_write` returns whether the submitter may write an entry: only then are other submitters' unfinished changes
     completed. Raises Rejected.
     """
     return _Compilation(state, submission, may_write).run()
@@ -213,7 +213,7 @@ class _Compilation:
             theirs = existing.owner if existing is not None else ""
             if owner and theirs not in ("", owner) and submission.takeover < Takeover.ALWAYS:
                 self._add_problem([(source, reference)], f"was applied with -owner={theirs}; -force takes it over")
-            # A document that is written on its own still belongs to its directory.
+            # A document that is written individually keeps its directory as its owner.
             documents[source, reference] = stored._replace(owner=owner or theirs)
 
     def _find_affected(self, previous: GeneratedEntries, generated: GeneratedEntries) -> set[Key]:
@@ -258,7 +258,7 @@ class _Compilation:
     def _from_earlier_releases(self, keys: AbstractSet[Key]) -> set[Key]:
         """Return the intentions that an earlier release must have generated from the same documents.
 
-        It always had one for all callers, which manual entries seldom have.
+        That release always added one for all callers, which manual entries seldom have.
         """
         if self._submission.takeover == Takeover.NEVER:
             return set()
@@ -268,7 +268,7 @@ class _Compilation:
             if key[0] == INTENTIONS
             and key[1] != "*"
             and any(source.name == "*" for source in self._manual[key].sources or ())
-            and keep_denials(self._manual[key]) is not self._manual[key]  # Those may be manual: none is lost.
+            and keep_denials(self._manual[key]) is not self._manual[key]  # Denials may be manual: keep them.
         }
         if not candidates:
             return candidates
@@ -296,14 +296,14 @@ class _Compilation:
             return _without_equal_extensions(generated.entry, by_hand) if is_new and takeover else by_hand
         if takeover == Takeover.ALWAYS:
             return None
-        if generated.key[0] == INTENTIONS:  # Its document may be removed, and the manual part still holds.
+        if generated.key[0] == INTENTIONS:  # The manual part must survive the document's removal.
             return keep_denials(by_hand) if takeover == Takeover.SHOWN else by_hand
         if takeover == Takeover.SHOWN:
             return None
         is_taken = takeover == Takeover.SAME or self._submission.migrated.issuperset(generated.documents)
         return None if is_taken and _are_equivalent(generated.entry, by_hand) else by_hand
 
-    # The result of both
+    # The merged result
 
     def _compose_desired(self, generated: GeneratedEntries, affected: AbstractSet[Key]) -> dict[Key, Any | None]:
         """Return the desired entries, None for those to be removed; all others stay."""
@@ -315,7 +315,7 @@ class _Compilation:
             try:
                 desired[key] = self._merge_entry(generated, item)
             except ConflictingFields as reason:
-                if key in affected:  # Else it was changed since, which this submission does not affect.
+                if key in affected:  # Otherwise it has changed since, independently of this submission.
                     text = f"makes the entry {'/'.join(key)}, which exists already and {reason}"
                     self._add_problem(
                         generated.documents(key), text if submission.partly else f"{text}; -force takes it over"
@@ -341,7 +341,7 @@ class _Compilation:
         if item.key[0] == INTENTIONS and item.overruled:
             if not self._submission.partly:
                 raise ConflictingFields(f"says something else of {', '.join(item.overruled)}")
-            # The documents' denials apply all the same.
+            # The documents' denials still apply.
             text = f"cannot close {item.key[1]}, as intentions made by hand say something else of"
             self._add_problem(generated.documents(item.key), f"{text} {', '.join(item.overruled)}")
         if by_hand is None:
@@ -352,9 +352,7 @@ class _Compilation:
             if fields := list(find_conflicts(item.entry, by_hand)):
                 raise ConflictingFields(f"has another {', '.join(fields)}")
             entry, protocol = item.overlay_on(by_hand), str(getattr(by_hand, "protocol", ""))
-            if (
-                protocol and item.key in self._submission.entries
-            ):  # It was just written: if it does not fit, that is reported.
+            if protocol and item.key in self._submission.entries:  # It was just written, so a conflict is reported.
                 entry = msgspec.structs.replace(entry, protocol=protocol)
             return entry
         if item.key[0] == "service-resolver":
@@ -442,7 +440,7 @@ class _Compilation:
         changed = [item for item in refused if self._is_submitted(item) and self._restore_document(item)]
         if changed:
             return True
-        # The entries of a document stay while it cannot be translated: else what it denies would be allowed.
+        # The entries of a document stay while it cannot be translated: otherwise what it denies would be allowed.
         for key, record in self._state.records.items():
             if blocking := sorted(refused & record.documents):
                 self._frozen.add(key)
@@ -466,7 +464,7 @@ class _Compilation:
     def _exclude_documents(self, error: PlanError, generated: GeneratedEntries) -> None:
         """Exclude the newest document of each entry that is refused. Raises Rejected.
 
-        One that restricts calls stays, and its service gets rules for whole connections instead.
+        A document that restricts calls is kept, and its service gets rules for whole connections instead.
         """
         limited = set(self._unusable)
         for key, reason in error.reasons.items():
@@ -475,7 +473,7 @@ class _Compilation:
                 self._add_problem([None], f"{'/'.join(key)}: {reason}")
                 continue
             if not generated.documents(key) <= self._documents.keys():
-                continue  # One was excluded for another entry just now, and the next round shows whether that helps.
+                continue  # One was just excluded for another entry; the next round shows whether that helps.
             documents = sorted(
                 generated.documents(key),
                 key=lambda document: age_key((document, self._documents[document])),
@@ -560,7 +558,7 @@ def _is_empty(entry: Any) -> bool:
 
 
 def _without_equal_extensions(part: Any, present: Any) -> Any:
-    """Return a manual part without the extensions that an earlier release can have generated from the documents."""
+    """Return a manual part without the extensions that an earlier release may have generated from the documents."""
     documented = getattr(part, "envoy_extensions", None) or ()
     manual = getattr(present, "envoy_extensions", None) or ()
     if not any(extension in documented for extension in manual):

@@ -89,7 +89,7 @@ def _add_intentions(document: Document, draft: Draft, service: str, spec: dict[s
 
 
 def _restricted_callers(spec: Mapping[str, Any]) -> list[str]:
-    """Return the callers that intentions, which may be invalid, deny something; `*` if they cannot be told."""
+    """Return the callers restricted by possibly invalid intentions; `*` if they cannot be determined."""
     sources = spec.get("sources") or []
     if not isinstance(sources, list) or not all(isinstance(source, dict) for source in sources):
         return [WILDCARD]
@@ -114,7 +114,7 @@ def _add_entry(document: Document, draft: Draft, value: dict[str, Any], field: s
         reasons = re.findall(r"\* (.*)", str(error)) or [str(error)]
         raise document.refuse(field, f"is not valid: {'; '.join(reasons)}") from None
     if document.names.in_kubernetes and isinstance(entry, ServiceConfigEntry) and code_of_entry(entry):
-        entry = mark_entry(entry)  # It is written with the controller's token, whatever its author may do.
+        entry = mark_entry(entry)  # Written with the controller's token, not its author's.
     draft.add(document, entry)
 
 

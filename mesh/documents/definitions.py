@@ -1,4 +1,4 @@
-"""What documents about gateways define for others of the same source, beside entries."""
+"""Definitions, other than entries, that gateway documents share with documents of the same source."""
 
 from dataclasses import dataclass, field
 from typing import NamedTuple
@@ -15,7 +15,7 @@ Section = tuple[str, str, str]
 
 
 class BackendPolicy(NamedTuple):
-    """The TLS to a Service; None if the policy is invalid, so that nothing may call it."""
+    """The TLS settings for a Service; None if the policy is invalid, in which case it must not be called."""
 
     tls: BackendTLS | None
     document: Document
@@ -30,7 +30,7 @@ class ListenerPolicy(NamedTuple):
 
 
 class IstioListener(NamedTuple):
-    """A listener of an Istio Gateway, and the namespaces whose VirtualServices it takes: `*` for all."""
+    """A listener of an Istio Gateway, and the namespaces whose VirtualServices it accepts: `*` for all."""
 
     name: str
     hostname: str

@@ -14,9 +14,9 @@ MAX_PROBLEMS = 50
 """Maximum number of problems that are reported for one document."""
 UNSUPPORTED = "has no counterpart"
 DENIES_MORE = "DeniesMore"
-"""The code of problems for which a document denies more than it asks."""
+"""The code of problems that make a document deny more than it specifies."""
 UNSAFE = "Unsafe"
-"""The code of problems for which a document is refused when it is written, but not once it is stored."""
+"""The code of problems that reject a document when it is written, but not once it is stored."""
 UNKNOWN = "is not a known field"
 
 
@@ -33,10 +33,10 @@ class Reference(NamedTuple):
 
 
 class Problem(NamedTuple):
-    """A part of a document that its entries do not have.
+    """A part of a document that could not be translated into entries.
 
-    `field` is its path, such as `spec.http[0].fault`, `position` the document's place among all. When `refused`, the
-    whole document was not translated, since the rest of it would have another meaning.
+    `field` is its path, such as `spec.http[0].fault`, `position` the document's index. When `refused`, the
+    whole document was not translated, since the rest of it would have a different meaning.
     """
 
     document: Reference
@@ -45,7 +45,7 @@ class Problem(NamedTuple):
     refused: bool = False
     position: int = 0
     code: str = ""
-    """The reason in the words of the document's own API, such as BackendNotFound."""
+    """The reason in the terms of the document's own API, such as BackendNotFound."""
 
     def __str__(self) -> str:
         return f"{self.document}: {self.field + ' ' if self.field else ''}{self.reason}"
@@ -68,7 +68,7 @@ class Document:
         """Its position among the translated documents."""
         self.annotations: Mapping[str, Any] = {}
         self.is_applied = False
-        """Whether it restricts calls and is in force already, as in Kubernetes: then it denies instead of failing."""
+        """Whether it restricts calls and is already in force, as in Kubernetes; it then denies instead of failing."""
         self.problems: list[Problem] = []
         self.fields = Fields(value, "", self)
 
@@ -79,7 +79,7 @@ class Document:
     def reject(self, field: str, reason: str) -> None:
         """Record why a restriction may not hold. Raises DocumentRefused if the document is applied.
 
-        Else the translation goes on, as an earlier release may have stored the document; see `UNSAFE`.
+        Otherwise the translation continues, as an earlier release may have stored the document; see `UNSAFE`.
         """
         if self.is_applied:
             raise self.refuse(field, reason)
@@ -180,7 +180,7 @@ class Fields:
         value = self._get_typed(name, (int, float), "a number")
         if value is None:
             return None
-        if not abs(value) < 1 << 53:  # Infinity and what is no number, too.
+        if not abs(value) < 1 << 53:  # Also catches infinity and NaN.
             raise self.refuse(name, "is out of range")
         return float(value)
 
@@ -226,7 +226,7 @@ class Fields:
         return list(items)
 
     def mapping(self, name: str) -> dict[str, str]:
-        """Return strings by name."""
+        """Return a map of strings."""
         items = self._get_typed(name, dict, "an object") or {}
         for key, value in items.items():
             if not isinstance(value, str):
@@ -259,7 +259,7 @@ class Fields:
             self.document.note(path, UNSUPPORTED)
 
     def unread_paths(self) -> Iterator[str]:
-        """Yield the paths of all unread fields, also of inner objects."""
+        """Yield the paths of all unread fields, including nested ones."""
         yield from map(self.path_of, self._unread)
         for inner in self._inner:
             yield from inner.unread_paths()

@@ -1,4 +1,4 @@
-"""The entries of one translation while it runs, merged from all documents."""
+"""The entries of a translation in progress, merged from all documents."""
 
 import contextlib
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
@@ -26,7 +26,7 @@ from model.structs.routing import (
 )
 
 PARTIAL_KINDS = ("service-defaults", "proxy-defaults", "mesh")
-"""Kinds of entries of which documents only define a part."""
+"""Entry kinds that documents define only in part."""
 
 
 class ConflictingFields(Exception):
@@ -36,7 +36,7 @@ class ConflictingFields(Exception):
 class Part(NamedTuple):
     """An entry so far, and its documents.
 
-    `overruled` names callers whose manual intentions make the documents pointless.
+    `overruled` names callers whose manual intentions make the documents ineffective.
     """
 
     entry: Any
@@ -47,7 +47,7 @@ class Part(NamedTuple):
 
 
 class PortRoutes(NamedTuple):
-    """The routes for one condition of a document, at a port; without one, at the default port by any number."""
+    """The routes for one condition of a document at a port; with no port, at the default port under any number."""
 
     routes: tuple[Route, ...]
     document: Document
@@ -59,7 +59,7 @@ class PortRoutes(NamedTuple):
 
 
 class TlsMode(NamedTuple):
-    """The `MutualTLSMode` that a document wants: for a service that it `selects`, or for a whole namespace."""
+    """The `MutualTLSMode` that a document requests: for a service that it `selects`, or for a whole namespace."""
 
     selects: bool
     mode: str
@@ -67,7 +67,7 @@ class TlsMode(NamedTuple):
 
 
 class ServiceRule(NamedTuple):
-    """An access rule of a document, which selects Pods by `labels`; with `is_partial`, not all of the service's."""
+    """A document's access rule, which selects Pods by `labels`; `is_partial` if it misses some of the service's."""
 
     rule: AccessRule
     document: Document
@@ -87,9 +87,10 @@ class Authentication(NamedTuple):
 
 @dataclass(frozen=True)
 class SharedState:
-    """The state that documents of all sources share, beside the baseline without them.
+    """The state that documents of all sources share, and the baseline without them.
 
-    In a survey, documents never conflict: an entry lists all that would define it, with the content of the first.
+    In a survey, documents never conflict: an entry lists all documents that would define it, with the content of the
+    first.
     """
 
     standing: Baseline
@@ -115,7 +116,7 @@ class Draft:
         self._is_survey = state.is_survey
         self._routes = state.routes
         self._sole_routers = state.sole_routers
-        """The document that has all routes of a service."""
+        """The document that defines all routes of a service."""
         self._default_ports = state.default_ports
         """The arguments of `require_default_protocol`."""
         self._rules = state.rules
@@ -123,7 +124,7 @@ class Draft:
         self._tokens = state.tokens
         self._tls_modes = state.tls_modes
         self._main_services = state.wholes
-        """The main services of those that are parts."""
+        """The main service of each service that is a part of another."""
         self._ports: dict[str, int] = {}
         """The port of each service in the first document that names one."""
         self.outside: set[str] = set()
@@ -134,7 +135,7 @@ class Draft:
         self.request_groups: dict[tuple[str, str], dict[str, ServiceRouteHTTPMatch]] = {}
         """Conditions that other documents refer to, by namespace, document and their own name."""
         self.tcp_routes: dict[tuple[str, str], list[Any]] = {}
-        """The ports of SMI's TCPRoutes as written, by namespace and name; none stands for all."""
+        """The ports of SMI's TCPRoutes as written, by namespace and name; empty means all."""
         self.unknown_fields: dict[tuple[str, str, str], str] = {}
         """The first field of SMI's routes that is not understood, by their kind, namespace and name."""
         self.grants: set[tuple[tuple[str, str, str], tuple[str, str, str, str]]] = set()
@@ -167,7 +168,7 @@ class Draft:
         self.parts.update(merged)
 
     def main_service(self, service: str) -> str:
-        """Return the service of which another one is a part, or the service itself."""
+        """Return the service that `service` is a part of, or `service` itself."""
         return self._main_services.get(service, service)
 
     def add_routes(
@@ -186,13 +187,13 @@ class Draft:
         self._sole_routers.update(dict.fromkeys(services, document))
 
     def _require_unrouted(self, document: Document, services: Sequence[str]) -> None:
-        # Else the splitter of one document would divide the requests that the router of the other one passes on.
+        # Otherwise one document's splitter would split the requests that another document's router passes on.
         for service in services:
             if (other := self._sole_routers.get(service)) is not None and not self._is_survey:
                 raise document.refuse("", f"routes the requests for {service}, which {other.reference} does already")
 
     def add_tls_mode(self, service: str, mode: TlsMode) -> None:
-        """Add a mode for a service, or for all. One that selects it wins over that of its namespace."""
+        """Add a mode for a service, or for all. A mode that selects the service overrides its namespace's."""
         self._tls_modes.setdefault(service, []).append(mode)
 
     def finish(self) -> None:
@@ -217,7 +218,7 @@ class Draft:
         scopes = {Scope(), *(Scope(port.name, port.dialed) for port in ports)}
         scopes |= {Scope("", alias) for port in ports for alias in port.aliases}
         routes = {scope: _sort_routes([item for item in service_routes if item.applies_to(scope)]) for scope in scopes}
-        unrouted = [Route((), (Backend(service),))]  # Else an alias would get the routes of the default port.
+        unrouted = [Route((), (Backend(service),))]  # Otherwise an alias gets the default port's routes.
         by_scope = {scope: routes[scope] or (unrouted if scope.dialed else []) for scope in sorted(scopes)}
         return compose_router(service, by_scope, {scope.port: self.protocol(service, scope.port) for scope in scopes})
 
@@ -239,7 +240,7 @@ class Draft:
         return str(part.entry.protocol) if part is not None else ""
 
     def amend(self, document: Document, entry: Any) -> None:
-        """Replace an entry by one that another document has added to."""
+        """Replace an entry with one that another document has extended."""
         self.parts[key_of(entry)] = Part(entry, (*self.parts[key_of(entry)].documents, document))
 
     def add_part(self, document: Document, service: str, part: names.Part) -> None:
@@ -256,9 +257,9 @@ class Draft:
         self._main_services[service] = self.main_service(part.service)
 
     def require_protocol(self, document: Document, services: Iterable[str], protocol: str = "", port: str = "") -> None:
-        """Require a protocol with requests for services, at a named port or their default one.
+        """Require a request-based protocol for services, at a named port or their default one.
 
-        For a part the main service has it: with one of its own, neither could be changed without the other.
+        For a part, it is set on the main service: if each had its own, neither could be changed without the other.
         """
         for service in dict.fromkeys(map(self.main_service, services)):
             required_protocol = protocol or self.names.protocol(service, port) or "http"
@@ -269,11 +270,11 @@ class Draft:
             self.add(document, msgspec.structs.replace(entry, **fields))
 
     def require_default_protocol(self, document: Document, service: str, protocol: str, named: Sequence[str]) -> None:
-        """Require a protocol for the default port only: the `named` ports that speak TCP go on doing so."""
+        """Require a protocol for the default port only: the `named` ports that use TCP keep it."""
         self._default_ports.append((document, self.main_service(service), protocol, named))
 
     def _finish_default_ports(self) -> None:
-        """Add these protocols last, when it is known whether other documents give all ports of a service one."""
+        """Add these protocols last, when it is known whether other documents set one for all ports of a service."""
         documented = {key[1]: part.entry for key, part in self.parts.items() if key[0] == "service-defaults"}
         common = getattr(self.parts.get(("proxy-defaults", "global")), "entry", ProxyConfigEntry()).config or {}
         for document, service, protocol, named in self._default_ports:
@@ -293,10 +294,10 @@ class Draft:
         self.add(document, compose_defaults(service, envoy_extensions=[extension]))
 
     def add_token(self, document: Document, services: Iterable[str], token: Token, alone: bool) -> None:
-        """Refuse requests to services with an invalid token.
+        """Reject requests with an invalid token to these services.
 
-        That holds always if `alone`, else only where rules apply to requests anyway, so that no service of another
-        protocol is treated as HTTP.
+        With `alone` this always applies; otherwise only where rules apply to requests anyway, so that no service with
+        another protocol is treated as HTTP.
         """
         for service in services:
             self._tokens.setdefault(service, []).append((token, document))
@@ -317,14 +318,14 @@ class Draft:
             self._rules.setdefault(service, []).extend(listed)
 
     def add_gateway_rule(self, document: Document, gateways: Iterable[str], rule: AccessRule) -> None:
-        """Add a rule for gateways. It closes them unless it, or another one beside it, allows every caller."""
+        """Add a rule for gateways. It closes them unless it, or another rule allows every caller."""
         for gateway in gateways:
             self._gateway_rules.setdefault(gateway, []).append(ServiceRule(rule, document))
 
     def read_port(self, fields: Fields, key: tuple[str, str] | None, service: str) -> names.Port | None:
-        """Read the port of a service, which is the Kubernetes Service `key`; None without one, or for an unknown one.
+        """Read the port of a service whose Kubernetes Service is `key`; None if the port is missing or unknown.
 
-        Calls then go to the default port, which is reported where documents name different ones.
+        Calls then go to the default port, which is reported if documents name different ports.
         """
         port_fields = fields.object("port") if isinstance(fields.peek("port"), dict) else None
         number = port_fields.integer("number") if port_fields is not None else fields.integer("port")
@@ -378,7 +379,7 @@ def _merge_values(name: str, first: Any, second: Any, empty: Any) -> Any:
     if first == empty or not first:
         return second
     if name == "protocol" and first in L7_PROTOCOLS and second in L7_PROTOCOLS and "http" in (first, second):
-        return first if second == "http" else second  # "http" only requires requests.
+        return first if second == "http" else second  # "http" only requires a request-based protocol.
     if name == "envoy_extensions":
         return [*first, *(extension for extension in second if extension not in first)]
     if name == "ports":
@@ -393,7 +394,7 @@ def _merge_values(name: str, first: Any, second: Any, empty: Any) -> Any:
 
 
 def overlay_part(part: Wire, present: Wire) -> Wire:
-    """Return a shared entry with the values of documents in place of its own ones."""
+    """Return a shared entry with the documents' values overriding its own."""
     changes = {}
     for name in part.__struct_fields__:
         documented, existing = getattr(part, name), getattr(present, name)

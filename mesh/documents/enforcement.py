@@ -1,6 +1,6 @@
 """Composes intentions and TLS modes from the rules of all documents.
 
-A document that is applied cannot be refused any more. So where its rules do not fit a service, they are replaced there
+An applied document can no longer be rejected. So where its rules do not fit a service, they are replaced there
 by rules that deny more.
 """
 
@@ -88,7 +88,7 @@ class Enforcement:
             yield self._baseline.entries[key]
 
     def _finish_tls_mode(self, service: str, modes: Sequence[TlsMode]) -> None:
-        """Add the mode of a service. One that selects it wins over that of its namespace."""
+        """Add the mode of a service. A mode that selects the service overrides its namespace's."""
         selects = any(item.selects for item in modes)
         modes = [item for item in modes if item.selects == selects]
         strict = next((item.document for item in modes if item.mode != PERMISSIVE and item.document.is_applied), None)
@@ -108,7 +108,7 @@ class Enforcement:
                 self._draft.add(document, compose_defaults(service, **fields))
 
     def _has_plain_callers(self, service: str) -> bool:
-        """Return whether intentions decide about callers without TLS at a service, or for `*` at any."""
+        """Return whether intentions apply to a service's plaintext callers; for `*`, to those of any service."""
         entries: Iterable[Any] = (*self._defaults_of(service), *self._defaults_of(WILDCARD))
         if service == WILDCARD:
             entries = (*(part.entry for part in self._draft.parts.values()), *self._baseline.entries.values())
@@ -122,12 +122,12 @@ class Enforcement:
     # Intentions
 
     def _tokens_of(self, service: str) -> _Tokens:
-        if service == WILDCARD:  # Intentions for all services cannot judge requests.
+        if service == WILDCARD:  # Intentions for all services cannot match on requests.
             return []
         tokens = self._state.tokens.get(service, []) + self._state.tokens.get(WILDCARD, [])
         if len({document for _, document in tokens}) == 1:
             return tokens
-        # A token for some Pods is invalid at the others, if those verify tokens.
+        # A token meant for some Pods is invalid at the others, if those verify tokens.
         return [(token._replace(provider="") if token.is_partial else token, origin) for token, origin in tokens]
 
     def _finish_rules(self, service: str) -> None:
@@ -195,7 +195,7 @@ class Enforcement:
         key = _INTENTIONS, service
         native = self._draft.parts.get(key) if is_applied else None
         baseline = self._baseline
-        if native is not None:  # It has the manual intentions already, and takes their place.
+        if native is not None:  # It already includes the manual intentions, and replaces them.
             common = {item: entry for item in [(_INTENTIONS, WILDCARD)] if (entry := baseline.entries.get(item))}
             baseline = baseline._replace(entries={**common, key: native.entry})
         merged = compose_intentions(service, rules, baseline, tokens)
@@ -211,7 +211,7 @@ class Enforcement:
             documents[0].note("", f"adds up with {native.documents[0].reference}, which decides about {name}")
 
     def _repeat_common_denials(self) -> None:
-        """Add the denials for all services to those with other intentions than from rules, which take precedence."""
+        """Add the denials for all services to intentions that do not come from rules, since those take precedence."""
         denials = [item for item in self._state.rules.get(WILDCARD, ()) if not item.rule.allows]
         keys = (*self._draft.parts, *self._baseline.entries) if denials else ()
         for key in dict.fromkeys(key for key in keys if key[0] == _INTENTIONS and key[1] not in self._state.rules):
@@ -282,11 +282,11 @@ def _report_other_intentions(
         (item, f"does not keep {item} from calling {service}, which an intention allows") for item in merged.kept
     ]
     for caller, reason in reasons:
-        hint = "" if caller.peer else f": lictor intention delete '{caller.name}' '{service}'"  # It knows no peers.
+        hint = "" if caller.peer else f": lictor intention delete '{caller.name}' '{service}'"  # No peer support.
         document.note("", f"{reason} in {origin.reference}" if origin else f"{reason} that was made by hand{hint}")
 
 
 def _count_permissions(rules: Sequence[AccessRule]) -> int:
-    """Return the maximum number of permissions of some rules: those of all, for each named source."""
+    """Return the maximum number of permissions that `rules` need: all of them, for each named source."""
     sources = {source for rule in rules for source in (*rule.sources, *rule.excepted)}
     return (len(sources) + 1) * (sum(len(rule.requests) for rule in rules) + 1)

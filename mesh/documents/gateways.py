@@ -41,7 +41,7 @@ def compose_http_route(
     hosts: Sequence[str],
     routes: Sequence[Route],
 ) -> Iterator[Any]:
-    """Yield the entries that apply the first matching route to requests at gateways; `field` has them in the document.
+    """Yield the entries that apply the first matching route to requests at gateways; `field` is their document path.
 
     A gateway's route leads to services only. For subsets, it leads to a virtual service whose splitter has them.
     """

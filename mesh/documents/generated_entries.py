@@ -24,7 +24,7 @@ class GeneratedEntries(NamedTuple):
         return frozenset(self.ids[position] for position in entry.positions) if entry is not None else frozenset()
 
     def applied_documents(self, key: Key) -> frozenset[DocumentId]:
-        """Return those of them that restrict calls, and must not be refused."""
+        """Return an entry's documents that restrict calls and must not be rejected."""
         entry = self.entries.get(key)
         return frozenset(self.ids[position] for position in entry.applied) if entry is not None else frozenset()
 
@@ -43,14 +43,14 @@ class GeneratedEntries(NamedTuple):
 
 
 def age_key(item: tuple[DocumentId, StoredDocument]) -> tuple[str, DocumentId]:
-    """Return a key that sorts documents: the oldest first where that is known, and always in the same order."""
+    """Return a deterministic sort key for documents, oldest first where the age is known."""
     metadata = item[1].value.get("metadata")
     created = metadata.get("creationTimestamp") if isinstance(metadata, dict) else ""
     return created if isinstance(created, str) else "", item[0]
 
 
 def generate_entries(documents: Mapping[DocumentId, StoredDocument], baseline: Baseline) -> GeneratedEntries:
-    """Translate documents twice: protocols that some of them define are needed by others."""
+    """Translate documents twice: some depend on protocols that others define."""
     ordered = sorted(documents.items(), key=age_key)
 
     def translate_with(entries: Mapping[Key, Any]) -> Translation:
@@ -85,7 +85,7 @@ _PROTOCOL_KINDS = ("service-defaults", "proxy-defaults", "service-resolver")
 
 
 def _has_other_protocol(entry: Any) -> bool:
-    """Return whether a service has another protocol than the default for services with routes."""
+    """Return whether a service's protocol differs from the default for services with routes."""
     ports = getattr(entry, "ports", None) or ()
     if getattr(entry, "config", None):
         return True

@@ -10,7 +10,7 @@ APP_PROTOCOLS = {
     "grpc": "grpc",
     "kubernetes.io/grpc": "grpc",
 }
-"""The values of `appProtocol` that mean requests, with their protocols; "" for any that a service has, or else http."""
+"""The request-based `appProtocol` values and their protocols; "" means the service's own, or else http."""
 
 
 def _translate_service(document: Document, draft: Draft) -> None:

@@ -16,14 +16,17 @@ _NAMES = ("kind", "name", "meta")
 
 
 def extract_manual_part(before: Any | None, made: Any | None, present: Any) -> Any | None:
-    """Return the manual part of an entry: that `before` documents `made` it, with later changes, or None."""
+    """Return the manual part of an entry, or None.
+
+    This is the manual part from `before`, plus the changes from the entry that documents `made` to the `present` one.
+    """
     if made is None:
         return present
     if present == made:
         return before
     identity = {name: getattr(present, name) for name in ("kind", "name") if name in present.__struct_fields__}
     manual = msgspec.structs.replace(_extract(before, made, present), **identity)
-    if getattr(present, "protocol", ""):  # The author of a rewritten entry may rely on it, even without the route.
+    if getattr(present, "protocol", ""):  # Its author may rely on it, even without the route.
         manual = msgspec.structs.replace(manual, protocol=present.protocol)
     return None if manual == type(present)(**identity) else manual
 
@@ -37,8 +40,8 @@ def find_revoked(
 ) -> list[SourceIntention]:
     """Return denials for callers whose documented permission was removed manually; documents would restore it.
 
-    While `made` has two forms, a server died between them, and only what both have can have been removed. `common` are
-    the intentions for all services; they and the default decide where `present` has nothing for a caller.
+    If `made` has two versions, a server died between them, and only what both contain can have been removed. `common`
+    are the intentions for all services; they and the default decide where `present` has nothing for a caller.
     """
     earlier, remaining = _by_name(before.sources if before is not None else None), _by_name(present.sources)
     ordered = intentions_of([present, *common])
@@ -78,7 +81,7 @@ def _extract(before: Any, made: Any, present: Any) -> Any:
 
 
 def _by_name(values: Sequence[Any] | None) -> dict[tuple[str, str, int], Any]:
-    """Return the values of a list by their names; several may have the same."""
+    """Group the values of a list by name; several may share one."""
     result: dict[tuple[str, str, int], Any] = {}
     for item in values or ():
         name, peer = item.name, getattr(item, "peer", "")

@@ -6,13 +6,13 @@ from typing import NamedTuple
 
 INVALID_KIND, NOT_PERMITTED, NOT_FOUND = "InvalidKind", "RefNotPermitted", "BackendNotFound"
 WRONG_PROTOCOL, INVALID_TLS = "UnsupportedProtocol", "InvalidBackendTLS"
-"""The reasons of invalid references, in the words of the Gateway API."""
+"""The Gateway API's reason codes for invalid references."""
 
 
 class Place(NamedTuple):
     """The service of a reference, and its named `port` if that is not the default one.
 
-    One `outside` the mesh is called without it; `protocol` is the service's, if known. `section` is the name of
+    A service `outside` the mesh is called directly; `protocol` is the service's, if known. `section` is the name of
     the Kubernetes Service's port.
     """
 
@@ -24,10 +24,11 @@ class Place(NamedTuple):
 
 
 class Port(NamedTuple):
-    """What a port of a Kubernetes Service is in the mesh: the port of some `name`, or else the default one.
+    """The mesh port for a port of a Kubernetes Service: the port called `name`, or else the default port.
 
-    Several may lead to the default port. Then the first lists the numbers of the others as `aliases`, and each of
-    those has its own as `dialed`. `is_sole`: the Service has no other port. The default one knows the `named` ones.
+    Several Service ports may map to the default port. The first then lists the others' numbers as `aliases`, and each
+    of those has its own number as `dialed`. `is_sole`: the Service has no other port. On the default port, `named`
+    lists the named ports.
     """
 
     name: str = ""
@@ -38,7 +39,7 @@ class Port(NamedTuple):
 
 
 class Part(NamedTuple):
-    """Some instances of a service: those with these labels, all without any."""
+    """A subset of a service's instances: those with these labels, or all if there are no labels."""
 
     service: str
     labels: Mapping[str, str]
@@ -55,14 +56,14 @@ class Selection(NamedTuple):
 
 
 class Callers(NamedTuple):
-    """The services of some identities: `certain` ones have no other identity, `possible` ones include the others."""
+    """The services of some identities: `certain` ones have no other identity; `possible` includes those that do."""
 
     certain: Sequence[str]
     possible: Sequence[str]
 
 
 class Unresolved(Exception):
-    """An invalid reference; `code` is one of the words above."""
+    """An invalid reference; `code` is one of the codes above."""
 
     def __init__(self, code: str, text: str) -> None:
         super().__init__(text)
@@ -86,8 +87,8 @@ ACCOUNT_PATTERN = re.compile(r"/ns/([^/*]+)/sa/([^/*]+|\*)")
 class Names:
     """Resolves names without knowledge of the cluster.
 
-    A service is called as its Kubernetes Service, its account and its label `app` are. Subclasses that know the
-    cluster return better results.
+    A service is assumed to have the same name as its Kubernetes Service, its account and its `app` label. Subclasses
+    with access to the cluster return better results.
     """
 
     in_kubernetes = False
@@ -98,7 +99,7 @@ class Names:
         return name
 
     def part(self, namespace: str, name: str) -> Part | None:
-        """Return the service and labels that a Kubernetes Service stands for, if it is no mesh service itself."""
+        """Return the service and labels that a Kubernetes Service stands for, if it is not a mesh service itself."""
         return None
 
     def backend(self, namespace: str, name: str, port: int | None) -> Place:
@@ -106,7 +107,7 @@ class Names:
         return Place(self.service(namespace, name))
 
     def udp_backend(self, namespace: str, name: str, port: int | None) -> Place:
-        """Return the same for a UDP port, which gateways call outside the mesh. Raises Unresolved."""
+        """Like `backend`, for a UDP port, which gateways call outside the mesh. Raises Unresolved."""
         return Place(self.service(namespace, name), outside=True)
 
     def port(self, namespace: str, name: str, port: int | str) -> Port | None:
@@ -125,7 +126,7 @@ class Names:
         return name
 
     def entry(self, kind: str, namespace: str, name: str) -> str:
-        """Return the name of a Gateway API document's entry; `kind` is Gateway, HTTPRoute or Secret, say."""
+        """Return the name of a Gateway API document's entry; `kind` is e.g. Gateway, HTTPRoute or Secret."""
         return self.resource(namespace, name)
 
     def host(self, namespace: str, host: str) -> str | None:
@@ -138,7 +139,7 @@ class Names:
         return None
 
     def selected(self, namespace: str, labels: Mapping[str, str]) -> Sequence[str] | None:
-        """Return the services with instances that have some labels; None when that is unknown."""
+        """Return the services with instances that have these labels; None when that is unknown."""
         for label in _APP_LABELS:
             if set(labels) == {label}:
                 return [self.service(namespace, labels[label])]
@@ -164,12 +165,15 @@ class Names:
         return False
 
     def selection(self, namespace: str, labels: Mapping[str, str], everywhere: bool) -> Selection | None:
-        """Return what has Pods with some labels, in a namespace or `everywhere`; None when that is unknown."""
+        """Return the services and gateways with Pods that have `labels`, in a namespace or `everywhere`.
+
+        Returns None when that is unknown.
+        """
         services = self.selected(namespace, labels) if labels else None
         return None if services is None else Selection(services)
 
     def targeted(self, namespace: str, name: str) -> Selection:
-        """Return the services that the Pods behind a Kubernetes Service are."""
+        """Return the services that the Pods behind a Kubernetes Service belong to."""
         return Selection([self.service(namespace, name)])
 
     def callers(self, patterns: Sequence[str]) -> Callers | None:
@@ -183,7 +187,7 @@ class Names:
         return Callers(services, services)
 
     def listening_ports(self, service: str) -> Sequence[int] | None:
-        """Return numbers that include all ports of a service's instances; None when they are unknown."""
+        """Return a superset of the port numbers of a service's instances; None if they are unknown."""
         return None
 
     def provider(self, namespace: str, name: str) -> str:
@@ -200,12 +204,12 @@ def service_key(namespace: str, host: str) -> tuple[str, str] | None:
 
 
 def consumer_router(service: str, namespace: str) -> str:
-    """Return the name of the service with the routes that a namespace has for its own calls to another one."""
+    """Return the name of the virtual service that holds a namespace's routes for its own calls to `service`."""
     return f"{service}.{namespace}.consumer"
 
 
 def consumer_namespace(service: str) -> str:
-    """Return the namespace whose own routes such a service has, or one of its splitters; "" for any other."""
+    """Return the namespace of a consumer router or of one of its splitters; "" for any other service."""
     match = _CONSUMER.fullmatch(service)
     return match[1] if match else ""
 
@@ -216,7 +220,7 @@ def external_service_name(host: str) -> str:
 
 
 def label_filter(labels: Mapping[str, str]) -> str:
-    """Return the filter for instances whose metadata has some labels."""
+    """Return the filter for instances whose metadata has these labels."""
 
     def quote(text: str) -> str:
         return '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"'

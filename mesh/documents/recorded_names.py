@@ -14,7 +14,7 @@ from mesh.chains import L7_PROTOCOLS, Lookup, find_protocol_source, protocol_of
 from mesh.documents.names import ACCOUNT_PATTERN, NOT_FOUND, Callers, Names, Part, Place, Port, Selection, Unresolved
 
 RecordedResults = dict[str, Any]
-"""By query: the name of the method and its arguments, as JSON."""
+"""Results by query, which is the method name and its arguments as JSON."""
 _RESULT_TYPES: dict[str, Any] = {
     "port": Port,
     "is_applied": bool,
@@ -33,7 +33,7 @@ def _query_key(name: str, arguments: Sequence[object]) -> str:
 
 
 class _QueriedNames(Names):
-    """Names of which each look-up is one call of `query`."""
+    """Names that resolve each lookup with one call of `query`."""
 
     in_kubernetes = True
 
@@ -79,8 +79,8 @@ class _QueriedNames(Names):
         services: Sequence[str] | None = self._query("inside", namespace)
         return services
 
-    # Releases before 0.7 neither record nor ask what follows. So the look-ups of the base class are made, too: servers
-    # of those releases need their results, and documents that they stored have no others.
+    # Releases before 0.7 neither record nor use the lookups below. So the base class's lookups are made too: servers of
+    # those releases need their results, and the documents that they stored have no others.
 
     def is_applied(self) -> bool:
         return bool(self._query("is_applied"))
@@ -159,7 +159,7 @@ class RecordedNames(_QueriedNames):
             if not isinstance(result, dict):
                 raise Unresolved(NOT_FOUND, "is not known")
             return self._decode_place(result)
-        return result if isinstance(result, str) else f"{arguments[-1]}.{arguments[-2]}"  # No service's name has a dot.
+        return result if isinstance(result, str) else f"{arguments[-1]}.{arguments[-2]}"  # No dots in service names.
 
     def callers(self, patterns: Sequence[str]) -> Callers | None:
         # An account that was not recorded would match no caller, even where a rule excludes it.

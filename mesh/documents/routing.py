@@ -1,7 +1,7 @@
-"""Composes the routers and splitters of a service from the routes and shares of any kind of document.
+"""Composes the routers and splitters of a service from the routes and weights of any kind of document.
 
-A route of a service-router leads to one service. One that divides its requests therefore leads to a virtual service
-that only exists in configuration, `web-route-2`, whose splitter has the shares.
+A route of a service-router leads to one service. A route that splits its requests therefore leads to a virtual service
+that only exists in configuration, `web-route-2`, whose splitter has the weights.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -25,7 +25,7 @@ from model.structs.routing import (
 
 _DEFAULT_SETTINGS = ServiceRouteDestination()
 _ALL_SHARES = 100_00
-"""All requests, in hundredths of a percent: the smallest share of a splitter."""
+"""100%, in hundredths of a percent, which is a splitter's smallest weight."""
 
 
 class Backend(NamedTuple):
@@ -44,16 +44,16 @@ class Backend(NamedTuple):
 
 
 class Scope(NamedTuple):
-    """The calls that some routes apply to: those to a named port, those dialed at a number, or else the others."""
+    """The calls that a set of routes applies to: those to a named port, those to a dialed number, or all others."""
 
     port: str = ""
     dialed: int = 0
 
 
 class Route(NamedTuple):
-    """Requests that meet one of the conditions, all without any, and their handling.
+    """The handling of requests that meet one of the conditions, or of all requests if there are none.
 
-    `how` has timeouts, retries and changes, but no service. Where it has a response itself there are no backends.
+    `how` has timeouts, retries and modifications, but no service. If it has a direct response, there are no backends.
     """
 
     matches: tuple[ServiceRouteHTTPMatch, ...]
@@ -95,7 +95,8 @@ def compose_entries(service: str, routes: Sequence[Route], protocol: str = "http
         if len(backends) == 1 and backends[0]._replace(weight=1) == Backend(service):
             routes.pop()  # This is the default without a router.
         elif Backend(service)[:2] not in before and not any(backend.port for backend in backends):
-            # No other route needs the service without its splitter, nor would that lead all ports to one.
+            # Safe here: no other route needs the service without its splitter, and no backend names a port, to which a
+            # splitter would send all ports.
             yield compose_splitter(service, routes.pop().backends)
     yield from compose_router(service, {Scope(): routes}, {"": protocol})
 
@@ -174,7 +175,7 @@ def _set_backend(backend: Backend, settings: ServiceRouteDestination) -> Service
 
 
 def compose_splitter(service: str, backends: Sequence[Backend]) -> ServiceSplitterConfigEntry:
-    """Compose the splitter with the shares of backends. One that occurs twice gets both shares."""
+    """Compose the splitter for weighted backends. The weights of a duplicate backend are added up."""
     targets: list[Backend] = []
     for backend in backends:
         if (target := backend._replace(weight=0)) not in targets:
@@ -198,7 +199,7 @@ def compose_splitter(service: str, backends: Sequence[Backend]) -> ServiceSplitt
 
 
 def _round_shares(weights: Sequence[float]) -> list[int]:
-    """Return shares in hundredths of a percent, 10,000 together.
+    """Return shares in hundredths of a percent, summing to 10,000.
 
     The remainder goes to those that lost most by rounding.
     """

@@ -23,7 +23,7 @@ _ANY = ("*", ".*", "/*", "/.*")
 
 
 def _read_spec(document: Document) -> Fields:
-    """Return the fields of a document: in `spec`, or beside it, as in the first versions."""
+    """Return the fields of a document: in `spec`, or at the top level, as in early versions."""
     return document.fields.object("spec") or document.fields
 
 

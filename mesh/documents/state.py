@@ -22,9 +22,9 @@ from model.structs.intentions import SourceIntention
 FILES = ""
 """The source of documents from files; others are Kubernetes clusters."""
 OWNER = "applied-by"
-"""The mark of entries from `config apply`: the name of the applied directory."""
+"""The metadata key on entries from `config apply`: the name of the applied directory."""
 ORIGIN, MADE_IN, MADE_OF = "external-source", "external-k8s-cluster", "external-k8s-ref"
-"""The marks of entries from documents in Kubernetes: "kubernetes", the cluster, and the documents."""
+"""The metadata keys on entries from documents in Kubernetes: "kubernetes", the cluster, and the documents."""
 MAX_MARK_LENGTH = 512
 """Maximum length of a value of metadata."""
 INTENTIONS = "service-intentions"
@@ -34,10 +34,10 @@ DocumentId = tuple[str, Reference]
 
 
 class Takeover(IntEnum):
-    """The handling of manual entries that documents are to generate.
+    """How to handle manual entries that documents would generate.
 
-    They are left alone, taken over if they are the same, replaced as the difference is shown, or replaced with their
-    whole manual part.
+    In order: leave them alone; take them over if they are equal; replace them as shown in the diff; or replace them
+    including their whole manual part.
     """
 
     NEVER = 0
@@ -66,7 +66,7 @@ class Record(NamedTuple):
 
 
 class State(NamedTuple):
-    """The state of the cluster; `entries` are all that it has."""
+    """The state of the cluster; `entries` holds all its entries."""
 
     documents: Mapping[DocumentId, StoredDocument]
     records: Mapping[Key, Record]
@@ -78,9 +78,9 @@ class State(NamedTuple):
 class Submission(NamedTuple):
     """A change: documents, native entries, and removals.
 
-    The content of removed documents matters only if they were never stored: an earlier release wrote no more than
-    their entries. With `prune`, everything else of this source and owner is removed, too. With `partly`, refused
-    documents do not stop others, and keep their earlier version.
+    The content of removed documents matters only if they were never stored: an earlier release wrote only their
+    entries. With `prune`, everything else of this source and owner is removed, too. With `partly`, refused documents do
+    not block others, and keep their earlier version.
     """
 
     source: str = FILES
@@ -95,7 +95,7 @@ class Submission(NamedTuple):
     partly: bool = False
     takeover: Takeover = Takeover.SAME
     migrated: frozenset[Reference] = frozenset()
-    """Documents that take over equal entries, whatever `takeover` is."""
+    """Documents that take over equal entries, regardless of `takeover`."""
 
 
 class SubmissionProblem(NamedTuple):
@@ -164,7 +164,7 @@ def _find_revoked(state: State, record: Record, present: Any) -> list[SourceInte
 
 
 def find_removed_documents(state: State) -> set[DocumentId]:
-    """Return the documents all of whose entries were removed manually: they are removed with them."""
+    """Return the documents whose entries were all removed manually; these documents are removed too."""
     removed_entries = {key for key, item in state.records.items() if key not in state.entries and None not in item.made}
     entries_by_document: dict[DocumentId, set[Key]] = {}
     for key, record in state.records.items() if removed_entries else ():

@@ -1,6 +1,7 @@
 """Submissions of documents and the rows in which documents are stored, as JSON. Pure.
 
-Rows are a key and a string each. Their form is on disk in every cluster that has documents: later versions read it.
+Rows are a key and a string each. Their format is on disk in every cluster that has documents, so later versions must be
+able to read it.
 """
 
 import base64
@@ -39,7 +40,7 @@ DOCUMENTS, ENTRIES = "lictor/documents/", "lictor/entries/"
 class SubmittedDocument(msgspec.Struct, frozen=True, rename="pascal"):
     """A submitted document, and its resolved names, if only the submitter can resolve them.
 
-    It is decoded later: all at once would block the process for half a second, in whatever thread.
+    It is decoded later: decoding all at once would block the process for half a second, even in a thread.
     """
 
     document: msgspec.Raw
@@ -260,7 +261,7 @@ def encode_record(record: Record) -> str:
 def decode_makers(rows: Iterable[tuple[str, str]]) -> dict[DocumentId, list[Key]]:
     """Decode the documents of rows, and the entries that each generates. Raises ValueError for a later version."""
     result: dict[DocumentId, list[Key]] = {}
-    for key, text in rows:  # Those of documents come first.
+    for key, text in rows:  # Document rows come first.
         try:
             if key.startswith(DOCUMENTS):
                 result[_decode_id(json.loads(key.removeprefix(DOCUMENTS)))] = []

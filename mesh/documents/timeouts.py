@@ -1,7 +1,7 @@
 """Gives requests the time that their documents allow, beyond Envoy's default of 15 seconds in each proxy.
 
 In Istio a route without a timeout has none, and the called sidecar never ends a request. This runs after all documents
-are translated, so that limits which other documents or manual entries set can stay.
+are translated, so that limits set by other documents or manual entries are kept.
 """
 
 from collections.abc import Iterator
@@ -20,7 +20,7 @@ from model.structs.routing import ServiceRoute, ServiceRouteDestination, Service
 
 ENVOY_TIMEOUT = 15 * SECOND
 LIFTED_TIMEOUT_MS = 24 * 3600_000
-"""The `LocalRequestTimeoutMs` of services that may take long: that field cannot say that there is no limit."""
+"""The `LocalRequestTimeoutMs` for slow services, since that field cannot express an unlimited timeout."""
 _NO_TIMEOUT = -1
 _MILLISECOND = SECOND // 1000
 
@@ -50,7 +50,7 @@ class Timeouts:
                 self._lift(documents, service, timeout)
 
     def _find_entries(self, kind: str, name: str) -> list[Any]:
-        """Return an entry as documents have it, and as it was written by hand, as far as there are such."""
+        """Return the documents' version and the manual version of an entry, whichever exist."""
         part = self._state.parts.get((kind, name))
         entries = (part.entry if part is not None else None, self._state.standing.entries.get((kind, name)))
         return [entry for entry in entries if entry is not None]

@@ -1,10 +1,10 @@
-"""Refuses requests with an invalid token: Istio does that, also where no token is required.
+"""Rejects requests with an invalid token, as Istio does even where no token is required.
 
-Sidecars respond with 401 by the extension lictor/jwt. Terminating gateways and the agents of earlier releases do not
-know it, so intentions say the same.
+Sidecars respond with 401 through the extension lictor/jwt. Terminating gateways and agents of earlier releases do not
+support it, so intentions enforce the same.
 
-Intentions have no condition "invalid". So everything that they allow is allowed to requests with a valid token and to
-those without any, one after the other, and the rest is denied.
+Intentions have no condition "invalid". So everything that they allow is allowed first for requests with a valid token,
+then for those without any, and the rest is denied.
 """
 
 import itertools
@@ -30,7 +30,7 @@ _DENY_REST = IntentionPermission(action="deny", http=_EVERY_REQUEST)
 
 
 class Token(NamedTuple):
-    """A token of a provider, and the header that has it after a prefix; without a provider, none there is valid."""
+    """A provider's token, and the header and prefix that carry it; with no provider, no token there is valid."""
 
     provider: str
     header: str = "authorization"
@@ -40,7 +40,7 @@ class Token(NamedTuple):
 
 
 class Issuer(NamedTuple):
-    """The `provider` that verifies an issuer's tokens; `split_claims` are lists of words, by their paths with dots."""
+    """The `provider` that verifies an issuer's tokens; `split_claims` are the dotted paths of word-list claims."""
 
     provider: str
     issuer: str

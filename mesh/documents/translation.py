@@ -18,7 +18,7 @@ from model.errors import RpcError
 
 Translator = Callable[[Document, Draft], None]
 TRANSLATORS: dict[tuple[str, str], Translator] = {
-    # In this order, since later kinds need definitions of earlier ones.
+    # Order matters: later kinds need the definitions of earlier ones.
     **kubernetes.KINDS,
     **consul.KINDS,
     **services.KINDS,
@@ -42,7 +42,7 @@ class Entry(NamedTuple):
     """A configuration entry in its stored form, and the documents that generate it.
 
     A `shared` one has only the documents' part: overlay it on the existing entry. `overruled` names callers whose
-    manual intentions make the documents pointless. `applied` has the positions of documents that restrict calls, and
+    manual intentions make the documents ineffective. `applied` has the positions of documents that restrict calls, and
     must not be refused.
     """
 
@@ -60,14 +60,14 @@ class Entry(NamedTuple):
         return key_of(self.entry)
 
     def overlay_on(self, present: Any | None) -> Any:
-        """Return the entry to write in place of the present one."""
+        """Return the entry to write in place of the existing one."""
         return overlay_part(self.entry, present) if self.shared and present is not None else self.entry
 
 
 class Translation(NamedTuple):
     """The result of a translation.
 
-    Entries are in an order in which they can be written, problems in that of the documents.
+    Entries are in a valid write order; problems are in document order.
     """
 
     entries: tuple[Entry, ...]
@@ -78,7 +78,7 @@ def translate(documents: Iterable[Any], names: Names | None = None) -> Translati
     """Translate documents into configuration entries, all together.
 
     `documents` are as parsed from YAML or JSON. They refer to one another (a VirtualService to the subsets of a
-    DestinationRule, a route to its gateway), so pass all of them at once. Never raises for their content.
+    DestinationRule, a route to its gateway), so pass all of them at once. Invalid content never raises an exception.
     """
     resolver = names or Names()
     entries, problems = translate_all([SourceDocument(item, resolver) for item in documents])
@@ -92,9 +92,9 @@ def translate(documents: Iterable[Any], names: Names | None = None) -> Translati
 def translate_all(
     documents: Iterable[SourceDocument], baseline: Baseline = Baseline(), is_survey: bool = False
 ) -> Translation:
-    """Translate documents of several sources together, beside the baseline without them.
+    """Translate documents of several sources together, on top of the baseline without them.
 
-    A survey finds what each document is about: its entries list even those that conflict, and may be invalid.
+    A survey finds what each document is about: its entries list even conflicting documents, and may be invalid.
     """
     result = []
     by_reference: dict[tuple[str, Reference], Document] = {}
@@ -138,7 +138,7 @@ def _translation_order(document: Document) -> int:
 
 
 def _read_document(value: Any, position: int, names: Names) -> Document:
-    """Return a document with its reference; its problems tell if it is invalid."""
+    """Return a document with its reference; if it is invalid, that is recorded in its problems."""
     unknown = Document({}, Reference("", "document", "", f"#{position + 1}"), position, names)
     if not isinstance(value, dict) or not all(isinstance(key, str) for key in value):
         unknown.refuse("", "is not an object")
@@ -181,7 +181,7 @@ def _translate(document: Document, draft: Draft) -> None:
 
 
 def _finish_entry(key: Key, part: Part, is_survey: bool) -> Entry | None:
-    """Return an entry in its stored form, unless the rules for entries refuse it."""
+    """Return an entry in its stored form, unless entry validation rejects it."""
     try:
         entry = part.entry if is_survey else normalize_entry(part.entry)
     except RpcError as error:

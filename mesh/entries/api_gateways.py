@@ -1,4 +1,4 @@
-"""Validates the entries of API gateways by themselves, and brings them into their stored form.
+"""Validates API gateway entries in isolation, and normalizes them to their stored form.
 
 Source: error texts as recorded from Consul 1.16.
 """
@@ -102,7 +102,7 @@ def normalize_gateway(entry: APIGatewayConfigEntry) -> APIGatewayConfigEntry:
     client_certificate = entry.client_certificate and _with_kind(entry.client_certificate)
     if client_certificate is not None:
         _check_certificate_reference(client_certificate)
-    # Go's client writes the section also when it is empty.
+    # Go's client writes the section even when it is empty.
     tls = None if gateway_tls == GatewayTLSConfig() else gateway_tls
     return msgspec.structs.replace(
         entry, kind=GATEWAY, tls=tls, listeners=listeners, client_certificate=client_certificate, status=Status()
@@ -129,7 +129,7 @@ def _policies_problem(listener: APIGatewayListener) -> str:
 
 
 def has_own_certificate(gateway: APIGatewayConfigEntry, listener: APIGatewayListener) -> bool:
-    """Return whether a listener has TLS with the gateway's certificate, for want of others."""
+    """Return whether a TLS listener has no certificates of its own and so uses the gateway's."""
     tls = gateway.tls
     return (
         tls is not None
@@ -140,9 +140,9 @@ def has_own_certificate(gateway: APIGatewayConfigEntry, listener: APIGatewayList
 
 
 def _transport_protocol(gateway: APIGatewayConfigEntry, listener: APIGatewayListener) -> str:
-    """Return the protocol that callers begin with.
+    """Return the protocol that callers speak first.
 
-    Several listeners of a port are told apart by it, so it must be the same there.
+    It is used to distinguish the listeners that share a port, so they must all have the same one.
     """
     if listener.protocol == "tls" or listener.tls.certificates or has_own_certificate(gateway, listener):
         return "tls"
@@ -309,7 +309,7 @@ def _misplaced_filter(filters: HTTPFilters, has_several_services: bool) -> str:
         "SessionPersistence": filters.session_persistence,
     }
     if has_several_services:
-        # Consul accepts a URLRewrite here, too, so that only costs itself (`mesh/snapshot/gateway_routes.py`).
+        # Consul accepts a URLRewrite here too, so only that filter is dropped (`mesh/snapshot/gateway_routes.py`).
         values |= {"TimeoutFilter": filters.timeout_filter, "RetryFilter": filters.retry_filter}
     return next((name for name, value in values.items() if value), "")
 
@@ -360,7 +360,7 @@ def _path_problem(path: HTTPPathMatch) -> str:
     if path.match != "regex" and not path.value.startswith("/"):
         return f"{path.match} type match doesn't start with '/': \"{path.value}\""
     if path.match == "below" and re.search("[?#]", path.value):
-        return f"below type match has a '?' or '#': \"{path.value}\""  # An Envoy refuses all routes for it.
+        return f"below type match has a '?' or '#': \"{path.value}\""  # Envoy would reject all routes.
     return regex_problem(path.value) if path.match == "regex" else ""
 
 
@@ -379,7 +379,7 @@ def normalize_certificate(entry: InlineCertificateConfigEntry) -> InlineCertific
     _require_name(entry.name)
     try:
         key: Any = serialization.load_pem_private_key(entry.private_key.encode(), None)
-    except (ValueError, TypeError, UnsupportedAlgorithm):  # The last one for exotic curves.
+    except (ValueError, TypeError, UnsupportedAlgorithm):  # The last: exotic curves.
         raise RpcError("failed to parse private key PEM") from None
     if isinstance(key, rsa.RSAPrivateKey) and key.key_size < 2048:
         raise RpcError("key length must be at least 2048 bits")
@@ -397,7 +397,7 @@ def normalize_certificate(entry: InlineCertificateConfigEntry) -> InlineCertific
 
 
 def normal_certificate_files(entry: FileSystemCertificateConfigEntry) -> FileSystemCertificateConfigEntry:
-    """The stored form of a certificate in files, which only the gateway can read. Raises RpcError."""
+    """Return the stored form of a certificate in files, which only the gateway can read. Raises RpcError."""
     _require_name(entry.name)
     for field, path in (("Certificate", entry.certificate), ("PrivateKey", entry.private_key)):
         if not path.startswith("/") or "\0" in path:
@@ -406,7 +406,7 @@ def normal_certificate_files(entry: FileSystemCertificateConfigEntry) -> FileSys
 
 
 def target_ports(route: HTTPRouteConfigEntry | TCPRouteConfigEntry) -> Iterable[tuple[str, str]]:
-    """Return the services that a route leads to, each with the name of its port ("": the default one), once."""
+    """Return a route's distinct target services, each with its port name ("" for the default port)."""
     services: Iterable[HTTPService | TCPService] = (
         (route.services or ())
         if isinstance(route, TCPRouteConfigEntry)
@@ -416,7 +416,7 @@ def target_ports(route: HTTPRouteConfigEntry | TCPRouteConfigEntry) -> Iterable[
 
 
 def hosts_of(route: HTTPRouteConfigEntry) -> list[str]:
-    """Return the hosts that a route is for, those below a domain as `*.example.com`; none for all hosts."""
+    """Return a route's hosts, with wildcards as `*.example.com`; empty means all hosts."""
     return [*(route.hostnames or ()), *(f"*.{domain}" for domain in route.subdomains or ())]
 
 

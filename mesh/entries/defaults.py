@@ -1,4 +1,4 @@
-"""Validates the entries of defaults (of services, proxies, the mesh) and of exported services by themselves.
+"""Validates service-defaults, proxy-defaults, mesh and exported-services entries in isolation.
 
 Source: error texts as recorded from Consul 1.14 where there are recordings, allowed values from its documentation.
 """
@@ -142,11 +142,11 @@ def upstream_limits_problem(limits: UpstreamLimits, health: PassiveHealthCheck |
 
 
 def _check_proxies(entry: ServiceConfigEntry | ProxyConfigEntry) -> None:
-    """Refuse listeners that proxies cannot open: they would cost them their whole configuration."""
+    """Reject listeners that proxies cannot open, since that would invalidate their whole configuration."""
     port = entry.transparent_proxy.outbound_listener_port
     if not 0 <= port <= 65535:
         raise RpcError(f"TransparentProxy.OutboundListenerPort {port} is not from 1 to 65535")
-    for path in entry.expose.paths or ():  # Other than a service's registration, an entry may repeat a port.
+    for path in entry.expose.paths or ():  # Unlike a service registration, an entry may repeat a port.
         for problem in exposed_path_problems([msgspec.structs.replace(path, protocol=_exposed_protocol(path))]):
             raise RpcError(problem)
 
@@ -204,7 +204,7 @@ def _is_address(text: str) -> bool:
 
 
 def normalize_proxy_defaults(entry: ProxyConfigEntry) -> ProxyConfigEntry:
-    """Return the stored form of the proxy-defaults, whose one name may be left out. Raises RpcError."""
+    """Return the stored form of the proxy-defaults, whose fixed name may be omitted. Raises RpcError."""
     check_proxy_defaults_name(entry.name)
     _check_access_logs(entry.access_logs)
     _check_tls_mode(entry.mutual_tls_mode)
@@ -240,7 +240,7 @@ def _check_access_logs(logs: AccessLogsConfig) -> None:
 
 
 def check_proxy_defaults_name(name: str) -> None:
-    """Raise RpcError unless the name can be that of the proxy-defaults."""
+    """Raise RpcError unless the name is valid for the proxy-defaults."""
     if name not in ("", "global"):
         raise RpcError(f'invalid name ("{name}"), only "global" is supported')
 

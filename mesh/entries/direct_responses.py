@@ -1,6 +1,6 @@
-"""Validates what routes of gateways and routes in the mesh have in common: redirects, mirrors, faults and the like.
+"""Validates the settings shared by gateway routes and mesh routes: redirects, mirrors, faults and so on.
 
-Functions return what is wrong, or "".
+Functions return a description of the problem, or "".
 """
 
 import re
@@ -22,17 +22,17 @@ from model.structs.routing import (
 
 _LABEL = r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?"
 HOST = re.compile(rf"{_LABEL}(\.{_LABEL})*")
-"""A host's name in small letters."""
+"""A lowercase host name."""
 TOKEN = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]{1,256}")
 """The name of a method, a header or a cookie."""
 _URI = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://[!-~]{1,2048}")
 _REDIRECTS = (301, 302, 303, 307, 308)
 MAX_BODY_BYTES = 4096
-"""Maximum size of a direct response: Envoy refuses all routes for a longer one."""
+"""Maximum size of a direct response: Envoy rejects all routes if one is longer."""
 
 
 def host_problem(host: str) -> str:
-    """Return what is wrong with the name of a host, which may be missing."""
+    """Return what is wrong with an optional host name."""
     return f'host "{host}" must be a valid DNS hostname' if host and not HOST.fullmatch(host.lower()) else ""
 
 
@@ -59,7 +59,7 @@ def _redirect_problem(redirect: HTTPRedirect) -> str:
     if not 0 <= redirect.port <= 65535:
         return "Port must be from 1 to 65535"
     if redirect.path and not redirect.path.startswith("/"):
-        return f"Path doesn't start with '/': \"{redirect.path}\""  # It would become a part of the host's name.
+        return f"Path doesn't start with '/': \"{redirect.path}\""  # It would become part of the host name.
     return line_problem("Path", redirect.path) or host_problem(redirect.host)
 
 
@@ -117,7 +117,7 @@ def backend_tls_problem(tls: BackendTLS | None, is_outside: bool) -> str:
 
 
 def authorities_problem(text: str) -> str:
-    """Return what is wrong with the certificates of some authorities."""
+    """Return what is wrong with a bundle of CA certificates."""
     try:
         x509.load_pem_x509_certificates(text.encode())
     except (ValueError, x509.InvalidVersion):

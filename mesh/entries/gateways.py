@@ -1,4 +1,4 @@
-"""Validates ingress-gateway and terminating-gateway entries, and brings them into their stored form.
+"""Validates ingress-gateway and terminating-gateway entries, and normalizes them to their stored form.
 
 Source: error texts as recorded from Consul 1.16.
 """
@@ -127,8 +127,8 @@ def _check_settings(listener: IngressListener, service: IngressService, has_clus
 
 
 def check_limits(context: str, bounds: IngressService | IngressServiceConfig) -> None:
-    """Raise RpcError for limits or health checks that proxies would refuse."""
-    # Negative limits are none, other than in the defaults of a service.
+    """Raise RpcError for limits or health checks that proxies would reject."""
+    # A negative limit means no limit here, unlike in service-defaults.
     limits = {
         "MaxConnections": bounds.max_connections,
         "MaxPendingRequests": bounds.max_pending_requests,

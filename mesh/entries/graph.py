@@ -1,8 +1,8 @@
-"""Checks that configuration entries still fit together after one of them changes.
+"""Checks that configuration entries remain consistent after one of them changes.
 
-A change is refused when a discovery chain that it touches would no longer compile, be it for a named port only, when a
-listener of an ingress gateway would lead to a service of another protocol, or when two kinds of gateway would share a
-name.
+A change is rejected if a discovery chain that it touches would no longer compile, even if only for a named port; if a
+listener of an ingress gateway would lead to a service with a different protocol; or if two kinds of gateway would share
+a name.
 """
 
 from collections.abc import Iterable
@@ -48,10 +48,10 @@ def referenced_services(entry: Any) -> set[str]:
 
 
 def check_change(lookup: Lookup, entries: Iterable[Any], kind: str, name: str, entry: Any, datacenter: str) -> None:
-    """Raise RpcError when writing `entry` under this kind and name (or removing what is there, with None) would leave
-    entries that contradict each other.
+    """Raise RpcError if writing `entry` under this kind and name would leave entries that contradict each other.
 
-    `lookup` finds an entry before the change, `entries` are all of them; `datacenter` is the name that errors show.
+    An `entry` of None removes the existing one. `lookup` finds an entry before the change, `entries` are all of them;
+    `datacenter` is the name shown in errors.
     """
     if kind in _GATEWAY_KINDS and entry is not None:
         _check_gateway_name(lookup, kind, name)
@@ -77,11 +77,11 @@ def check_change(lookup: Lookup, entries: Iterable[Any], kind: str, name: str, e
     if kind == "service-defaults":
         check_protocols(lookup_after, after, (name,))
     elif kind == "proxy-defaults":
-        # An intention may be wrong already, after a change of a service to which its own redirects. This is asked each
-        # time, as servers of e5ce09d do, which still judge what is in the log while a cluster is upgraded.
+        # An intention may already be invalid, after a change to a service that its own service redirects to. Always
+        # check, as servers at e5ce09d do: they still validate log entries while a cluster is being upgraded.
         check_protocols(lookup_after, after, {getattr(item, "name", "") for item in after})
         if common_protocol(lookup_after) == common_protocol(lookup):
-            return  # Nothing else in them can make a chain invalid, and they touch every one there is.
+            return  # Nothing else in proxy-defaults can invalidate a chain, and they touch every chain.
     protocols: dict[str, str] = {}
     affected = _affected_services(kind, name, after)
     if kind in _CHAIN_KINDS:
@@ -105,7 +105,7 @@ def check_change(lookup: Lookup, entries: Iterable[Any], kind: str, name: str, e
 def _check_plain_connections(
     lookup: Lookup, kind: str, name: str, entry: ServiceConfigEntry | ProxyConfigEntry
 ) -> None:
-    """Check that services begin to accept connections without TLS only where the mesh entry allows it."""
+    """Check that services start accepting connections without TLS only where the mesh entry allows it."""
     before, mesh = lookup(kind, name), lookup("mesh", "mesh")
     if entry.mutual_tls_mode != PERMISSIVE or (before is not None and before.mutual_tls_mode == PERMISSIVE):
         return

@@ -1,4 +1,4 @@
-"""Validates strings that become lines of requests. An Envoy refuses all routes of a listener for a bad one.
+"""Validates strings that become lines of requests. One bad string makes Envoy reject all routes of a listener.
 
 Functions return what is wrong, or "".
 """
@@ -11,11 +11,11 @@ from model.structs.routing import HTTPHeaderModifiers
 
 _BREAK = re.compile(r"[\0\r\n]")
 MAX_LINE_BYTES = 16_384
-"""Bytes that the name of a header and its value may each have."""
+"""Maximum bytes of a header's name, and of its value."""
 MAX_HEADERS_KB = 8192
 """Envoy accepts no higher limit."""
 MAX_PARAMETER_BYTES = 1024
-"""Bytes that the name of a query parameter may have."""
+"""Maximum bytes of a query parameter's name."""
 
 
 def line_problem(field: str, text: str, limit: int = MAX_LINE_BYTES) -> str:
@@ -41,7 +41,7 @@ def headers_problem(field: str, changes: HTTPHeaderModifiers | HTTPHeaderFilter 
 
 
 def headers_size_problem(limit: int | None) -> str:
-    """Return why a request's headers cannot be limited to so many KB, or ""."""
+    """Return why a request's headers cannot be limited to `limit` KB, or ""."""
     if limit is None or 1 <= limit <= MAX_HEADERS_KB:
         return ""
     return f"MaxRequestHeadersKB {limit} not in the range 1-{MAX_HEADERS_KB}"

@@ -57,7 +57,7 @@ def normalize_provider(entry: JWTProviderConfigEntry) -> JWTProviderConfigEntry:
 
 
 def provider_problem(entry: JWTProviderConfigEntry) -> str:
-    """Return what makes a provider unusable for proxies, or "": they would refuse all services that require it.
+    """Return why proxies cannot use a provider, or "": they would reject all services that require it.
 
     Consul accepts all of this, so it may come from a snapshot.
     """

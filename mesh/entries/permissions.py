@@ -64,7 +64,7 @@ def _header_problem(header: IntentionHTTPHeaderPermission) -> str:
 
 
 def check_protocols(lookup: Lookup, entries: Iterable[object], services: Iterable[str]) -> None:
-    """Raise RpcError when one of some services has permissions, but no protocol that they apply to.
+    """Raise RpcError when one of `services` has permissions, but no protocol that they apply to.
 
     `lookup` and `entries` are as they would be after a change.
     """

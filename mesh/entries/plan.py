@@ -1,6 +1,6 @@
-"""Plans the writes and removals that give a cluster some configuration entries, in a valid order. Pure.
+"""Plans the writes and removals that bring a cluster to the desired configuration entries, in a valid order. Pure.
 
-Every step leaves entries that fit together: servers check each by the same rules, and proxies follow all of them.
+Every step leaves the entries consistent: servers validate each step by the same rules, and proxies see every step.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -19,7 +19,7 @@ from model.structs.config_rpc import kind_of
 Key = tuple[str, str]
 """Kind and name of an entry."""
 SINGLETON_NAMES = {"mesh": "mesh", "proxy-defaults": "global", "exported-services": "default"}
-"""Names of entries of which there is only one."""
+"""The names of singleton entries."""
 WRITE_ORDER = (
     *("proxy-defaults", "mesh", "jwt-provider", "service-defaults", "service-resolver", "service-splitter"),
     *("service-router", "service-intentions", "inline-certificate", "ingress-gateway", "terminating-gateway"),
@@ -45,7 +45,7 @@ class PlanError(Exception):
 
 
 def key_of(entry: Any) -> Key:
-    """Return kind and name, also of an entry without them."""
+    """Return an entry's kind and name, even if it has no such fields."""
     kind = kind_of(entry)
     return kind, getattr(entry, "name", "") or SINGLETON_NAMES.get(kind, "")
 
@@ -69,7 +69,7 @@ def strip_server_fields(entry: Any) -> Any:
 
 
 def format_entry(entry: Any) -> dict[str, Any]:
-    """Return an entry as files have it, without empty fields."""
+    """Return an entry as written in files, without empty fields."""
     fields = to_json(strip_server_fields(entry))
     for added in ("CreateIndex", "ModifyIndex", "Hash", "Status"):
         fields.pop(added, None)
@@ -96,7 +96,7 @@ _OF_SERVICES = ("service-defaults", "service-resolver", "service-splitter", "ser
 def _group_related(entries: Iterable[Any]) -> dict[Key, Collection[Key]]:
     """Return for each entry of a service the entries that its change may affect.
 
-    Those are the entries of services that lead to one another, and those about all services: mostly a few of
+    Those are the entries of services that lead to one another, and those about all services: usually a few out of
     thousands.
     """
     groups: dict[str, set[str]] = {}
@@ -130,7 +130,7 @@ def plan_changes(
 ) -> list[Change]:
     """Return the changes that turn the `current` entries into the `desired` ones, without the `obsolete` ones.
 
-    Where not all current entries are known, changes cannot be `checked`: they come in the order that mostly fits.
+    If not all current entries are known, changes cannot be `checked`: they come in an order that usually works.
     Raises PlanError.
     """
     pending = [
@@ -172,10 +172,10 @@ def plan_without_routes(
     replaceable: Mapping[Key, Any | None],
     datacenter: str,
 ) -> list[Change]:
-    """Plan changes that failed with an `error` by removing routers and splitters first, and writing them again last.
+    """Retry a plan that failed with `error`, by removing routers and splitters first and writing them again last.
 
-    A protocol cannot change in any order while routes need the old one and their successors the new one. Only
-    `replaceable` entries are removed, which has their new forms. None stands for an obsolete entry. Raises `error`.
+    No order can change a protocol while existing routes need the old one and their replacements the new one. Only
+    entries in `replaceable` are removed; it holds their new forms, or None for an obsolete entry. Raises `error`.
     """
     routes = {
         key: {key[1], *referenced_services(current[key])}

@@ -1,4 +1,4 @@
-"""Validates and normalizes `rate-limit` entries, and says which calls no entry limits."""
+"""Validates and normalizes `rate-limit` entries, and lists the calls that are exempt from limits."""
 
 import ipaddress
 import math
@@ -14,7 +14,7 @@ GLOBAL = "global"
 """The name of the only entry that is for all calls."""
 VITAL_METHODS = frozenset(
     (
-        # Agents keep their health and services up to date with these, and sessions alive.
+        # Agents use these to keep their health and services up to date, and sessions alive.
         *("Catalog.Register", "Catalog.Deregister", "Catalog.NodeServiceList", "Health.NodeChecks", "Session.Renew"),
         *("AutoEncrypt.Sign", "ConnectCA.Roots", "ConnectCA.Sign", "Coordinate.Update"),
         # Operators need these to see what happens, and to change limits.
@@ -22,7 +22,7 @@ VITAL_METHODS = frozenset(
         *("Status.AppliedIndex", "Status.Leader", "Status.Peers", "Status.Ping", "Status.RaftStats"),
     )
 )
-"""No entry limits these, nor reading and writing such entries."""
+"""These methods are never limited, nor is reading or writing rate-limit entries."""
 
 
 def normalize_rate_limit(entry: GlobalRateLimitConfigEntry) -> GlobalRateLimitConfigEntry:

@@ -1,4 +1,4 @@
-"""Validates the TLS settings of entries. An Envoy refuses a whole listener for one unknown name."""
+"""Validates the TLS settings of entries. One unknown name makes Envoy reject a whole listener."""
 
 from collections.abc import Sequence
 
@@ -10,7 +10,7 @@ SUITES = {name: own for name, own in OPENSSL_NAMES.items() if not name.endswith(
 """The cipher suites that proxies support, with OpenSSL's names."""
 
 HYBRID = "X25519MLKEM768"
-"""The group that later quantum computers cannot break. It needs TLS 1.3."""
+"""The post-quantum key exchange group. It needs TLS 1.3."""
 GROUPS = (HYBRID, "X25519", "P-256", "P-384", "P-521")
 """The groups for the key exchange, by Envoy's names, which are also Consul's."""
 

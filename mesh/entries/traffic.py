@@ -1,6 +1,6 @@
-"""Validates service-router, service-splitter and service-resolver entries by themselves.
+"""Validates service-router, service-splitter and service-resolver entries in isolation.
 
-How entries fit together is checked in `chains.py`. Functions named `normalize_…` return the entry in its stored form
+Consistency between entries is checked in `chains.py`. Functions named `normalize_…` return the entry in its stored form
 and raise RpcError for the first problem.
 
 Source: error texts as recorded from Consul 1.16, lists of allowed values from its documentation.
@@ -59,7 +59,7 @@ _RETRY_ON = frozenset(
 _BALANCING = frozenset(("", "random", "round_robin", "least_request", "ring_hash", "maglev"))
 _HASHING = frozenset(("ring_hash", "maglev"))
 MAX_RING_SIZE = 8 << 20
-"""The largest hash ring of Envoy, which refuses a service whose bounds do not fit."""
+"""Envoy's maximum hash ring size; it rejects a service whose bounds exceed this."""
 _HASH_FIELDS = frozenset(("header", "cookie", "query_parameter"))
 
 
@@ -291,7 +291,7 @@ def normalize_splitter(entry: ServiceSplitterConfigEntry) -> ServiceSplitterConf
 
 def _to_hundredths(weight: float) -> int:
     """Return a weight in hundredths, halves rounded up, in the single precision of weights on the wire."""
-    weight = min(max(weight, -1000.0), 1000.0)  # Far outside of what is allowed, and never too much to reckon with.
+    weight = min(max(weight, -1000.0), 1000.0)  # Far beyond the valid range, but safe from overflow.
     return math.floor(_to_single_precision(_to_single_precision(weight) * 100) + 0.5)
 
 
@@ -309,7 +309,7 @@ def _check_weight(weight: float) -> None:
 
 
 def normalize_router(entry: ServiceRouterConfigEntry) -> ServiceRouterConfigEntry:
-    """Return the stored form of a service-router: methods are in capitals."""
+    """Return the stored form of a service-router: methods are uppercased."""
     require_name(entry.name)
     routes = [_uppercase_methods(route) for route in entry.routes or ()]
     for number, route in enumerate(routes):
@@ -455,5 +455,5 @@ def methods_problem(methods: Sequence[str]) -> str:
 
 
 def count_set(values: Sequence[str | bool]) -> int:
-    """Return how many of some values are set."""
+    """Return how many of the values are set."""
     return sum(1 for value in values if value)

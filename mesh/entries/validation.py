@@ -1,4 +1,4 @@
-"""Validates any configuration entry by itself, and brings it into its stored form."""
+"""Validates any configuration entry in isolation, and normalizes it to its stored form."""
 
 from collections.abc import Callable
 from typing import Any
@@ -59,5 +59,5 @@ _NORMALIZERS: dict[type, Callable[[Any], Any]] = {
 
 
 def normalize_entry(entry: Any) -> Any:
-    """Return an entry in its stored form. Raises RpcError when it is not valid by itself."""
+    """Return an entry in its stored form. Raises RpcError when it is invalid in isolation."""
     return _NORMALIZERS[type(entry)](entry)

@@ -1,7 +1,8 @@
-"""Keeps an Envoy that holds the keys of others from connecting to its own admin interface.
+"""Keeps an Envoy that holds other services' keys from connecting to its own admin interface.
 
-That interface shows the Envoy's token and can stop it. Registrations and entries name addresses in many fields, but all
-of them end up as endpoints, so those are checked: one at the admin port is left out, unless it is certainly elsewhere.
+That interface exposes the Envoy's token and can shut it down. Registrations and entries name addresses in many fields,
+but all of them end up as endpoints, so those are checked: one at the admin port is left out, unless it is certainly
+elsewhere.
 """
 
 import ipaddress
@@ -16,7 +17,7 @@ MAY_BE_ADMIN = "it may be the admin interface of an Envoy with the keys of other
 
 
 def guard_cluster(cluster: Cluster, admin: Address, problem: Callable[[str], None]) -> Cluster:
-    """Return a cluster without the endpoints that may be the admin interface. It stays, as listeners refer to it."""
+    """Return a cluster without the endpoints that may be the admin interface. The cluster is kept for its listeners."""
     endpoints = _filter_endpoints(cluster, cluster.endpoints, admin, problem)
     if len(endpoints) == len(cluster.endpoints):
         return cluster
@@ -60,6 +61,6 @@ def _may_reach(endpoint: Endpoint, admin: Address) -> bool:
 
 
 def _parse_ip(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address:
-    """Return an address without its zone, and one that is mapped to IPv6 as IPv4. Raises ValueError."""
+    """Parse an address, dropping its zone and unmapping IPv4-mapped IPv6. Raises ValueError."""
     address = ipaddress.ip_address(text.partition("%")[0])
     return (address.ipv4_mapped or address) if isinstance(address, ipaddress.IPv6Address) else address

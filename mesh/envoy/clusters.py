@@ -32,13 +32,13 @@ _POLICIES = {
     "maglev": "MAGLEV",
 }
 _OVERPROVISIONING = 1_000_000
-"""Percent of overprovisioning: one healthy endpoint takes all that a cluster gets before anything spills over."""
+"""Overprovisioning factor in percent: one healthy endpoint takes all the traffic before any spills over."""
 _MAX_RETRIES = 1024
-"""Maximum concurrent retries. Envoy's default 3 is too low for one dead endpoint; routes limit those of a request."""
+"""Maximum concurrent retries. Envoy's default of 3 is too low with a dead endpoint; routes set per-request limits."""
 _HTTP = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions"
 _HTTP2 = pack(http_protocol_options_pb2.HttpProtocolOptions(explicit_http_config={"http2_protocol_options": {}}))
 _PINGS = {"interval": duration(5), "timeout": duration(5)}
-"""A sender of datagrams does not notice that the other host is gone, and TCP only after a quarter of an hour."""
+"""HTTP/2 pings: a UDP sender never notices that the other host is gone, and TCP takes 15 minutes to."""
 _TUNNELS = pack(
     http_protocol_options_pb2.HttpProtocolOptions(
         explicit_http_config={"http2_protocol_options": {"allow_connect": True, "connection_keepalive": _PINGS}}
@@ -75,7 +75,7 @@ def cluster_message(cluster: Cluster) -> Message:
     if cluster.tls is not None:
         message.transport_socket.CopyFrom(type(message.transport_socket)(**client_socket(cluster.tls)))
     if cluster.discovery != "static":
-        # Without this, Envoy sends to ejected endpoints, once half of them are ejected.
+        # Without this, Envoy sends to ejected endpoints once half of them are ejected.
         message.common_lb_config.healthy_panic_threshold.value = 1 if cluster.last_resort else 0
     _set_limits(message, cluster)
     if cluster.outliers is not None:
@@ -106,7 +106,7 @@ def _set_balancing(message: Message, balancing: Balancing) -> None:
 
 
 def _hash_policy_balancer(balancing: Balancing) -> dict[str, Any]:
-    """Return a balancer that hashes by its own policies, whatever the route has."""
+    """Return a balancer that hashes by its own policies, regardless of the route's."""
     hashing = {"hash_policy": [hash_policy(policy) for policy in balancing.hash_on]}
     if balancing.policy == "maglev":
         return named_config(

@@ -62,7 +62,7 @@ def _load_types(node: object) -> None:
 
 @cache
 def _load_package(package: str) -> None:
-    """Load the generated modules of a protobuf package, or of the message that a nested one stands in."""
+    """Load the generated modules of a protobuf package, or those of the enclosing message for a nested type."""
     if package.partition(".")[0] not in ("envoy", "xds", "udpa") or not all(map(str.isidentifier, package.split("."))):
         return
     try:

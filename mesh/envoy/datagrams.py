@@ -15,9 +15,9 @@ from mesh.envoy.messages import Message, duration, named_config
 from mesh.snapshot.parts import Telemetry, Tunneling, UdpListener, UdpTunnel
 
 MAX_BUFFERED_DATAGRAMS, MAX_BUFFERED_BYTES = 1024, 65_536
-"""What a session keeps while its tunnel is opened or congested."""
+"""Limits on what a session buffers while its tunnel is opening or congested."""
 _WHOLE_DATAGRAMS = {"max_rx_datagram_size": {"value": 9000}, "prefer_gro": {"value": False}}
-"""By default Envoy drops those above 1,500 bytes, as DNS has them."""
+"""By default Envoy drops datagrams over 1,500 bytes, which DNS uses."""
 _UPGRADE = "connect-udp"
 _TARGET = "service"
 """The target that a tunnel names. It has no effect: the called proxy sends to its own service only."""
@@ -66,7 +66,7 @@ def tunnel_manager(tunnel: UdpTunnel, stat_prefix: str, telemetry: Telemetry) ->
         "timeout": duration(0),
         "upgrade_configs": [{"upgrade_type": _UPGRADE, "connect_config": {}}],
     }
-    # Envoy closes the connections of a chain that changes in any way, and so with this name.
+    # Envoy closes a chain's connections on any change to it, so changing this name closes them.
     name = "failing" if tunnel.is_failing else "tunnels"
     host = {"name": name, "domains": ["*"], "routes": [{"match": {"connect_matcher": {}}, "route": action}]}
     return http_connection_manager_pb2.HttpConnectionManager(
@@ -81,7 +81,7 @@ def tunnel_manager(tunnel: UdpTunnel, stat_prefix: str, telemetry: Telemetry) ->
 
 
 def _limit_sessions(maximum: int) -> dict[str, Any]:
-    """Return a filter that limits open tunnels, which circuit breakers do not count: equal bounds make it fixed."""
+    """Return a filter that limits open tunnels, which circuit breakers ignore. Equal bounds fix the limit."""
     limit = {"value": maximum}
     controller = {
         "concurrency_limit_params": {"max_concurrency_limit": limit, "concurrency_update_interval": duration(3600)},

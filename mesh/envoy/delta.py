@@ -8,11 +8,11 @@ once Envoy has acknowledged them, which it does when it has their endpoints. Unu
 stream is idle, since only Envoy knows when it requests its routes again after a reconnect. Endpoints and secrets never
 wait for anything: to delay them until the clusters are acknowledged would be a deadlock.
 
-A request for a resource by name always gets a response, also when it was sent before: after a change of its cluster,
+A request for a resource by name always gets a response, even if it was sent before: after a change of its cluster,
 and after a reconnect, Envoy may have dropped it. Missing resources are reported as removed, or Envoy would wait for
 them.
 
-Rejected resources are sent again when something else than endpoints has changed, since that may have been the reason,
+Rejected resources are sent again when something other than endpoints has changed, since that may have been the reason,
 and after some time, since the reason may lie on Envoy's host: a port that is in use, a file that is missing.
 """
 
@@ -23,7 +23,7 @@ from mesh.envoy.resource import CLUSTER, ENDPOINTS, FILTER, LISTENER, ORDER, ROU
 from model.codec.protobuf import bytes_field
 
 _WILDCARD_KINDS = frozenset((CLUSTER, LISTENER))
-"""Kinds of which a proxy gets all resources; those of the others it requests by name."""
+"""Kinds for which a proxy gets all resources; it requests the other kinds by name."""
 _CLUSTER_USERS = frozenset((LISTENER, FILTER, ROUTES))
 
 
@@ -37,7 +37,7 @@ class Request(NamedTuple):
     """Versions by name, in the first request after a reconnect."""
     nonce: str = ""
     problem: str | None = None
-    """Why it rejects the response with this `nonce`."""
+    """Envoy's reason for rejecting the response with this `nonce`."""
 
 
 class Response(NamedTuple):
@@ -71,7 +71,7 @@ class _Subscription:
         self.is_active = False
         """Whether resources of this kind are sent."""
         self.was_sent = False
-        """Whether any response of this kind was sent, be it an empty one."""
+        """Whether any response of this kind was sent, even an empty one."""
         self.names: frozenset[str] = _NONE
         """The resources requested by name."""
         self.versions: dict[str, str] = {}
@@ -85,7 +85,7 @@ class _Subscription:
         self.earlier_responses: tuple[tuple[str, tuple[str, ...]], ...] = ()
         """Nonces and names of earlier responses that are not acknowledged yet."""
         self.rejected: frozenset[str] = _NONE
-        """Resources that Envoy rejected; of a rejected response these are all, as it does not say which."""
+        """The resources that Envoy rejected: all those in a rejected response, since it does not say which."""
         self.problem = ""
 
     def stop_waiting(self) -> None:
@@ -95,7 +95,7 @@ class _Subscription:
             self.pending_nonce = ""
 
     def handle_ack(self, nonce: str, problem: str | None) -> None:
-        """Handle that Envoy has accepted or rejected a response."""
+        """Handle Envoy's ACK or NACK of a response."""
         if nonce == self.pending_nonce:
             names, self.pending_nonce, self.earlier_responses = self.sent_names, "", ()
         else:
@@ -118,7 +118,7 @@ def _is_never_undecided(name: str) -> bool:
 
 
 class DeltaStream:
-    """One stream. `prefix` sets its nonces apart from those of earlier streams, which Envoy may still mention."""
+    """One stream. `prefix` distinguishes its nonces from those of earlier streams, which Envoy may still mention."""
 
     __slots__ = (
         *(
@@ -147,11 +147,11 @@ class DeltaStream:
         self._is_resuming = False
         """Whether Envoy reconnected with clusters that may be without endpoints."""
         self._retry_interval = self._calls_until_retry = _MIN_RETRY_CALLS
-        """The calls of `retry` after which rejected resources are sent again, and the remaining ones of them."""
+        """The number of `retry` calls between resends of rejected resources, and how many remain until the next."""
 
     @property
     def problems(self) -> dict[str, str]:
-        """By kind, why Envoy rejects something. It goes on with what it had."""
+        """Envoy's reasons for rejecting resources, by kind. It keeps its previous configuration."""
         return {
             kind: subscription.problem for kind, subscription in self._subscriptions.items() if subscription.problem
         }
@@ -176,7 +176,7 @@ class DeltaStream:
     def set_target(self, target: Resources, undecided: Callable[[str], bool] = _is_never_undecided) -> None:
         """Set the resources that Envoy is to have from now on.
 
-        Names for which `undecided` returns true are unknown yet: what Envoy has by them stays.
+        Names for which `undecided` returns true are not known yet: Envoy keeps its resources with those names.
         """
         self._is_undecided = undecided
         current, clusters = self._subscriptions[CLUSTER].versions, target[CLUSTER]
@@ -242,11 +242,11 @@ class DeltaStream:
             state.pending |= frozenset(request.subscribe)
 
     def handle_idle(self) -> None:
-        """Handle that Envoy has sent nothing for some seconds: go on as if it had acknowledged everything.
+        """Handle several seconds of silence from Envoy: continue as if it had acknowledged everything.
 
-        This way a cluster that cannot become ready does not block other routes for ever. Some Envoys never request
-        clusters again after a reconnect, and some never request a new cluster's endpoints: the first get them without
-        a request, for the others the cluster is created again.
+        This keeps a cluster that cannot become ready from blocking other routes forever. Some Envoys never request
+        clusters again after a reconnect; they get them without a request. Others never request a new cluster's
+        endpoints; for them the cluster is recreated.
         """
         for state in self._subscriptions.values():
             state.stop_waiting()
@@ -258,7 +258,7 @@ class DeltaStream:
                 clusters.versions[name] = _RECREATE
 
     def retry(self) -> None:
-        """Handle that some seconds have passed: rejected resources are sent again, less often each time."""
+        """Resend rejected resources with increasing backoff; call this every few seconds."""
         self._calls_until_retry -= 1
         if self._calls_until_retry <= 0:
             self._retry_interval = min(2 * self._retry_interval, _MAX_RETRY_CALLS)
@@ -297,7 +297,8 @@ class DeltaStream:
         removed = [name for name in names if name not in resources_by_name and not self._is_undecided(name)]
         if not state.pending_nonce:
             changed = self._outdated_names(kind, resources_by_name)
-            # Clusters that lead to others come after these: Envoy uses them at once, and would find no endpoints.
+            # Clusters that lead to others are sent after those: Envoy uses them immediately, and would find no
+            # endpoints.
             normal = {name for name in changed if not resources_by_name[name].comes_last}
             names = names | (normal if normal or (changed and self._must_delay_last(kind, target)) else changed)
             if kind == LISTENER:
@@ -313,7 +314,7 @@ class DeltaStream:
         resources = tuple(
             resources_by_name[name] for name in sorted(names) if name in resources_by_name and name not in removed
         )
-        # Envoy starts only once it has got an empty response: a gateway may have no listeners yet.
+        # Envoy does not start until it gets a response, even an empty one: a gateway may have no listeners yet.
         is_empty = (
             kind in _WILDCARD_KINDS
             and state.is_known
@@ -384,6 +385,6 @@ _MIN_RETRY_CALLS, _MAX_RETRY_CALLS = 2, 64
 _MAX_EARLIER = 7
 """Maximum number of earlier responses that are kept: an Envoy may send requests and never acknowledge."""
 _UNKNOWN = "unknown"
-"""Stands for the version of a rejected resource: Envoy has an earlier one, or none."""
+"""Placeholder for the version of a rejected resource: Envoy has an earlier one, or none."""
 _RECREATE = "anew"
-"""Stands for the version of a cluster that has to be removed and added again."""
+"""Placeholder for the version of a cluster that has to be removed and added again."""

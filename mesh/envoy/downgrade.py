@@ -2,7 +2,7 @@
 
 An Envoy ignores an unknown field, which may leave a rule without effect, or rejects the whole resource for it. So the
 other modules write the current API, and `_CHANGES` lists everything in it that is newer than `MIN_RELEASE`: each is
-replaced by an equivalent, or dropped if that allows nothing more, or else makes its resource unusable.
+replaced by an equivalent, or dropped if that does not widen access, or else makes its resource unusable.
 
 `tests/mesh/envoy/fields.txt` has the first release of every field that lictor sends.
 """
@@ -19,7 +19,7 @@ from mesh.envoy.versions import Release, describe_requirement
 
 
 class _Change(NamedTuple):
-    """A feature of one type of message that came with a release.
+    """A feature of one type of message that was introduced in some release.
 
     `is_used` finds it in a message. `rewrite` removes it; without one the resource cannot be used. Unless the result
     `is_equivalent`, the proxy has a problem.
@@ -45,7 +45,7 @@ def downgrade(message: Message, release: Release) -> tuple[str, ...]:
 
 
 def _visit(message: Message, release: Release, lost: list[str]) -> bool:
-    """Downgrade a message and all within it; returns whether anything has changed."""
+    """Downgrade a message and its nested messages; returns whether anything has changed."""
     if isinstance(message, any_pb2.Any):
         try:
             inner = unpack(message)
@@ -127,7 +127,7 @@ def _blocks_other_preflights(route: Message) -> bool:
 
 
 def _add_preflight_routes(host: Message) -> None:
-    """Put a route before each with CORS that answers the preflight requests of sites that it does not allow."""
+    """Before each CORS route, insert one that answers preflight requests from disallowed origins."""
     routes = list(host.routes)
     del host.routes[:]
     for route in routes:

@@ -86,7 +86,7 @@ class Dump:
                 addresses = tuple(str(item.get("address_prefix")) for item in ranges)
                 upstream_name = _chain_service(chain) if name.startswith(_REDIRECTED) else name.rsplit(":", 2)[0]
                 upstream = self._read_upstream(upstream_name, addresses, chain)
-                if upstream not in reported:  # It is there for IPv4 and for IPv6.
+                if upstream not in reported:  # It is listed for both IPv4 and IPv6.
                     reported.add(upstream)
                     yield upstream
 

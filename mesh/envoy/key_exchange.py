@@ -1,7 +1,7 @@
-"""The groups for the key exchange that an Envoy supports: it refuses a listener or cluster with an unknown one.
+"""The key exchange groups that an Envoy supports: it rejects a listener or cluster with an unknown group.
 
-Measured with Envoy's official binaries: 1.36.2 knows `X25519MLKEM768`, 1.40.0 also prefers it by default. Builds with
-another library than BoringSSL, or with that for FIPS, may lack it in any version.
+In Envoy's official binaries, 1.36.2 supports `X25519MLKEM768`, and 1.40.0 also prefers it by default. Builds with a
+library other than BoringSSL, or with its FIPS variant, may lack it in any version.
 """
 
 import msgspec
@@ -39,7 +39,7 @@ def _chain_with_groups(chain: FilterChain, envoy_version: str) -> FilterChain:
 
 
 def _choose(versions: TlsVersions, envoy_version: str) -> TlsVersions:
-    """Return the same settings with the groups for a version ("": the present one); `+` stands before its library."""
+    """Return the settings with the groups for an Envoy version ("" is the latest); its library follows a `+`."""
     release, library = parse_release(envoy_version), envoy_version.partition("+")[2]
     knows_hybrid = release >= _KNOWS_HYBRID and not library
     if not versions.groups:

@@ -68,7 +68,7 @@ def _listener_filters(listener: Listener) -> Iterator[dict[str, Any]]:
     inspected_ports = {chain.port for chain in listener.chains if _needs_client_hello(chain)}
     if inspected_ports:
         inspector = named_config("envoy.filters.listener.tls_inspector", tls_inspector_pb2.TlsInspector())
-        # It waits for the caller's data, so it would delay protocols in which the server begins.
+        # It waits for the caller's data, so it would delay protocols in which the server speaks first.
         if 0 not in inspected_ports:
             inspector["filter_disabled"] = {"not_match": _match_ports(inspected_ports)}
         elif others := {chain.port for chain in listener.chains} - inspected_ports:
@@ -77,7 +77,7 @@ def _listener_filters(listener: Listener) -> Iterator[dict[str, Any]]:
 
 
 def _match_ports(numbers: Set[int]) -> dict[str, Any]:
-    """Return the predicate for connections whose original destination has one of some ports."""
+    """Return the predicate for connections whose original destination has one of these ports."""
     rules = [{"destination_port_range": {"start": port, "end": port + 1}} for port in sorted(numbers)]
     return {"or_match": {"rules": rules}} if len(rules) > 1 else rules[0]
 
@@ -188,7 +188,7 @@ def _http_manager(proxy: HttpProxy, stat_prefix: str, telemetry: Telemetry) -> M
 
 
 def _tracing(telemetry: Telemetry) -> Message:
-    """Return the custom tracing settings, or the default: then only requests are traced whose callers demand it."""
+    """Return the custom tracing settings, or the default, which traces only requests whose callers ask for it."""
     if telemetry.tracing:
         return parse_message(telemetry.tracing, _HttpManager.Tracing)
     return _HttpManager.Tracing(random_sampling={})

@@ -1,6 +1,6 @@
 """The default fields of access logs, and the log of an Envoy's own admin interface.
 
-That one is in the bootstrap configuration, which needs no protobuf.
+The latter is in the bootstrap configuration, which needs no protobuf.
 """
 
 import json

@@ -15,7 +15,7 @@ from mesh.snapshot.parts import AccessLog
 
 
 def access_logs(log: AccessLog | None, listener: bool = False) -> Iterator[Message]:
-    """Yield the logs of a proxy's traffic; of a `listener`, only connections that found no filter chain."""
+    """Yield the logs of a proxy's traffic; for a `listener`, only of connections that match no filter chain."""
     if log is None or (listener and not log.listener_logs):
         return
     lines: dict[str, Any]

@@ -17,7 +17,7 @@ ADS = config_source_pb2.ConfigSource(ads={}, resource_api_version="V3")
 
 
 def ads_source(timeout: float | None) -> Message:
-    """Return the same source with a timeout in seconds for the first response."""
+    """Return the ADS source with a timeout in seconds for the first response."""
     source = config_source_pb2.ConfigSource()
     source.CopyFrom(ADS)
     if timeout is not None:
@@ -44,7 +44,7 @@ def named_config(name: str, config: Message) -> dict[str, Any]:
 
 
 def extension_config(name: str, config: Message) -> Message:
-    """Return the same as a message of its own."""
+    """Like `named_config`, but return a standalone message."""
     return extension_pb2.TypedExtensionConfig(**named_config(name, config))
 
 

@@ -11,9 +11,9 @@ from mesh.envoy.messages import Message, duration, named_config
 from mesh.snapshot.parts import NameServer
 
 ANSWER_TTL = 30.0
-"""Seconds for which callers may keep an address; Envoy takes no less."""
+"""Seconds for which callers may cache an address; this is Envoy's minimum."""
 LOOKUP_TIMEOUT = 2.0
-"""Seconds after which a recursor is given up."""
+"""Timeout in seconds for a recursor."""
 MAX_PENDING_LOOKUPS = 256
 
 

@@ -79,8 +79,8 @@ def _identity_expression(trust_domain: str, name: str) -> str:
 def allowed_identities(authorization: Authorization) -> tuple[str, ...]:
     """Return expressions for the identities that may connect; none where all may.
 
-    Envoy's access control waits for the caller's first byte, which is too late for protocols in which the server
-    begins. A TLS handshake that fails comes before that.
+    Envoy's access control waits for the caller's first byte, which is too late for protocols in which the server speaks
+    first. Failing the TLS handshake takes effect earlier.
     """
     service, default = authorization.service, authorization.default_allow
     expressions: list[str] = []
@@ -115,7 +115,7 @@ def exclude_names(names: Iterable[str]) -> str:
 
 
 def _complement(branch: dict[str, Any], first: bool = False) -> str:
-    """Return an expression for the rests of names that leave this branch, at its first letter or later."""
+    """Return an expression for the name suffixes that diverge from this branch, at its first letter or later."""
     letters = sorted(letter for letter in branch if letter)
     alternatives = [f"[^/{''.join(map(re.escape, letters))}][^/]*"]
     alternatives += [re.escape(letter) + _complement(branch[letter]) for letter in letters]
@@ -123,7 +123,7 @@ def _complement(branch: dict[str, Any], first: bool = False) -> str:
 
 
 def _permissions(rule: Rule, default_allow: bool, http: bool) -> list[dict[str, Any]]:
-    """Return the requests of a caller that policies have to match: those decided otherwise than by default."""
+    """Return the requests of a caller that policies have to match: those where the decision is not the default."""
     unlike_default = "deny" if default_allow else "allow"
     if not rule.permissions:
         return _plain_permissions(rule, default_allow)

@@ -11,7 +11,7 @@ ENDPOINTS = _PREFIX + "config.endpoint.v3.ClusterLoadAssignment"
 LISTENER = _PREFIX + "config.listener.v3.Listener"
 ROUTES = _PREFIX + "config.route.v3.RouteConfiguration"
 FILTER = _PREFIX + "config.core.v3.TypedExtensionConfig"
-"""The configuration of a filter, separate from its listener: a change of it closes no connection."""
+"""The configuration of a filter, separate from its listener: changing it closes no connections."""
 
 ORDER = (CLUSTER, ENDPOINTS, SECRET, LISTENER, FILTER, ROUTES)
 """Additions are sent in this order, so that every referenced resource exists; removals in the reverse."""
@@ -21,7 +21,7 @@ class Resource(NamedTuple):
     """One resource as it goes over the wire.
 
     `encoded` is a whole `envoy.service.discovery.v3.Resource`, with name, version and body: a delta response is a few
-    fields around such resources, which are encoded once for all proxies. Equal versions are equal resources. The same
+    fields around such resources, which are encoded once for all proxies. Equal versions mean equal resources. The same
     object is sent to every proxy that needs the resource, so `is` detects most of what did not change.
     """
 
@@ -29,8 +29,11 @@ class Resource(NamedTuple):
     version: str
     encoded: bytes
     comes_last: bool = False
-    """Whether it is sent after other changes: a cluster that only leads to others must not replace one before those
-    have their endpoints, nor a filter lose its providers before the routes no longer need them."""
+    """Whether it is sent after other changes.
+
+    A cluster that only leads to others must not replace one before those have their endpoints, and a filter must not
+    lose its providers while routes still need them.
+    """
     problems: tuple[str, ...] = ()
     """The features that it lacks because its Envoy is too old."""
 
@@ -39,4 +42,4 @@ class Resource(NamedTuple):
 
 
 Resources = Mapping[str, Mapping[str, Resource]]
-"""By type URL and name. Has every kind of `ORDER`, maybe empty."""
+"""By type URL and name. Has every kind of `ORDER`, possibly empty."""

@@ -1,10 +1,10 @@
 """Several proxies in one Envoy: the resources of each get a prefix, so that their names do not collide.
 
 Envoy finds clusters, route tables and secrets by name, and two proxies have many in common: both call their service
-`local_app`, and both may call `web`, though each with its own certificate. So every such name, wherever it stands in a
-resource, begins with that of the proxy: `shop-sidecar-proxy~local_app`. Listeners are told apart by their address.
+`local_app`, and both may call `web`, though each with its own certificate. So every such name, wherever it occurs in a
+resource, is prefixed with the proxy's name: `shop-sidecar-proxy~local_app`. Listeners are told apart by their address.
 
-The proxies of Pods are each in a network of their own, the Pod's: all their sockets are created there, so both sides
+Each Pod's proxy is in the Pod's network namespace: all their sockets are created there, so both sides
 of a connection see the same addresses as if the proxy ran in the Pod.
 """
 
@@ -80,7 +80,7 @@ class HostResources:
     def resources(self) -> Resources:
         """Return the resources of all proxies, in the order of their IDs.
 
-        Where two want to listen at the same address, or would have the same names, the first gets them.
+        If two would listen on the same address or have the same names, the first wins.
         """
         result: dict[str, dict[str, Resource]] = {kind: {} for kind in ORDER}
         owners: dict[str, str] = {}
@@ -107,7 +107,7 @@ class HostResources:
 
 
 def rename_resources(proxy_id: str, resources: Resources, network: Network | None = None) -> ProxyResources:
-    """Return a proxy's resources with prefixed names. Without a `network` it is in Envoy's own."""
+    """Return a proxy's resources with prefixed names. Without a `network`, it uses Envoy's own."""
     owner = name_prefix(proxy_id)
     renamed: dict[str, dict[str, Resource]] = {}
     for kind in ORDER:
@@ -144,7 +144,7 @@ _rename_cached = functools.lru_cache(CACHE_SIZE)(_rename_resource)
 
 
 def _set_network(message: Message, kind: str, network: Network) -> None:
-    """Make a listener or cluster create its sockets in another network."""
+    """Make a listener or cluster create its sockets in another network namespace."""
     if kind == LISTENER:
         # Envoy would send their datagrams from its own network, to the loopback address of the node.
         for chain in list(filter(ends_tunnels, message.filter_chains)):
@@ -161,14 +161,14 @@ def _set_network(message: Message, kind: str, network: Network) -> None:
 
 
 def _prefix_names(message: Message, owner: str) -> None:
-    """Prefix the names in a message, and in all within it, with that of its owner."""
+    """Prefix the names in a message and its nested messages with the owner's name."""
     if isinstance(message, any_pb2.Any):
         inner = unpack(message)
         _prefix_names(inner, owner)
         message.CopyFrom(pack(inner))
         return
     has_reference = message.DESCRIPTOR.full_name in _NAMED_MESSAGES
-    if isinstance(message, HttpFilter):  # By its name, a filter finds its separate configuration.
+    if isinstance(message, HttpFilter):  # A filter finds its separate configuration by name.
         has_reference = message.HasField("config_discovery")
     for field, value in message.ListFields():
         kind = field.message_type

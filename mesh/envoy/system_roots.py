@@ -1,6 +1,6 @@
 """The certificate authorities that the agent's host trusts.
 
-Proxies get them by content: an Envoy in a container has another file system than its agent.
+Proxies get them inline: an Envoy in a container has a different file system from its agent.
 """
 
 import functools
@@ -17,7 +17,7 @@ _CERTIFICATE = re.compile(r"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE
 
 
 def read_system_roots() -> str:
-    """Return the authorities as PEM; "" if the host has none. Files are read again only after a change."""
+    """Return the CA certificates as PEM; "" if the host has none. Files are read again only after a change."""
     versions = []
     for path in _find_sources():
         with suppress(OSError):
@@ -33,7 +33,7 @@ def _find_sources() -> Iterator[str]:
 
 @functools.lru_cache(1)
 def _read_certificates(versions: tuple[tuple[str, int], ...]) -> str:
-    """Return each certificate in some files and directories once, without anything else in them, such as keys."""
+    """Return the distinct certificates in the files and directories, omitting anything else, such as keys."""
     certificates: list[str] = []
     for source in (Path(path) for path, _ in versions):
         for file in filter(Path.is_file, sorted(source.glob("*")) if source.is_dir() else [source]):

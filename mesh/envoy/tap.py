@@ -1,6 +1,6 @@
 """Live requests for the agent, at no cost while there is no tap.
 
-Listeners have an access log that is sent to the agent, but only for requests with a mark. That is set by *shadow
+Listeners have an access log that is sent to the agent, but only for marked requests. The mark is set by *shadow
 rules* of the access control, which decide nothing. They are part of the route table, so neither a listener nor a
 connection is affected when a tap begins.
 """
@@ -28,7 +28,7 @@ _METHODS = {number: name for name, number in base_pb2.RequestMethod.items()}
 
 
 def tap_log() -> Message:
-    """Return the access log for requests with a mark."""
+    """Return the access log for marked requests."""
     marked = {
         "filter": _RBAC,
         "path": [{"key": f"{MARK_PREFIX}shadow_engine_result"}],
@@ -64,7 +64,7 @@ def tap_rules(taps: Iterable[TapFilter]) -> Message:
 
 
 def tap_log_name(proxy_id: str) -> str:
-    """Return the name of one proxy's log, where one Envoy is several proxies."""
+    """Return the name of one proxy's log, when one Envoy hosts several proxies."""
     return f"{name_prefix(proxy_id)}{PROXY_SEPARATOR}tap"
 
 

@@ -1,7 +1,7 @@
 """Translates the TLS settings of listeners and clusters, and the secrets that they reference.
 
 Certificates and roots are secrets of their own, not parts of listeners and clusters. So a renewed certificate affects
-no connection, and clusters are the same for all proxies that call a service alike.
+no connection, and clusters are the same for all proxies that call a service in the same way.
 """
 
 import ipaddress
@@ -34,7 +34,7 @@ def certificate_name(service: str) -> str:
 
 
 def roots_name(peers: tuple[str, ...]) -> str:
-    """Return the name of the secret with the roots for callers (also from peers), or for one peer's services."""
+    """Return the name of the secret with the roots for callers (including peers'), or for one peer's services."""
     return ":".join((ROOTS, *peers))
 
 
@@ -122,14 +122,14 @@ def client_socket(tls: ClientTls) -> dict[str, Any]:
 
 
 def _name_matchers(names: Iterable[str]) -> Iterator[dict[str, Any]]:
-    """Yield the matchers for certificates that have one of some host names, addresses or URIs."""
+    """Yield the matchers for certificates that have one of these host names, addresses or URIs."""
     for name in filter(None, names):
         if "://" in name:
             yield {"san_type": "URI", "matcher": {"exact": name}}
             continue
         if address := _canonical_address(name):
             yield {"san_type": "IP_ADDRESS", "matcher": {"exact": address}}
-        # Some authorities write addresses as DNS names.
+        # Some CAs write addresses as DNS names.
         yield {"san_type": "DNS", "matcher": {"exact": name.removesuffix(".") or name}}
 
 
@@ -147,7 +147,7 @@ def trusts_system_roots(cluster: Cluster) -> bool:
 
 
 def list_secrets(snapshot: Snapshot, clusters: Iterable[Cluster]) -> Iterator[Message]:
-    """Yield every secret that the listeners of a snapshot and some clusters reference."""
+    """Yield every secret that the listeners of a snapshot and `clusters` reference."""
     if any(map(trusts_system_roots, clusters)) and (roots := read_system_roots()):
         yield secret_pb2.Secret(name=SYSTEM_ROOTS, validation_context={"trusted_ca": _inline_source(roots)})
     yield _certificate_secret(

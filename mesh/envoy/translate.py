@@ -60,8 +60,8 @@ def translate_snapshot(
 ) -> Resources:
     """Return all resources of an Envoy for a snapshot, with logs of the live requests in `taps`.
 
-    Parts that cannot be translated, such as invalid custom configuration or what the Envoy is too old for, are left
-    out, and `problem` is called with the reason. In place of such a route table comes one that refuses all requests.
+    Parts that cannot be translated, such as invalid custom configuration or features that the Envoy is too old for, are
+    left out, and `problem` is called with the reason. Such a route table is replaced by one that rejects all requests.
     `admin` is the Envoy's admin interface, if it must not connect to that.
     """
     charge(50 * (len(snapshot.clusters) + len(snapshot.listeners) + len(snapshot.routes)))
@@ -114,7 +114,7 @@ def translate_snapshot(
         normalization = normalizations.get(table.name, Normalization())
         make_table = functools.partial(_translate_route_table, table, normalization, extensions, taps, release)
         if not add(ROUTES, f"route table {table.name}", make_table):
-            # Envoy ignores the removal of a table, and would go on with its earlier rules.
+            # Envoy ignores the removal of a table, and would keep its earlier rules.
             result[ROUTES].append(encode_resource(table.name, refusing_table_message(table.name)))
     by_route = snapshot.kind == "api-gateway"
     if authorizations or (by_route and snapshot.routes):
@@ -156,7 +156,7 @@ def update_endpoints(
                     problem(f"endpoints of {cluster.name} are left out: {error}")
                     endpoints[cluster.name] = _translate_endpoints(
                         cluster.name, ()
-                    )  # Else the cluster never gets ready.
+                    )  # Otherwise the cluster never becomes ready.
     return {**current, ENDPOINTS: endpoints}
 
 
@@ -217,6 +217,6 @@ def _translate_route_table(
 
 
 def _encode(name: str, message: Message, release: Release) -> Resource:
-    """Encode a resource as a release of Envoy understands it. Raises ValueError if that is too old for it."""
+    """Encode a resource for a release of Envoy. Raises ValueError if that release is too old for it."""
     problems = downgrade(message, release)
     return encode_resource(name, message)._replace(problems=problems)

@@ -5,6 +5,6 @@
     explain      `explain(call, cluster, now)` follows a call from the caller's proxy to the called instances
     entries      a cluster of which only configuration entries are known, such as those of a directory
 
-No rule of the mesh is written here: chains are compiled by `mesh.chains`, intentions decided by `mesh.intentions`,
+No mesh rule is implemented here: chains are compiled by `mesh.chains`, intentions decided by `mesh.intentions`,
 instances chosen by `mesh.snapshot`. This package calls the same functions and describes their results.
 """

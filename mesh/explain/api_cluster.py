@@ -1,6 +1,6 @@
-"""A cluster as an agent's HTTP API shows it to the bearer of a token: implements `facts.Cluster`.
+"""A cluster as seen through an agent's HTTP API with a token: implements `facts.Cluster`.
 
-The caller provides the client: the command line a connection, the agent itself its own routes.
+The caller provides the client: the CLI passes a connection, and the agent its own routes.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -33,7 +33,7 @@ W = TypeVar("W", bound=Wire)
 _CLUSTER_ERRORS = (
     *(NO_LEADER, NO_SERVERS, NOT_READY_FOR_CONSISTENT_READS, RATE_LIMITED, TOO_MANY_READS, CONNECT_NOT_ENABLED),
 )
-"""Errors of the cluster, which do not concern the requested data."""
+"""Cluster-level errors, which are unrelated to the requested data."""
 _VALIDATING_PATHS = ("/v1/discovery-chain/", "/v1/peering/")
 """Paths that respond with an error where configuration is invalid."""
 MAX_GATEWAYS = 10
@@ -132,7 +132,7 @@ class ApiCluster:
         except (msgspec.MsgspecError, ValueError, RecursionError) as error:
             raise InvalidResponse(f"{path} answers as no Consul agent does: {error}") from None
         filtered = headers.get("X-Consul-Results-Filtered-By-ACLs") == "true"
-        if not data and (filtered or (self._is_agent_hidden and not self._api.token)):  # Not reported without one.
+        if not data and (filtered or (self._is_agent_hidden and not self._api.token)):  # Not flagged if anonymous.
             return Unknown("rights", "ACLs hide them from this token")
         return data
 

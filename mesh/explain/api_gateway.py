@@ -34,7 +34,7 @@ MAX_CHAINS = 50
 
 
 class _Way(NamedTuple):
-    """Some calls to a listener and their services; for TCP and UDP, the rule and its match are empty."""
+    """A class of calls to a listener, and their services; for TCP and UDP, the rule and its match are empty."""
 
     listener: APIGatewayListener
     services: Sequence[HTTPService | TCPService]
@@ -45,7 +45,7 @@ class _Way(NamedTuple):
 
 
 def list_gateway_branches(call: Call, cluster: Cluster, findings: Findings) -> list[Branch]:
-    """Return the branches that calls take from a gateway into the mesh, and report what stops them before."""
+    """Return the branches that calls take from a gateway into the mesh, and report what stops them earlier."""
     gateway, bound = cluster.entry(GATEWAY, call.source), cluster.entry(BOUND, call.source)
     ways: list[_Way] = []
     hidden = [item for item in (gateway, bound) if isinstance(item, Unknown)]
@@ -74,7 +74,7 @@ def list_gateway_branches(call: Call, cluster: Cluster, findings: Findings) -> l
 def _list_ways(
     gateway: APIGatewayConfigEntry, bound: BoundAPIGatewayConfigEntry, cluster: Cluster, hidden: list[Unknown]
 ) -> Iterator[_Way]:
-    """Yield the ways of all listeners, those of the oldest routes first; routes that cannot be read go to `hidden`."""
+    """Yield the paths through all listeners, oldest routes first; unreadable routes are added to `hidden`."""
     references = {item.name: item.routes or () for item in bound.listeners or ()}
     for listener in gateway.listeners or ():
         neighbours = [item.hostname or ANY for item in gateway.listeners or () if item.port == listener.port]
@@ -108,7 +108,7 @@ def _names_leading_to(destination: str, ways: Sequence[_Way], cluster: Cluster) 
 
 
 def _ways_of(request: Request, ways: Sequence[_Way]) -> Iterator[_Way]:
-    """Yield the way that a request takes at each port; without a host, that for each host of the port."""
+    """Yield the path that a request takes at each port; without a host, one for each host of the port."""
     by_host: dict[tuple[int, str], list[_Way]] = {}
     for way in ways:
         if way.rank:
@@ -127,7 +127,7 @@ def _ways_of(request: Request, ways: Sequence[_Way]) -> Iterator[_Way]:
 
 
 def _follow(call: Call, way: _Way, names: set[str], cluster: Cluster, findings: Findings) -> Iterator[Branch]:
-    """Report what a way requires, and yield its branches in the mesh."""
+    """Report what a path requires, and yield its branches in the mesh."""
     listener, described = way.listener, describe_match(way.match)
     words = f"The listener {listener.name} of {call.source}"
     validation = listener.tls.client_validation

@@ -13,7 +13,7 @@ from model.structs.jwt import JWTProviderConfigEntry
 
 
 def check_intentions(call: Call, service: str, cluster: Cluster, findings: Findings) -> bool:
-    """Report the decision of a service's intentions; returns whether permissions for requests decide."""
+    """Report the decision of a service's intentions; returns whether it depends on request permissions."""
     intentions = cluster.intentions(service)
     if isinstance(intentions, Unknown):
         if intentions.why != "unasked":
@@ -98,7 +98,7 @@ def _check_request(call: Call, rule: Rule, words: str, cluster: Cluster, finding
 
 
 def _meets_computed(permission: Permission, request: Request, cluster: Cluster) -> bool | None:
-    """Return whether a request meets the conditions on claims and ports; None if only the proxy knows."""
+    """Return whether a request meets the conditions on claims and ports; None if only the proxy can determine that."""
     result: bool | None = True
     for condition, holds in filter(None, map(parse_header, permission.match.headers)):
         if not isinstance(condition, Claim) or may_have_token(request, (JwtRequirement(condition.provider),), cluster):
@@ -127,7 +127,7 @@ def _describe_permission(permission: Permission) -> str:
 
 
 def may_have_token(request: Request, requirements: tuple[JwtRequirement, ...], cluster: Cluster) -> bool:
-    """Return whether a request may have a token of one of some providers; only the proxy verifies it."""
+    """Return whether a request may have a token from one of the providers; only the proxy verifies it."""
     providers = [cluster.entry("jwt-provider", item.provider) for item in requirements]
     configured = [item for item in providers if isinstance(item, JWTProviderConfigEntry)]
     return any(has_token(request, item.locations or ()) for item in configured) or any(

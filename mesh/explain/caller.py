@@ -68,7 +68,7 @@ def _is_sidecar(row: CheckServiceNode, service: str) -> bool:
 
 
 def _check_proxies(call: Call, cluster: Cluster, now: float, proxies: Rows, findings: Findings) -> CallPath:
-    """Check each proxy; a fault of some of them only makes some calls fail."""
+    """Check each proxy; a fault in only some of them makes only some calls fail."""
     results: list[Findings] = []
     path = CallPath()
     nodes = tuple(dict.fromkeys(row.node.node for row in proxies if row.node is not None))
@@ -109,7 +109,7 @@ class _ProxyCheck:
     def run(self, now: float) -> CallPath | None:
         """Report what prevents its calls; returns its path to the destination, None where it has none."""
         if self._service.kind != CONNECT_PROXY and not self._serves_destination():
-            return None  # A gateway without anything to serve does not listen, either.
+            return None  # A gateway with nothing to serve does not listen either.
         node = self._row.node.node if self._row.node is not None else ""
         for check in self._row.checks or ():
             if check.status != CRITICAL or is_maintenance(check) or is_alias(check) or is_stopping(check):
@@ -177,7 +177,7 @@ class _ProxyCheck:
             if item.destination_name.lower() == name.lower() and item.destination_type != PREPARED_QUERY
             if self._call.peer in ("", item.destination_peer)
         ]
-        # By default a call is one to the default port, and to this cluster's own service.
+        # By default a call goes to the default port of this cluster's own service.
         upstreams.sort(key=lambda item: (bool(item.destination_peer), bool(item.destination_port)))
         bound = [item for item in upstreams if item.local_bind_port or item.local_bind_socket_path]
         if bound:
@@ -232,7 +232,7 @@ class _ProxyCheck:
         return False
 
     def _check_ports(self, bound: Sequence[Upstream]) -> None:
-        """Report upstreams whose port is that of the service or its proxy, which listen at the same address."""
+        """Report upstreams whose port is that of the service or its proxy, which listen on the same address."""
         proxy = self._service.proxy
         for upstream in bound:
             if upstream.local_bind_port and upstream.local_bind_port in (self._service.port, proxy.local_service_port):

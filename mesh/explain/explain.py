@@ -47,9 +47,9 @@ def explain(call: Call, cluster: Cluster, now: float) -> Explanation:
     levels = {item.level for item in findings}
     decided = {Level.FAULT: "no", Level.PARTIAL: "partly", Level.HIDDEN: "unknown"}
     works = next((word for level, word in decided.items() if level in levels), "yes")
-    if works == "no":  # What else there may be elsewhere does not help then.
+    if works == "no":  # Findings that point elsewhere are no help then.
         findings = Findings(item for item in findings if item.kind not in ELSEWHERE)
-    if any(item.kind in ("udp-not-sent", "udp-not-received") for item in findings):  # The proxy says the same.
+    if any(item.kind in ("udp-not-sent", "udp-not-received") for item in findings):  # The proxy reports the same.
         findings = Findings(item for item in findings if item.kind != "proxy-problem" or NO_DATAGRAMS not in item.text)
     return Explanation(call.source, call.destination, works, tuple(sorted(findings, key=_sort_key)))
 
@@ -92,10 +92,10 @@ class _Destination(NamedTuple):
     now: float
     way: CallPath
     protocol: str = ""
-    """That of the branch that is being checked."""
+    """The protocol of the branch that is being checked."""
 
     def check(self, branches: list[Branch], findings: Findings) -> None:
-        """Check all branches that calls take; when only some of them fail, so do only some of the calls."""
+        """Check all branches that calls take; if only some branches fail, only some calls do."""
         results = []
         for branch in branches:
             branch_findings = Findings()
@@ -116,7 +116,7 @@ class _Destination(NamedTuple):
                 "redirected",
                 f"{branch.which or 'Calls'} to {name} go to {describe_target(branch.targets[0], datacenter)}",
             )
-        is_tcp = branch.protocol == UDP and self.way.api_gateway  # Gateways make no tunnels.
+        is_tcp = branch.protocol == UDP and self.way.api_gateway  # Gateways do not tunnel.
         self._replace(protocol="tcp" if is_tcp else branch.protocol)._check_targets(branch, findings)
 
     def _check_targets(self, branch: Branch, findings: Findings) -> None:
@@ -185,9 +185,9 @@ class _Destination(NamedTuple):
         return results
 
     def _find_active_target(self, branch: Branch, findings: Findings) -> tuple[DiscoveryTarget, Rows]:
-        """Return the first target that gets traffic, and its instances; without one the first target, and none.
+        """Return the first target that gets traffic, and its instances; else the first target and no instances.
 
-        One whose agents have stopped is the last resort.
+        A target whose agents have stopped is the last resort.
         """
         first, *others = branch.targets
         datacenter = self.cluster.datacenter
@@ -303,7 +303,7 @@ class _Destination(NamedTuple):
 
 
 def _check_ports(service: NodeService, report: ProxyReport, called: str, is_udp: bool, findings: Findings) -> None:
-    """Check whether a service responds at its ports, by the tests of its agent; calls name the port `called`."""
+    """Check whether a service responds on its ports, using its agent's tests; calls go to the port `called`."""
     if report.ports is None:
         address = format_endpoint(service.proxy.local_service_address or "127.0.0.1", service.proxy.local_service_port)
         text = f"Whether {service.id} reaches its service at {address} can only be seen where it runs"
@@ -344,7 +344,7 @@ def _merge_findings(results: Sequence[Findings], findings: Findings, is_partial:
 
 
 def _check_tls(cluster: Cluster, findings: Findings) -> None:
-    """Check that the TLS bounds for outgoing and incoming connections, which all proxies share, fit together."""
+    """Check that the TLS bounds for outgoing and incoming connections, which all proxies share, are compatible."""
     mesh = cluster.entry("mesh", "mesh")
     if not isinstance(mesh, MeshConfigEntry) or mesh.tls is None:
         return

@@ -1,4 +1,4 @@
-"""Checks the Envoy extensions of the called service: some refuse requests on purpose, others decide on their own."""
+"""Checks the Envoy extensions of the called service: some reject requests on purpose, others run their own logic."""
 
 from typing import Any
 
@@ -37,7 +37,7 @@ def takes_plain_calls(service: str, cluster: Cluster) -> bool:
 
 
 def check_extensions(call: Call, service: str, rows: Rows, cluster: Cluster, findings: Findings) -> None:
-    """Report the extensions that decide about calls to the instances of a service."""
+    """Report the extensions that can allow or deny calls to the instances of a service."""
     extensions = [*(_defaults(service, cluster).envoy_extensions or ())]
     for row in rows:
         own = row.service.proxy.envoy_extensions if row.service is not None else None

@@ -1,4 +1,4 @@
-"""The queries of a cluster that an explanation makes, and the value that stands for an unknown result."""
+"""The cluster queries that an explanation makes, and the placeholder for an unknown result."""
 
 from collections.abc import Sequence
 from typing import Annotated, Any, Literal, NamedTuple, Protocol
@@ -14,7 +14,7 @@ from model.structs.intentions import Intention
 class Call(NamedTuple):
     """The call to explain. Without a `request` it is about connections, and about requests of every kind.
 
-    The destination is a service that a `peer` exports where that is given; the source is one of `source_peer`.
+    If `peer` is set, the destination is a service that it exports; if `source_peer` is set, the source is in that peer.
     """
 
     source: str
@@ -25,7 +25,7 @@ class Call(NamedTuple):
 
 
 class Unknown(NamedTuple):
-    """Stands for a result that is not available.
+    """A placeholder for a result that is not available.
 
     `why`: the token lacks "rights"; the datacenter or peer is "unreachable"; it was "unasked", as only entries are
     known; or the entries contradict each other ("broken").
@@ -55,8 +55,8 @@ class CallPath(NamedTuple):
     A proxy that only `carries_bytes` treats the destination as a TCP service, whatever its protocol. `nodes` are
     those whose agents have reported on it. `place` is its locality. `gateway_mode` is the mode of mesh gateways for
     calls to a peer. `port` is the named one that it calls, `router` the service whose routes it has for the
-    destination. Calls of an `api_gateway` take that one's routes, and `plain` ones come without any proxy.
-    `redelivers`: whether all the caller's proxies repeat calls that have not arrived.
+    destination. Calls of an `api_gateway` use that gateway's routes, and `plain` ones come without any proxy.
+    `redelivers`: whether all the caller's proxies retry undelivered calls.
     """
 
     datacenter: str = ""
@@ -74,7 +74,7 @@ class CallPath(NamedTuple):
 
 
 class ProxyState(Wire, frozen=True):
-    """The state of a proxy of the queried agent: whether it runs, and whether its configuration is complete.
+    """The state of a proxy of the queried agent: whether it is running, and whether its configuration is complete.
 
     `refused` has Envoy's reasons by kind of resource. Its certificate is valid until `valid_before` (Unix time). One
     without support for HTTP only `carries_bytes`. One that `redelivers` takes part in `mesh.snapshot.redelivery`.
@@ -111,13 +111,13 @@ def format_endpoint(address: str, port: int) -> str:
 PROXY_QUERY = "lictor:proxies"
 """The name of the gossip query whose payload is a `ProxyQuery`."""
 MAX_AGENTS = 200
-"""Agents that are asked at a time."""
+"""Maximum number of agents queried at a time."""
 
 
 class ProxyQuery(Wire, frozen=True):
-    """A query for the proxies of a service, or for a gateway. Each tries `endpoints` (`address:port`) that it calls.
+    """A query for a service's proxies, or for a gateway. Each probes the `endpoints` (`address:port`) that it calls.
 
-    `skip` is the number of responses that the sender has already.
+    `skip` is the number of responses that the sender already has.
     """
 
     endpoints: Annotated[list[str] | None, WIRE_OMIT] = None
@@ -128,7 +128,7 @@ class ProxyQuery(Wire, frozen=True):
 class ProxyReport(Wire, frozen=True):
     """The report of an agent about one of its proxies.
 
-    `ports` are those of the service behind it, None if they could not be tried; `endpoints` are those of the query
+    `ports` are those of the service behind it, None if they could not be probed; `endpoints` are those of the query
     that cannot be reached, with the reason.
     """
 
@@ -140,7 +140,7 @@ class ProxyReport(Wire, frozen=True):
 
 
 class ProxyReports(Wire, frozen=True):
-    """The response of an agent to a `ProxyQuery`; `more`: others did not fit."""
+    """The response of an agent to a `ProxyQuery`; `more` means that further reports did not fit."""
 
     more: Annotated[bool, WIRE_OMIT] = False
     reports: list[ProxyReport] | None = None
@@ -154,7 +154,7 @@ class Cluster(Protocol):
         """The caller's datacenter; "" when it is unknown."""
 
     def instances(self, query: InstanceQuery) -> Sequence[CheckServiceNode] | Unknown:
-        """Return instances with their checks, the failing ones too."""
+        """Return instances with their checks, including failing ones."""
 
     def chain(self, service: str, path: CallPath) -> CompiledDiscoveryChain | Unknown:
         """Return the discovery chain of a service."""
@@ -178,7 +178,7 @@ class Cluster(Protocol):
     def proxies(
         self, service: str, nodes: Sequence[str], endpoints: Sequence[str] = (), datacenter: str = ""
     ) -> Sequence[ProxyReport] | Unknown:
-        """Return what the agents of some nodes report about the proxies of a service; see `ProxyQuery`.
+        """Return what the agents of `nodes` report about the proxies of a service; see `ProxyQuery`.
 
-        Those of agents that do not respond are missing. Endpoints are tried in the caller's datacenter only.
+        Agents that do not respond are omitted. Endpoints are probed in the caller's datacenter only.
         """

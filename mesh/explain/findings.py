@@ -10,15 +10,15 @@ class Level(enum.StrEnum):
     """The effect of a finding on the call."""
 
     FAULT = "fault"
-    """It fails."""
+    """The call fails."""
     PARTIAL = "partial"
     """Some of the calls fail."""
     HIDDEN = "hidden"
     """Something decisive cannot be seen from here, or not with this token."""
     WARNING = "warning"
-    """It works, but probably not as intended."""
+    """The call works, but probably not as intended."""
     NOTE = "note"
-    """Information about its path."""
+    """Information about the call's path."""
 
 
 ADVICE = {
@@ -126,7 +126,7 @@ ADVICE = {
     "servers-unavailable": "Ask again when there is a leader: lictor operator raft list-peers",
     "default-unknown": "Check acl.default_policy of the servers.",
 }
-"""Every kind of finding, with its advice. Words in capitals stand for names, which a finding has."""
+"""Every kind of finding, with its advice. Words in capitals are placeholders for the finding's names."""
 ELSEWHERE = frozenset(
     ("peer-decides", "proxy-unseen", "service-unseen", "udp-port-unseen", "service-silent", "instances-unseen")
 )
@@ -147,7 +147,7 @@ class Finding(NamedTuple):
 
 
 class Findings(list[Finding]):
-    """A list of findings, each one once."""
+    """A list of findings without duplicates."""
 
     def add(self, level: Level, kind: str, text: str, **names: str) -> None:
         """Add a finding; `names` are for the placeholders of its advice."""
@@ -159,15 +159,15 @@ class Findings(list[Finding]):
             self.append(finding)
 
     def fault(self, kind: str, text: str, **names: str) -> None:
-        """Add what makes the call fail."""
+        """Add a finding that makes the call fail."""
         self.add(Level.FAULT, kind, text, **names)
 
     def hidden(self, kind: str, text: str, **names: str) -> None:
-        """Add what decides, and cannot be seen."""
+        """Add a finding about something decisive that cannot be seen."""
         self.add(Level.HIDDEN, kind, text, **names)
 
     def warn(self, kind: str, text: str) -> None:
-        """Add what works, but probably not as intended."""
+        """Add a finding about something that works, but probably not as intended."""
         self.add(Level.WARNING, kind, text)
 
     def note(self, kind: str, text: str) -> None:
@@ -176,7 +176,7 @@ class Findings(list[Finding]):
 
     @property
     def has_fault(self) -> bool:
-        """Whether a fault is among them."""
+        """Whether any finding is a fault."""
         return any(finding.level == Level.FAULT for finding in self)
 
     def merge(self, others: "Findings", partly: bool = False) -> None:

@@ -19,7 +19,7 @@ CRITICAL = "critical"
 NODE_CHECK = "serfHealth"
 _NODE_MAINTENANCE = "_node_maintenance"
 _MAX_OUTPUT = 200
-"""Characters of a check's output that are shown."""
+"""Maximum characters of a check's output to show."""
 
 
 def is_maintenance(check: HealthCheck) -> bool:
@@ -53,7 +53,7 @@ def describe_target(target: DiscoveryTarget, local_datacenter: str) -> str:
 
 
 def check_target(target: DiscoveryTarget, source: str, cluster: Cluster, findings: Findings) -> Rows:
-    """Report why a target gets no traffic from a service, if so; returns the instances that get some."""
+    """Report why a target gets no traffic from a service, if that is so; return the instances that get traffic."""
     local_datacenter = cluster.datacenter
     is_remote = bool(local_datacenter) and not target.peer and target.datacenter not in ("", local_datacenter)
     datacenter = target.datacenter if is_remote else ""
@@ -94,7 +94,7 @@ _DISTANCES = ("in the same zone", "in the same region, as none is in the same zo
 
 
 def report_locality(target: DiscoveryTarget, source: str, locality: Locality, rows: Rows, findings: Findings) -> None:
-    """Report which healthy instances get traffic, where near ones are preferred."""
+    """Report which healthy instances get traffic, when nearby ones are preferred."""
     if target.prioritize_by_locality is None or not rows:
         return
     if locality == UNKNOWN_LOCALITY:

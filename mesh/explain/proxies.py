@@ -9,13 +9,13 @@ from model.errors import ACL_NOT_FOUND, PERMISSION_DENIED
 from model.structs.catalog import NodeService
 
 _PROXY_CONTEXT = "the proxy's configuration"
-"""How problems begin that concern all calls; see `mesh.snapshot.draft.Draft`."""
+"""The prefix of problems that affect all calls; see `mesh.snapshot.draft.Draft`."""
 
 
 def find_report(
     proxy_id: str, node: str, reports: Sequence[ProxyReport] | Unknown, call: Call, findings: Findings
 ) -> ProxyReport | None:
-    """Return the report on a proxy; without one, add that its state is hidden."""
+    """Return the report on a proxy; if there is none, add a finding that its state is hidden."""
     if isinstance(reports, Unknown) and reports.why == "rights":
         text = f"This token may not see the state of the proxy {proxy_id}: {reports.reason}"
         findings.hidden("not-visible", text)

@@ -1,4 +1,4 @@
-"""Tells which faults of single instances callers get around by trying another one (`mesh.snapshot.redelivery`)."""
+"""Determines which single-instance faults callers avoid by retrying elsewhere (`mesh.snapshot.redelivery`)."""
 
 from collections.abc import Sequence
 from typing import Literal, NamedTuple
@@ -8,7 +8,7 @@ from mesh.explain.facts import CallPath, ProxyState
 from mesh.explain.findings import Findings, Level
 
 _PROXY_FAULTS = frozenset(("proxy-not-running", "port-unreachable"))
-"""Faults with which no connection to the instance's proxy is made."""
+"""Faults that prevent any connection to the instance's proxy."""
 
 
 class InstanceFindings(Findings):
@@ -16,7 +16,7 @@ class InstanceFindings(Findings):
 
     state = ProxyState()
     has_one_port = False
-    """Whether the proxy knows before a handshake where a connection leads."""
+    """Whether the proxy can determine a connection's destination before the handshake."""
 
     @property
     def is_proxy_down(self) -> bool:
@@ -25,7 +25,7 @@ class InstanceFindings(Findings):
 
     @property
     def is_service_down(self) -> bool:
-        """Whether its proxy works, and only cannot connect to the service."""
+        """Whether its proxy works, but cannot connect to the service."""
         return {item.kind for item in self if item.level == Level.FAULT} == {"service-not-listening"}
 
 
@@ -37,7 +37,7 @@ class Redelivery(NamedTuple):
     received: str
 
     def skips(self, instance: InstanceFindings) -> Literal["always", "mostly", ""]:
-        """Return how often callers learn that a call has not reached an instance; "" for never, or if it does."""
+        """Return how reliably callers detect that a call did not reach an instance; "" if never, or if it did."""
         if not self.way.redelivers:
             return ""
         if instance.is_proxy_down:
@@ -51,7 +51,7 @@ class Redelivery(NamedTuple):
         return "always" if instance.state.carries_bytes and self.way.carries_bytes else "mostly"
 
     def report(self, skipped: Sequence[InstanceFindings], service: str, findings: Findings) -> None:
-        """Report the faults of instances that callers get around, as warnings."""
+        """Report the faults of instances that callers work around, as warnings."""
         for instance in skipped:
             faults = [item for item in instance if item.level == Level.FAULT]
             findings.merge(Findings(item._replace(level=Level.WARNING) for item in faults))

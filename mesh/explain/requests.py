@@ -26,13 +26,13 @@ class Request(NamedTuple):
     headers: Mapping[str, str] = {}
 
     def header(self, name: str) -> str | None:
-        """Return the value of a header, also of HTTP/2's pseudo-headers; None without it."""
+        """Return the value of a header, including HTTP/2 pseudo-headers; None if it is absent."""
         first_line = {":path": self.path, ":method": self.method, ":authority": self.headers.get("host")}
         return first_line[name] if name in first_line else self.headers.get(name.lower())
 
 
 def apply_route(request: Request, match: RequestMatch, destination: ServiceRouteDestination) -> Request:
-    """Return a request as a route that it matches changes it for the service."""
+    """Return a request as modified by the route that it matches."""
     path, mark, query = request.path.partition("?")
     if destination.prefix_rewrite and match.path_below:
         path = destination.prefix_rewrite.rstrip("/") + path[len(match.path_below.rstrip("/")) :] or "/"

@@ -30,11 +30,11 @@ _BROKEN = {
 
 
 class Branch(NamedTuple):
-    """Some of the calls, and their targets, of which the first healthy one is used.
+    """A subset of the calls, and their targets, of which the first healthy one is used.
 
     `which` describes them, "" for all calls. With `regions` those after the first are tried by their distance, and
     these regions before other remote ones. `request` is the explained one, as a route changes it. `retries` are the
-    further attempts for a call that has not arrived, `protocol` is that of its chain.
+    further attempts for an undelivered call, `protocol` is that of its chain.
     """
 
     which: str

@@ -53,7 +53,7 @@ def validated_providers(extensions: Sequence[EnvoyExtension] | None) -> list[str
 
 
 def check_extensions(extensions: Sequence[EnvoyExtension]) -> None:
-    """Raise RpcError with all problems of some extensions."""
+    """Raise RpcError with all problems of the given extensions."""
     problems: list[str] = []
     for number, extension in enumerate(extensions):
         problems += [f"invalid EnvoyExtensions[{number}]{problem}" for problem in _problems(extension)]
@@ -101,7 +101,7 @@ def _numbers(version: str) -> tuple[int, ...]:
 
 
 def _holds(operator: str, actual: tuple[int, ...], bound: tuple[int, ...], precision: int) -> bool:
-    if operator == "~>":  # At least this, with the same numbers but for the last that is given.
+    if operator == "~>":  # At least this version; only the last given number may differ.
         same = precision - 1
         return actual >= bound and actual[:same] == bound[:same]
     return {

@@ -35,14 +35,14 @@ from model.structs.api_gateway import (
 )
 
 BOUND_KINDS = (GATEWAY, BOUND, HTTP_ROUTE, TCP_ROUTE)
-"""The kinds of entries of which `bind` needs all; others it looks up."""
+"""The entry kinds that `bind` needs in full; it looks up the others."""
 NO_REFERENCE = ResourceReference()
 BoundRoutes = dict[tuple[str, str], dict[ResourceReference, None]]
-"""The routes, each once and in their order, of every gateway's listeners. There may be thousands."""
+"""The distinct routes of each gateway listener, in order. There may be thousands."""
 
 
 class Changes(NamedTuple):
-    """Entries that have to be written, and the names of bound gateways that have to go."""
+    """The entries to write, and the names of the bound gateways to delete."""
 
     written: list[Any]
     removed: list[str]
@@ -64,7 +64,7 @@ def bind(entries: Iterable[Any], lookup: Lookup, now: GoTime) -> Changes:
         for parent in route.parents or ():
             conditions += _bind_route(route, parent, gateways, bound_routes, conditions[0].status == "True")
         if isinstance(route, HTTPRouteConfigEntry) and (text := _missing_providers(route.rules or (), lookup)):
-            # It stays bound and refuses its requests: else they would match a route that needs no token.
+            # It stays bound and rejects its requests; otherwise they would match a route that needs no token.
             conditions.append(_condition("ResolvedRefs", False, "JWTProvidersNotFound", text))
         written += _update_status(route, conditions, now)
     for gateway in gateways.values():
@@ -77,9 +77,9 @@ def bind(entries: Iterable[Any], lookup: Lookup, now: GoTime) -> Changes:
 
 
 def _update_status(entry: Any, conditions: list[Condition], now: GoTime) -> Iterator[Any]:
-    """Yield the entry with its new status if that has changed; conditions that stay keep their times.
+    """Yield the entry with its new status if that has changed; unchanged conditions keep their times.
 
-    They are sorted as Consul's, for clients that read them by their position.
+    They are sorted as in Consul, for clients that read them by their position.
     """
     before = {_condition_key(condition): condition for condition in entry.status.conditions or ()}
     conditions = sorted(
@@ -110,7 +110,7 @@ def _missing_providers(sources: Iterable[APIGatewayPolicy | HTTPRouteRule | None
 
 
 def _accepted_condition(route: Route, lookup: Lookup) -> Condition:
-    """Return the condition whether a route leads to a service that supports its protocol."""
+    """Return the condition that reports whether a route leads to a service that supports its protocol."""
     services = list(target_ports(route))
     if not services and not has_local_responses(route):
         return _condition(

@@ -1,4 +1,4 @@
-"""Matches hosts with the listeners and routes of a gateway, also by wildcards.
+"""Matches hosts against the listeners and routes of a gateway, including wildcards.
 
 `*.example.com` stands for every name below example.com, however deep, but not for example.com itself.
 """
@@ -17,13 +17,13 @@ def covers(general: str, host: str) -> bool:
 
 
 def common_hosts(listener: str, route: Sequence[str]) -> list[str]:
-    """Return the hosts of a route that apply at a listener; a route without any has those of the listener."""
+    """Return the hosts of a route that apply at a listener; a route without any inherits the listener's."""
     matches = [host if covers(listener, host) else listener if covers(host, listener) else "" for host in route]
     return [host for host in dict.fromkeys(matches) if host] if route else [listener]
 
 
 def most_specific_listener(host: str, listeners: Iterable[str]) -> str:
-    """Return the most specific one of the listeners at a port that covers a host; "" for none."""
+    """Return the most specific listener on a port that covers a host; "" for none."""
     return max(
         (name for name in listeners if covers(name, host)), key=lambda name: (name != ANY, len(name)), default=""
     )

@@ -14,8 +14,9 @@ GatewayEntry = IngressGatewayConfigEntry | TerminatingGatewayConfigEntry
 def compose_links(entry: GatewayEntry, services: Iterable[str], in_mesh: Callable[[str], bool]) -> list[GatewayService]:
     """Return the links of a gateway to the services that it names or that its wildcard covers.
 
-    An ingress gateway's wildcard covers the services in the mesh, a terminating one's all: `services` are plain
-    services of the catalog, and `in_mesh` returns whether one has instances in the mesh. The links carry no indexes.
+    An ingress gateway's wildcard covers the services in the mesh, a terminating gateway's covers all services.
+    `services` are plain services of the catalog, and `in_mesh` returns whether one has instances in the mesh. The links
+    carry no indexes.
     """
     if isinstance(entry, IngressGatewayConfigEntry):
         return _ingress_links(entry, services, in_mesh)

@@ -15,7 +15,7 @@ def providers_of(source: APIGatewayPolicy | HTTPRouteRule | None) -> Sequence[In
 
 
 def accepted_tokens(listener: APIGatewayListener, rule: HTTPRouteRule) -> Sequence[IntentionJWTProvider]:
-    """Return the tokens of which a request for a rule needs one; none if it needs no token.
+    """Return the tokens that a rule accepts, one of which is required; empty if it needs no token.
 
     The rule's filter replaces the listener's default. Either may narrow the listener's override to some of its
     providers and to further claims, but never widens it.

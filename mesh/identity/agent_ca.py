@@ -1,7 +1,7 @@
-"""The private authority for TLS between agents, and the certificates that it gives to servers, clients and the CLI.
+"""The private CA for TLS between agents, and the certificates that it issues to servers, clients and the CLI.
 
-This is not the mesh's CA: its key is a file of the operator, it signs what `lictor tls cert create` makes, and agents
-trust it through `ca_file`.
+This is not the mesh's CA: its key is a file kept by the operator, it signs the certificates from `lictor tls cert
+create`, and agents trust it through `ca_file`.
 """
 
 import datetime
@@ -37,7 +37,7 @@ class CertificateAndKey(NamedTuple):
 
 
 class CertificateSpec(NamedTuple):
-    """The contents of a certificate. `dns_names` and `addresses` are added to those that every one has."""
+    """The contents of a certificate. `dns_names` and `addresses` are added to the standard ones."""
 
     role: Role
     datacenter: str = "dc1"
@@ -56,7 +56,7 @@ def create_authority(
     cluster_id: str = "",
     constraints: tuple[str, ...] = (),
 ) -> CertificateAndKey:
-    """Create a self-signed authority.
+    """Create a self-signed CA.
 
     `now` is in seconds since the epoch; `constraints` are the only DNS domains it may sign for. Raises
     CertificateError.
@@ -95,7 +95,7 @@ def role_name(spec: CertificateSpec) -> str:
 def issue_certificate(authority: CertificateAndKey, spec: CertificateSpec, now: float) -> CertificateAndKey:
     """Issue a certificate for an agent or the CLI; `now` is in seconds since the epoch.
 
-    Raises CertificateError when `authority` is no authority, or may not sign this.
+    Raises CertificateError when `authority` is not a CA, or may not sign this certificate.
     """
     root, root_key = load_certificate(authority.certificate), load_key(authority.key)
     _check_authority(root, root_key)
@@ -141,7 +141,7 @@ def _check_authority(root: x509.Certificate, key: PrivateKey) -> None:
 
 
 def _check_issued(certificate: x509.Certificate, root: x509.Certificate, begin: datetime.datetime) -> None:
-    """Check that a client would accept it, above all the authority's name constraints."""
+    """Check that a client would accept the certificate, in particular under the CA's name constraints."""
     try:
         certificate.verify_directly_issued_by(root)
         policy = PolicyBuilder().store(Store([root])).time(begin + datetime.timedelta(minutes=2))
@@ -179,7 +179,7 @@ def _address(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address:
 
 
 def _validity(now: float, days: int) -> tuple[datetime.datetime, datetime.datetime]:
-    """From a minute ago, because clocks differ."""
+    """Return a validity period that starts a minute ago, to allow for clock skew."""
     if not 1 <= days <= MAX_DAYS:
         raise CertificateError(f"days must be between 1 and {MAX_DAYS}, not {days}")
     begin = datetime.datetime.fromtimestamp(int(now) - 60, datetime.UTC)

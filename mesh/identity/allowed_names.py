@@ -1,10 +1,10 @@
-"""The names that a certificate may carry beside its identity, whatever its request asks for.
+"""The names that a certificate may carry besides its identity, regardless of what was requested.
 
-The mesh's authority signs for agents and services; servers trust it for that, and browsers trust it for the HTTPS
-port of client agents. So a certificate never carries a name that claims more than its owner's identity: not a
-server's, not another node's. Services are known by their identity alone and get no other name, but for ingress
-and API gateways: callers from outside of the mesh know them by the hosts of their configuration entry. Servers get the
-one name that peers use.
+The mesh's CA signs for agents and services; servers trust it for that, and browsers trust it for the HTTPS port of
+client agents. So a certificate never carries a name that claims more than its owner's identity, such as a server's or
+another node's. Services are identified by their identity alone and get no other name, except for ingress and API
+gateways: callers outside the mesh reach them by the hosts in their configuration entry. Servers get the one name that
+peers use.
 """
 
 import ipaddress

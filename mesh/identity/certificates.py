@@ -1,4 +1,4 @@
-"""Certificates of the mesh: roots, leaves and requests for them, with the contents that Consul's have.
+"""Certificates of the mesh: roots, leaves and signing requests, with the same contents as Consul's.
 
 Keys are ECDSA (P-256 by default) or RSA. Key identifiers are the SHA-256 of the public key.
 """
@@ -21,7 +21,7 @@ PrivateKey = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 MAX_PEM = 1 << 20
 MAX_REQUEST = 64 << 10
 RSA_BITS = range(2048, 8193)
-"""Sizes of RSA keys that a request may bring: smaller ones are weak, larger ones are slow for all."""
+"""Accepted RSA key sizes in a request: smaller keys are weak, and larger ones slow down every peer."""
 _CURVES: dict[int, ec.EllipticCurve] = {
     224: ec.SECP224R1(),
     256: ec.SECP256R1(),
@@ -146,7 +146,7 @@ _LEAF_USAGE = x509.KeyUsage(
 def create_root(
     key: PrivateKey, trust_domain: str, serial: int, now: float, ttl: float, name_tag: str
 ) -> x509.Certificate:
-    """Create a self-signed root; times in seconds. `name_tag` makes its common name unlike that of other roots."""
+    """Create a self-signed root; times in seconds. `name_tag` makes its common name unique."""
     cluster = trust_domain.partition(".")[0][:8]
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"pri-{name_tag}.consul.ca.{cluster}.consul")])
     identifier = key_identifier(key)
@@ -172,7 +172,7 @@ def create_root(
 def cross_sign(
     new_root: x509.Certificate, old_root: x509.Certificate, old_key: PrivateKey, serial: int, now: float, ttl: float
 ) -> x509.Certificate:
-    """Sign the new root's key with the old root, so that clients which only trust that accept the new leaves."""
+    """Sign the new root's key with the old root, so that clients that trust only the old root accept the new leaves."""
     builder = (
         x509.CertificateBuilder()
         .subject_name(new_root.subject)
@@ -198,9 +198,9 @@ def create_intermediate(
     now: float,
     ttl: float,
 ) -> x509.Certificate:
-    """Create a certificate for another datacenter, which may issue leaves but no further authorities.
+    """Create a certificate for another datacenter, which may issue leaves but no further CAs.
 
-    Times are in seconds. Of the checked request only the key is used.
+    Times are in seconds. Only the key of the validated request is used.
     """
     trust_domain = authority.trust_domain
     identifier = key_identifier(request)
@@ -228,7 +228,7 @@ def check_intermediate(
     root: x509.Certificate,
     intermediates: Sequence[x509.Certificate] = (),
 ) -> None:
-    """Check that a certificate lets the holder of a key issue leaves in the name of a root.
+    """Check that a certificate lets the holder of a key issue leaves on behalf of a root.
 
     `intermediates` are certificates that may lead from it to the root. Raises CertificateError.
     """
@@ -254,7 +254,7 @@ def _is_chain_to(
 
 
 def is_chain_to(chain: Sequence[str], root: str) -> bool:
-    """Return whether the first of some certificates (PEM) was issued by a root, directly or through the others."""
+    """Return whether the first certificate in `chain` (PEM) was issued by a root, directly or through the others."""
     first, *others = map(load_certificate, chain)
     return _is_chain_to(first, load_certificate(root), others)
 
@@ -269,9 +269,9 @@ def is_issued_by(certificate: x509.Certificate, issuer: x509.Certificate) -> boo
 
 
 def issuer_chain(issuer: x509.Name, candidates: Sequence[str]) -> list[str]:
-    """Return the certificates (PEM) that lead from the name of an issuer upwards, in this order.
+    """Return the chain of certificates (PEM) from an issuer's name upwards.
 
-    They are found by names alone: clients that get them with a leaf verify them.
+    They are matched by name only; clients verify them when they receive them with a leaf.
     """
     remaining = dict.fromkeys(load_certificate(pem) for pem in candidates)
     names, chain = [issuer], []
@@ -361,9 +361,9 @@ def sign_leaf(
     ttl: float,
     names: Sequence[x509.GeneralName] = (),
 ) -> IssuedCertificate:
-    """Issue a leaf for the key of a checked request; it begins a minute ago, because clocks differ.
+    """Issue a leaf for the key of a checked request; it is backdated by a minute to allow for clock skew.
 
-    It carries `identity` and `names` and nothing that the request asks for.
+    It carries `identity` and `names` and nothing else from the request.
     """
     after, before = int(now) - 60, int(now + ttl)
     certificate = (

@@ -26,7 +26,7 @@ def _quote_part(part: str, safe: str = "/") -> str:
 
 
 def quote_name(name: str) -> str:
-    """Return a service's name as its identity has it."""
+    """Return a service's name as it appears in its identity."""
     return _quote_part(name, "")
 
 
@@ -40,7 +40,7 @@ class ServiceIdentity(NamedTuple):
 
     @property
     def uri(self) -> str:
-        """The identity as it stands in a certificate."""
+        """The identity as it appears in a certificate."""
         namespace, datacenter, service = (_quote_part(part, "") for part in self[1:])
         return f"spiffe://{self.trust_domain}/ns/{namespace}/dc/{datacenter}/svc/{service}"
 
@@ -54,44 +54,44 @@ class AgentIdentity(NamedTuple):
 
     @property
     def uri(self) -> str:
-        """The identity as it stands in a certificate."""
+        """The identity as it appears in a certificate."""
         return (
             f"spiffe://{self.trust_domain}/agent/client/dc/{_quote_part(self.datacenter)}/id/{_quote_part(self.node)}"
         )
 
 
 class GatewayIdentity(NamedTuple):
-    """The mesh gateways of a datacenter, towards peers."""
+    """The mesh gateways of a datacenter, as seen by peers."""
 
     trust_domain: str
     datacenter: str
 
     @property
     def uri(self) -> str:
-        """The identity as it stands in a certificate."""
+        """The identity as it appears in a certificate."""
         return f"spiffe://{self.trust_domain}/gateway/mesh/dc/{_quote_part(self.datacenter)}"
 
 
 class ServerIdentity(NamedTuple):
-    """The servers of a datacenter, towards peers."""
+    """The servers of a datacenter, as seen by peers."""
 
     trust_domain: str
     datacenter: str
 
     @property
     def uri(self) -> str:
-        """The identity as it stands in a certificate."""
+        """The identity as it appears in a certificate."""
         return f"spiffe://{self.trust_domain}/agent/server/dc/{_quote_part(self.datacenter)}"
 
 
 class CaIdentity(NamedTuple):
-    """The authority of a trust domain."""
+    """The CA of a trust domain."""
 
     trust_domain: str
 
     @property
     def uri(self) -> str:
-        """The identity as it stands in a certificate."""
+        """The identity as it appears in a certificate."""
         return f"spiffe://{self.trust_domain}"
 
 
@@ -152,5 +152,5 @@ def servers_name(datacenter: str, domain: str) -> str:
 
 
 def peering_server_name(datacenter: str, trust_domain: str) -> str:
-    """Return the name by which peers know the servers of a cluster."""
+    """Return the name that peers use for the servers of a cluster."""
     return f"server.{datacenter}.peering.{trust_domain}"

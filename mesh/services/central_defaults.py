@@ -1,6 +1,6 @@
 """Central defaults of a proxy: proxy-defaults and service-defaults, merged into its registration. Pure.
 
-What a registration sets itself wins over its service's defaults, and those win over the defaults of all proxies.
+A registration's own settings override its service's defaults, which override the defaults of all proxies.
 """
 
 from collections.abc import Sequence
@@ -25,20 +25,20 @@ from model.structs.config_rpc import OpaqueUpstreamConfig, ServiceConfigResponse
 
 MESH_GATEWAY = "mesh_gateway"
 ENVOY_EXTENSIONS = "envoy_extensions"
-"""The setting of an upstream that has the extensions of the called service's defaults."""
+"""The upstream setting that holds the extensions from the called service's defaults."""
 PORT_PROTOCOLS = "port_protocols"
-"""The setting of a proxy that has the protocols of its service's named ports."""
+"""The proxy setting that holds the protocols of its service's named ports."""
 UPSTREAM_ROUTERS = "upstream_routers"
-"""The setting of a proxy that has the `Routers` of its service's defaults."""
+"""The proxy setting that holds the `Routers` from its service's defaults."""
 _PEER_SEPARATOR = "?peer="
-"""Separates a service and its peer in the keys of settings. No service's name has it."""
+"""Separates a service and its peer in the keys of settings. It cannot occur in a service name."""
 TRANSPARENT = "transparent"
 DEFAULT = "default"
 """The only namespace, and the only partition."""
 ALL_UPSTREAMS = "*"
-"""The upstream that stands for all that a transparent proxy calls and does not list."""
+"""The wildcard upstream, for all services that a transparent proxy calls without listing them."""
 PROXY_KINDS = frozenset(("connect-proxy", "ingress-gateway", "mesh-gateway", "terminating-gateway", "api-gateway"))
-"""The kinds of services that take up central defaults."""
+"""The kinds of services that inherit central defaults."""
 
 
 def _settings_key(upstream: Upstream) -> str:
@@ -161,7 +161,7 @@ def upstreams_of(service: NodeService) -> list[str]:
 
 
 def defaults_name(service: NodeService) -> str:
-    """Return the service whose defaults a proxy or gateway takes up."""
+    """Return the service whose defaults a proxy or gateway inherits."""
     return service.proxy.destination_service_name if service.kind == "connect-proxy" else service.service
 
 
@@ -174,7 +174,7 @@ def with_defaults(service: NodeService, defaults: ServiceConfigResponse) -> Node
         _apply_upstream_defaults(item, configs.get(_settings_key(item), {}), proxy, common)
         for item in proxy.upstreams or ()
     ]
-    # Consul's agents do this for gateways, too, which may have no upstreams: their registrations are refused then.
+    # Consul's agents also do this for gateways, which must not have upstreams, so their registrations are rejected.
     if (proxy.mode or defaults.mode) == TRANSPARENT and service.kind == "connect-proxy":
         listed = {_settings_key(item) for item in upstreams}
         upstreams += [
@@ -205,7 +205,7 @@ def with_defaults(service: NodeService, defaults: ServiceConfigResponse) -> Node
 
 
 def _create_central_upstream(name: str, config: dict[str, Any], proxy: ConnectProxyConfig, common: str) -> Upstream:
-    """Create an upstream that no registration lists; it shows all its settings, those for gateways, too."""
+    """Create an upstream that no registration lists, with all its settings, including those for gateways."""
     upstream = Upstream(
         destination_name=name, destination_namespace=DEFAULT, destination_partition=DEFAULT, centrally_configured=True
     )
@@ -220,14 +220,14 @@ def _apply_upstream_defaults(
 ) -> Upstream:
     """Return an upstream with the central settings applied.
 
-    Its own gateway mode wins over its proxy's, that over the central one for the upstream, and that over the
+    The gateway mode, in order of precedence: the upstream's own, its proxy's, the central one for the upstream, and the
     central one for the proxy (`common`).
     """
     if upstream.destination_type not in ("", "service"):
         return upstream
     settings = {key: value for key, value in defaults.items() if key != MESH_GATEWAY}
     if upstream.destination_port:
-        settings.pop("protocol", None)  # That of the default port; the chain knows what this one speaks.
+        settings.pop("protocol", None)  # It is the default port's; this port's comes from the chain.
     central = (defaults.get(MESH_GATEWAY) or {}).get("Mode", "")
     mode = upstream.mesh_gateway.mode or proxy.mesh_gateway.mode or central or common
     return msgspec.structs.replace(

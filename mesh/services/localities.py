@@ -1,6 +1,6 @@
 """The distance between a caller and instances: in the same zone, in the same region, or elsewhere. Pure.
 
-A zone lies in a region. Where one of both sides does not name its region, as Kubernetes does not, the zone decides.
+A zone lies in a region. If either side has no region, as in Kubernetes, only the zones are compared.
 """
 
 from collections.abc import Sequence
@@ -10,9 +10,9 @@ from model.structs.catalog import CheckServiceNode, Locality
 from model.structs.routing import PrioritizeByLocality, ServiceResolverFailoverPolicy
 
 BY_LOCALITY = "order-by-locality"
-"""The mode of a failover in which near targets come first."""
+"""The failover mode in which nearby targets come first."""
 NEAR_FIRST = "failover"
-"""The mode of `PrioritizeByLocality` in which other instances get calls only while no near one is healthy."""
+"""The mode of `PrioritizeByLocality` in which other instances get calls only while no nearby one is healthy."""
 
 UNKNOWN_LOCALITY = Locality()
 

@@ -1,4 +1,4 @@
-"""Validates the metadata of nodes, services, queries and peerings; texts are Consul's."""
+"""Validates the metadata of nodes, services, queries and peerings; error messages are Consul's."""
 
 import re
 from collections.abc import Mapping
@@ -34,7 +34,7 @@ def _pair_problem(key: str, value: str) -> str:
 
 
 def metadata_problem(meta: Mapping[str, str] | None, allowed_key: str = "") -> str:
-    """Return the same for a node or service, whose pairs are limited and whose keys must not be Consul's.
+    """Like `pairs_problem`, for a node or service: the number of pairs is limited, and Consul's keys are reserved.
 
     `allowed_key` is the one exception.
     """
@@ -50,5 +50,5 @@ def metadata_problem(meta: Mapping[str, str] | None, allowed_key: str = "") -> s
 
 
 def service_metadata_problem(kind: str, meta: Mapping[str, str] | None) -> str:
-    """Return the same for a service of a kind: mesh gateways may state that they lead to servers."""
+    """Like `metadata_problem`, for a service of a kind: mesh gateways may declare that they expose servers."""
     return metadata_problem(meta, EXPOSES_SERVERS if kind == "mesh-gateway" else "")

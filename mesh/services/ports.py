@@ -1,6 +1,6 @@
 """The named ports of a service: their validation and look-up. Pure.
 
-`Port` is always the default one of `Ports`, so clients that know of one port only go on working.
+`Port` is always the default one of `Ports`, so clients that support only one port keep working.
 """
 
 import re
@@ -16,7 +16,7 @@ _LABEL = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?", re.IGNORECASE)
 
 
 def is_port_name(text: str) -> bool:
-    """Return whether a port may have that name: it is a label of host names."""
+    """Return whether a port name is valid: it must be a DNS label."""
     return _LABEL.fullmatch(text) is not None
 
 

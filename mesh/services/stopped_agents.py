@@ -1,7 +1,7 @@
-"""The state of a host whose agent is stopped while its proxies go on, as in a restart.
+"""The state of a host whose agent is stopped while its proxies keep running, as in a restart.
 
 The agent marks its node with a critical check before it leaves, so that callers go elsewhere first. The leader keeps
-such a node in the catalog for `GRACE_PERIOD`, and callers without another instance go on using those there.
+such a node in the catalog for `GRACE_PERIOD`, and callers without another instance keep using that node's instances.
 """
 
 from collections.abc import Sequence
@@ -14,17 +14,17 @@ CHECK_ID = "_agent_stopping"
 STOPPED_OUTPUT = "Agent has left, its proxies may still run"
 """The output of the leader's check of the node once the agent has left."""
 GRACE_PERIOD = 30.0
-"""Seconds for which the node stays. Its proxies hear of no new intention meanwhile, so it is short."""
+"""Seconds for which the node is kept. This is short, since its proxies receive no new intentions meanwhile."""
 
 
 def stopping_check(node: str) -> HealthCheck:
-    """Return the check by which an agent announces that it stops."""
+    """Return the check by which an agent announces that it is stopping."""
     output = "Callers use the proxies of this node only if there are no others"
     return HealthCheck(node=node, check_id=CHECK_ID, name="Agent is stopping", status="critical", output=output)
 
 
 def is_stopping(check: HealthCheck) -> bool:
-    """Return whether a check says no more than that the agent stops, or has stopped."""
+    """Return whether a check only reports that the agent is stopping or has stopped."""
     return check.check_id == CHECK_ID or (check.check_id == "serfHealth" and check.output == STOPPED_OUTPUT)
 
 

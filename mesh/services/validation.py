@@ -15,7 +15,7 @@ _EXPOSED_PROTOCOLS = ("", "http", "http2")
 
 
 def service_problems(service: NodeService) -> list[str]:
-    """Return what is wrong with a service, in Consul's words."""
+    """Return what is wrong with a service, using Consul's messages."""
     problems = service_port_problems(service)
     if service.kind == "connect-proxy":
         return problems + _proxy_problems(service)
@@ -92,7 +92,7 @@ def _upstreams_problems(upstreams: list[Upstream]) -> list[str]:
 
 
 def _upstream_problem(upstream: Upstream) -> str:
-    """Return what is wrong with an upstream by itself; "" when it is valid."""
+    """Return what is wrong with an upstream in isolation; "" when it is valid."""
     if upstream.destination_type not in _UPSTREAM_TYPES:
         return f'unknown upstream destination type: "{upstream.destination_type}"'
     if not upstream.destination_name:

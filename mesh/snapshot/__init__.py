@@ -6,6 +6,6 @@
     dependencies  the data that a snapshot depends on, one small class for each query of the cluster
     compose       `compose(registration, results)`: the snapshot, and its dependencies
 
-The words are Envoy's, because they are the field's. The built-in proxy uses the document as it stands, `mesh.envoy`
-translates it, `explain` and the UI reason about it; none of them queries the servers.
+The terminology is Envoy's, which is the standard in this field. The built-in proxy uses the document as is,
+`mesh.envoy` translates it, `explain` and the UI reason about it; none of them queries the servers.
 """

@@ -33,9 +33,9 @@ from model.structs.intentions import IntentionJWTRequirement
 DEFAULT_HEADERS_KB = 60
 """Envoy's own limit."""
 MAX_UDP_SESSIONS = 16_384
-"""Clients, by address and port, whose datagrams a route relays at a time; each takes a socket."""
+"""Maximum concurrent UDP sessions (client address and port) per route; each takes a socket."""
 MAX_LISTED_HOSTS = 64
-"""Listeners of a port up to which each tells the hosts of the others from unknown ones: that costs the square."""
+"""Up to this many listeners on a port, each lists the others' hosts explicitly; the cost is quadratic."""
 _MISDIRECTED = Route((), RequestMatch(path_prefix="/"), direct_response=DirectResponse(421))
 _UNAVAILABLE = Route((), direct_response=DirectResponse(503))
 _Bound = tuple[APIGatewayListener, BoundAPIGatewayListener]
@@ -70,7 +70,7 @@ def _bound_routes(draft: Draft, bound: BoundAPIGatewayListener, kind: type[Any])
 
 
 def _add_udp_listener(draft: Draft, port: int, route: TCPRouteConfigEntry) -> None:
-    """Add a listener for datagrams. It has one cluster, so the weights of its endpoints make the services' shares."""
+    """Add a listener for datagrams. It has one cluster, so the services' shares become endpoint weights."""
     services = [item for item in route.services or () if not item.refuse]
     total = sum(max(1, item.weight) for item in services)
     weights: dict[tuple[str, int], float] = {}
@@ -87,7 +87,7 @@ def _add_udp_listener(draft: Draft, port: int, route: TCPRouteConfigEntry) -> No
 
 
 class _Port:
-    """One port of the gateway, which several listeners with names of their own may share."""
+    """One port of the gateway, which several listeners with different names may share."""
 
     def __init__(
         self, draft: Draft, gateway: APIGatewayConfigEntry, composer: RouteComposer, listeners: Sequence[_Bound]
@@ -146,8 +146,8 @@ class _Port:
     def _http_proxies(self) -> Iterator[tuple[str, HttpProxy]]:
         """Add the route tables, and yield the proxy of each listener for HTTP by its name.
 
-        Listeners without TLS share a table. With TLS each has its own, so that no request reaches the hosts of one
-        over a connection that another has accepted, by its own rules for certificates.
+        Listeners without TLS share a table. With TLS each has its own, so that no request reaches one listener's hosts
+        over a connection that another accepted under different certificate rules.
         """
         listeners = [item for item in self._listeners if item[0].protocol in L7_PROTOCOLS]
         if not listeners:
@@ -181,7 +181,7 @@ class _Port:
     def _ranked_routes(self, listener: APIGatewayListener, entry: HTTPRouteConfigEntry) -> Iterator[tuple[Rank, Route]]:
         for rank, match, rule in ranked_matches(entry):
             tokens = jwt_requirements(IntentionJWTRequirement(list(accepted_tokens(listener, rule))))
-            # Requests that need a token must never fall to a later route, which may need none.
+            # Requests that need a token must never fall through to a later route, which may need none.
             route = self._composer.route(rule, self._port) or (_UNAVAILABLE if tokens else None)
             if route is not None:
                 yield rank, msgspec.structs.replace(route, match=match, tokens=tokens)

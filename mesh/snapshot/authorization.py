@@ -20,7 +20,7 @@ def compose_authorization(
 ) -> Authorization:
     """Return the intentions to a service, with the cluster's default for callers that none matches.
 
-    With `validated` providers, invalid tokens are refused whatever the intentions say.
+    With `validated` providers, invalid tokens are rejected regardless of the intentions.
     """
     rules = draft.require(Intentions(service, draft.datacenter)) or ()
     provider_names = {name for rule in rules for name in _provider_names(rule)}
@@ -76,7 +76,7 @@ def _provider_names(rule: Rule) -> Iterator[str]:
 
 
 def compose_provider(draft: Draft, name: str) -> JwtProvider:
-    """Return a provider of tokens; one that is missing verifies no token."""
+    """Return a JWT provider; a missing provider verifies no token."""
     entry = draft.require(Entry("jwt-provider", name, draft.datacenter))
     if not isinstance(entry, JWTProviderConfigEntry):
         return JwtProvider(name, "")

@@ -1,7 +1,7 @@
 """Composes the snapshot of a proxy of any kind from its registration and the results of queries.
 
 One function finds the dependencies and combines their results, so a new input is one `draft.require(…)` where it is
-needed, and nothing else has to know of it.
+needed, and nothing else has to change.
 """
 
 from collections.abc import Callable

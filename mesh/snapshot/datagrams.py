@@ -1,6 +1,6 @@
 """UDP between sidecars: the datagrams of each sender go through a tunnel, a stream of HTTP/2 over the mesh's TLS.
 
-A service with the protocol `udp` takes TCP connections at the same port, too, as DNS and syslog do. So all that is
+A service with the protocol `udp` also accepts TCP connections on the same port, as DNS and syslog do. So everything
 here is added to the listeners and clusters of a TCP service.
 """
 
@@ -28,11 +28,11 @@ from model.structs.catalog import NodeService, Upstream
 IDLE_TIMEOUT = 30.0
 """Seconds without a datagram after which a session ends, as in the NAT of Linux."""
 MAX_UPSTREAM_SESSIONS = 8192
-"""The sessions of a caller with one upstream."""
+"""Maximum sessions between a caller and one upstream."""
 MAX_INBOUND_SESSIONS = 16_384
-"""The sessions of all callers with one port of an instance. Each takes a socket, and so a port of its host."""
+"""Maximum sessions from all callers to one port of an instance. Each takes a socket, and so a host port."""
 NO_DATAGRAMS = "gets no datagrams"
-"""What the problems of a proxy say of a service if it carries only its connections."""
+"""The phrase in a proxy's problems for a service to which it carries only TCP."""
 _CLUSTER_PREFIX = "udp~"
 _NEEDS_ENVOY = "only Envoy carries them"
 

@@ -75,7 +75,7 @@ class Dependency(Part, Generic[T_co], frozen=True):
 
     `poll`: seconds after which to repeat it, where there are no blocking reads; 0 for blocking reads. `min_interval`:
     minimum seconds between two queries, however fast the results change. `is_optional`: servers of the first release
-    do not support the query, as they have nothing that it reads.
+    do not support the query, as they have none of its data.
     """
 
     method: ClassVar[str] = ""
@@ -84,7 +84,7 @@ class Dependency(Part, Generic[T_co], frozen=True):
     is_optional: ClassVar[bool] = False
 
     def __str__(self) -> str:
-        """In words, such as `endpoints (service web, datacenter dc2)`."""
+        """A readable description, such as `endpoints (service web, datacenter dc2)`."""
         fields = [(name, getattr(self, name)) for name in self.__struct_fields__]
         description = ", ".join(
             f"{name.replace('_', ' ')} {value}" for name, value in fields if value and value is not True
@@ -121,7 +121,7 @@ class Identity(Dependency[Leaf], frozen=True):
 
 
 class Roots(Dependency[TrustBundle], frozen=True):
-    """The authorities of the mesh; the first root is the one in use."""
+    """The mesh's CA roots; the first is the active one."""
 
     method = "ConnectCA.Roots"
     datacenter: str
@@ -150,7 +150,7 @@ class EnabledFeatures(Dependency[frozenset[str]], frozen=True):
 
 
 class PeerRoots(Dependency[tuple[TrustBundle, ...]], frozen=True):
-    """The authorities of the peers from which a service may be called, or of all peers where that is ""."""
+    """The CA roots of the peers that may call a service, or of all peers if the service is ""."""
 
     method = "Peering.TrustBundles"
     is_optional = True
@@ -215,12 +215,12 @@ class Chain(Dependency[CompiledDiscoveryChain | None], frozen=True):
 class Instances(Part, frozen=True):
     """The endpoints of a service's instances and other data; `endpoints` is None while they are unknown.
 
-    `direct` are addresses that transparent proxies may dial themselves, `virtual` those of the service as a whole:
-    some were `given` to it by the catalog, others come from its instances. `ports` are the names and numbers there of
-    its ports beside the default one, `direct_ports` those of its instances. `places` has the localities of endpoints,
-    if known. `outside` are terminating gateways, which lead to instances with ports that only their own registrations
-    name. Of a service from a peer, its proxies define their server names and identities, and the peer may list the
-    services that its intentions allow to call (`callers`).
+    `direct` are addresses that transparent proxies may dial directly. `virtual` are the addresses of the service as a
+    whole: some were `given` to it by the catalog, others come from its instances. `ports` are the names and numbers of
+    its non-default ports at those addresses, and `direct_ports` those at its instances. `places` has the localities of
+    endpoints, if known. `outside` are terminating gateways, which lead to instances whose ports only their own
+    registrations name. For a peer's service, its proxies define their server names and identities, and the peer may
+    list the services that its intentions allow to call (`callers`).
     """
 
     endpoints: tuple[Endpoint, ...] | None = ()
@@ -236,7 +236,7 @@ class Instances(Part, frozen=True):
     identities: tuple[str, ...] = ()
     callers: tuple[str, ...] | None = None
     is_last_resort: bool = False
-    """Whether the endpoints are on hosts whose agents stop, as there are no others."""
+    """Whether the endpoints are on hosts whose agents are stopping, because there are no others."""
 
 
 class Endpoints(Dependency[Instances], frozen=True):
@@ -275,7 +275,7 @@ class Endpoints(Dependency[Instances], frozen=True):
         services = [row.service for row in rows if row.service is not None]
         gateway_tag = f"{VIRTUAL_TAG}:{self.service}"  # The tag that a terminating gateway has for a service behind it.
         assigned = _tagged_addresses(services, lambda item: gateway_tag if item.kind == TERMINATING else VIRTUAL_TAG)
-        # An address of Kubernetes at a peer may belong to another service here.
+        # A Kubernetes address in a peer may belong to a different service here.
         reported = _tagged_addresses(services, lambda item: CLUSTER) if not self.peer else set()
         metas = [item.connect.peer_meta for item in services if item.connect.peer_meta is not None]
         meta = metas[0] if metas else PeeringServiceMeta()
@@ -378,7 +378,7 @@ class Gateways(Dependency[tuple[Endpoint, ...]], frozen=True):
 
 
 class RemoteGateways(Part, frozen=True):
-    """The healthy mesh gateways of a datacenter by their WAN addresses, and those that lead to its servers, too."""
+    """A datacenter's healthy mesh gateways by WAN address, and those of them that also expose its servers."""
 
     datacenter: str
     all: tuple[Endpoint, ...] = ()
@@ -386,7 +386,7 @@ class RemoteGateways(Part, frozen=True):
 
 
 class FederatedGateways(Dependency[tuple[RemoteGateways, ...]], frozen=True):
-    """The mesh gateways of every datacenter. The servers here know them, without queries to remote ones."""
+    """The mesh gateways of every datacenter. The local servers have them without querying remote ones."""
 
     method = "FederationState.ListMeshGateways"
     is_optional = True
@@ -499,7 +499,7 @@ class ImportedServices(Dependency[tuple[tuple[str, str], ...]], frozen=True):
 
 
 class IntentionDestinations(IntentionUpstreams, frozen=True):
-    """The same for services that represent addresses outside the mesh."""
+    """Like `IntentionUpstreams`, for services that represent addresses outside the mesh."""
 
     method = "Internal.IntentionUpstreamsDestination"
     is_optional = True

@@ -1,8 +1,8 @@
-"""The document with a built-in proxy's snapshot, as proxies and agents of every release understand it.
+"""The document that carries a built-in proxy's snapshot, in a form that every release understands.
 
-A proxy runs on while its agent is upgraded, and a new one may start beside an agent that is not. So fields are only
-added, and none changes its meaning. The first release had others: the fields for its proxies stand beside the
-snapshot, and its agents' documents are converted to snapshots.
+A proxy keeps running while its agent is upgraded, and a new proxy may start next to an old agent. So fields are only
+added, and never change their meaning. The first release had different fields: those for its proxies are included next
+to the snapshot, and its agents' documents are converted to snapshots.
 """
 
 import msgspec
@@ -24,7 +24,7 @@ LOCAL_CLUSTER = "local_app"
 
 
 class PublicListener(Part, frozen=True, omit_defaults=False):
-    """The listener of the first release's proxy, and that of its service: a port or a Unix socket."""
+    """The listeners of a first-release proxy and of its service: a port or a Unix socket."""
 
     bind_address: str
     bind_port: int
@@ -56,7 +56,7 @@ class Upstream(Part, frozen=True, omit_defaults=False):
 class Document(Snapshot, frozen=True, omit_defaults=False, kw_only=True):
     """A snapshot, and the fields that the first release's proxies read instead.
 
-    In an agent's document of that time `kind` and `trust` are empty.
+    In a document from a first-release agent, `kind` and `trust` are empty.
     """
 
     kind: str = ""
@@ -79,7 +79,7 @@ def compose_document(snapshot: Snapshot, version: str) -> Document:
         **{name: getattr(snapshot, name) for name in Snapshot.__struct_fields__},
         roots=snapshot.trust[0].roots,
         public=_public_listener(snapshot, inbound) if inbound is not None and authorization is not None else None,
-        # Peers cannot call a proxy that knows this cluster's authorities only.
+        # Peers cannot call a proxy that trusts only this cluster's CAs.
         rules=tuple(
             SourceRule(rule.source_name, rule.action == "allow" and not rule.permissions and not rule.jwt)
             for rule in (authorization.rules if authorization is not None else ())

@@ -1,6 +1,6 @@
 """The base of every composition: it collects dependencies, looks up their results, and gathers parts.
 
-A composition goes on where a result is missing, so that all its dependencies are found in as few rounds as possible.
+A composition continues when a result is missing, so that all its dependencies are found in as few rounds as possible.
 Its parts are used only when nothing was missing.
 """
 
@@ -41,7 +41,7 @@ T = TypeVar("T")
 
 
 class Registration(NamedTuple):
-    """A proxy as its agent knows it, central defaults included.
+    """A proxy as registered with its agent, central defaults included.
 
     `default_allow`: whether services may call each other where no intention matches. `exposed` are paths that the
     agent's own checks request through the proxy, `domains` those of the agent's DNS. Without `reads_http` the data
@@ -65,7 +65,7 @@ class Registration(NamedTuple):
 
 
 class Unavailable(NamedTuple):
-    """Stands for a missing result: the servers refuse the query or cannot be reached, for this reason."""
+    """A placeholder for a missing result: the servers rejected the query or are unreachable, for this reason."""
 
     reason: str
 
@@ -95,7 +95,7 @@ class Draft:
         self.endpoints: dict[str, tuple[Endpoint, ...]] = {}
         self.certificates: dict[str, KeyPair] = {}
         self.peers: dict[str, TrustBundle] = {}
-        """By peer, the authorities of its services; for peers whose services call or are called."""
+        """The CA roots of each peer whose services call or are called."""
         self.extensions: list[Extension] = []
         self.name_servers: list[NameServer] = []
         self.udp_listeners: list[UdpListener] = []
@@ -103,8 +103,8 @@ class Draft:
         self.dns_names: set[str] = set()
         """Host names that the proxy's certificate must be valid for."""
         config = registration.service.proxy.config
-        # The settings get no method of this object: that would be a reference cycle, which keeps a gateway's whole
-        # state until the garbage is collected.
+        # Do not give the settings a bound method of this object: the reference cycle would keep a gateway's whole state
+        # alive until the next garbage collection.
         self.add_problem = partial(_add_problem, self.problems)
         """Adds a setting that cannot be applied to the problems, once."""
         self.settings = Settings(config, "the proxy's configuration", self.add_problem, PROXY_KEYS)
@@ -127,10 +127,10 @@ class Draft:
         return self.require(need) or Instances(endpoints=None)
 
     def add_cluster(self, cluster: Cluster, endpoints: tuple[Endpoint, ...] | None = ()) -> None:
-        """Add a cluster; the first of a name stays.
+        """Add a cluster; the first one with a given name wins.
 
-        Endpoints with host names make it one that resolves them. None means that they are unknown: proxies keep those
-        that they have.
+        Endpoints with host names make it a DNS cluster. None means that they are unknown: proxies keep their current
+        ones.
         """
         if cluster.name in self.clusters:
             return
@@ -152,7 +152,7 @@ class Draft:
 
     @property
     def bind_address(self) -> str:
-        """The address to listen at: that of the registration, else, or if that is a name, all addresses."""
+        """The address to listen on: the registration's, or all addresses if that is empty or a host name."""
         if self.service.address and is_address(self.service.address):
             return self.service.address
         # A sidecar's default check dials the local address of its service.
@@ -166,14 +166,14 @@ class Draft:
 
     @property
     def client_certificate(self) -> Literal["set", "drop"]:
-        """Whether services learn of the certificates of their callers in the mesh; see `HttpProxy`."""
+        """Whether callers' mesh certificates are forwarded to services; see `HttpProxy`."""
         http = self.mesh.http
         return "drop" if http is not None and http.sanitize_x_forwarded_client_cert else "set"
 
     def normalization(self, matches_paths: bool) -> Normalization:
         """Return how incoming requests are normalized.
 
-        Where rules match paths, no other spelling may get around them unless the mesh's entry says so.
+        Where rules match paths, no other spelling may bypass them unless the mesh's entry says so.
         """
         config = request_normalization(self.mesh)
         is_disabled = config is not None and config.insecure_disable_path_normalization
@@ -197,8 +197,8 @@ class Draft:
             versions = msgspec.structs.replace(versions, groups=accepted.groups)
         if versions.maximum:
             return versions
-        # By default Envoys call with TLS 1.2 at most, which has no key exchange that quantum computers cannot break.
-        # But chosen cipher suites would have no effect with TLS 1.3.
+        # By default Envoy connects with at most TLS 1.2, which has no post-quantum key exchange. But configured cipher
+        # suites would have no effect with TLS 1.3.
         has_suites = versions.ciphers or accepted.ciphers
         if has_suites and "TLSv1_3" not in (versions.minimum, accepted.minimum):
             return versions

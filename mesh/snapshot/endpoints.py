@@ -1,6 +1,6 @@
 """The endpoints of instances, as far as proxies can connect to them.
 
-An Envoy refuses a whole message, also about other services, for one invalid address or port. So invalid registrations
+One invalid address or port makes Envoy reject the whole message, including other services. So invalid registrations
 are left out here.
 """
 
@@ -13,11 +13,11 @@ from mesh.snapshot.parts import Endpoint
 from model.structs.catalog import CheckServiceNode, NodeService, ServicePort
 
 CLUSTER = "virtual"
-"""The tagged address that Kubernetes gives a service of its own."""
+"""The tagged address that holds a service's Kubernetes cluster IP."""
 EXPOSES_SERVERS = "consul-wan-federation"
-"""The meta data of a mesh gateway that leads to servers, too; its value is "1"."""
+"""The metadata key of a mesh gateway that also exposes servers; its value is "1"."""
 MAINTENANCE = "_service_maintenance:"
-"""How the ID of the check begins that stands for the maintenance of a service."""
+"""The ID prefix of a service's maintenance check."""
 MAX_WEIGHT = MAX_PORT = 65535
 _MAX_PATH_BYTES = 107
 _PROXY = "connect-proxy"
@@ -76,7 +76,7 @@ def served_ports(service: NodeService) -> Sequence[ServicePort]:
 
 
 def named_ports(services: Iterable[NodeService]) -> tuple[tuple[str, int], ...]:
-    """Return the names of some instances' ports beside the default one, and their numbers for callers."""
+    """Return the names of the instances' non-default ports, and their numbers for callers."""
     ports = {
         (port.name.lower(), virtual_port(service, port))
         for service in services
@@ -87,7 +87,7 @@ def named_ports(services: Iterable[NodeService]) -> tuple[tuple[str, int], ...]:
 
 
 def direct_ports(services: Iterable[NodeService]) -> tuple[tuple[str, int], ...]:
-    """Return the same with the numbers that the instances themselves have."""
+    """Like `named_ports`, with the instances' own port numbers."""
     ports = {(port.name.lower(), port.port) for item in services for port in served_ports(item) if not port.default}
     return tuple(sorted(port for port in ports if 0 < port[1] <= MAX_PORT))
 
@@ -109,8 +109,8 @@ def endpoints_of(
 def endpoint_of(row: CheckServiceNode, wan: bool, only_passing: bool = False, port_name: str = "") -> Endpoint | None:
     """Return the endpoint of an instance; None if it is unreachable, or may not get traffic.
 
-    `port_name` is the port that it must have. A proxy accepts the calls to all ports at its own one, a service without
-    a proxy those to each port there.
+    `port_name` is the port that it must have. A proxy accepts calls for all ports on its own port; a service without a
+    proxy accepts them on each port directly.
     """
     service, node = row.service, row.node
     if service is None or node is None:

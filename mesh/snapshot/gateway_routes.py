@@ -57,7 +57,7 @@ from model.structs.routing import HTTPRedirect
 
 Condition = TypeVar("Condition", HeaderMatch, QueryMatch)
 Rank = tuple[int, ...]
-"""Of the rules that match a request the one with the lowest applies; among equals, the first."""
+"""A rule's priority: the matching rule with the lowest rank applies; among equals, the first."""
 _PORTS = {"http": 80, "https": 443}
 _NO_SERVICE = single_cluster_traffic(NO_CLUSTER, "http")
 
@@ -66,7 +66,7 @@ def ranked_matches(route: HTTPRouteConfigEntry) -> Iterator[tuple[Rank, RequestM
     """Yield the conditions of a route, each with its rank and its rule."""
     pairs = [(_request_match(match), rule) for rule in route.rules or () for match in rule.matches or (HTTPMatch(),)]
     ranks: Iterable[Rank] = (_specificity(match) for match, _ in pairs)
-    if route.ordered:  # None gets ahead of an earlier one.
+    if route.ordered:  # No rule may outrank an earlier one.
         ranks = itertools.accumulate(ranks, max)
     return ((rank, match, rule) for rank, (match, rule) in zip(ranks, pairs, strict=True))
 
@@ -133,7 +133,7 @@ class RouteComposer:
         ]
         first, filters = reachable[0][1], rule.filters
         service_filters = HTTPFilters()
-        if len(rule.services or ()) == 1:  # A service's filters win over those of its rule.
+        if len(rule.services or ()) == 1:  # A service's filters override those of its rule.
             service_filters = reachable[0][0].filters
         elif ignored := next((item.name for item in rule.services or () if item.filters.url_rewrite is not None), ""):
             self._draft.add_problem(
@@ -209,7 +209,7 @@ def _compose_cors(config: HTTPCors) -> CorsPolicy:
 
 
 def _specificity(match: RequestMatch) -> Rank:
-    """Return a rank that is lowest for the most particular requests."""
+    """Return a rank that is lowest for the most specific match."""
     kind = 0 if match.path_exact else 1 if match.path_regex else 2
     return kind, -len(match.path_prefix or match.path_below), not match.methods, -len(match.headers), -len(match.query)
 
@@ -240,9 +240,9 @@ def _with_condition(part: Condition, config: HTTPHeaderMatch | HTTPQueryMatch) -
 
 
 def _compose_redirect(config: HTTPRedirect, port: int) -> Redirect:
-    """Return a redirect at a listener of some port: callers stay at it, unless the scheme has a port of its own."""
+    """Return a redirect for a listener on `port`: callers stay on that port, unless the scheme implies another."""
     if port in _PORTS.values():
-        port = 0  # These are the defaults of callers.
+        port = 0  # These are the callers' defaults.
     elif config.scheme or not config.host:
         port = _PORTS.get(config.scheme, 0)
     return compose_redirect(msgspec.structs.replace(config, port=config.port or port))

@@ -1,4 +1,4 @@
-"""The TLS of an API gateway's listeners: the certificates that they present, and those that they ask for."""
+"""The TLS of an API gateway's listeners: the certificates that they present, and those that they request."""
 
 import functools
 from collections.abc import Iterable
@@ -48,7 +48,7 @@ class PortChains:
         """Chains for the other names of certificates, where no listener or route has them."""
 
     def finish(self) -> tuple[FilterChain, ...]:
-        """Return all chains, each server name in one only: else an Envoy refuses the whole port."""
+        """Return all chains, with each server name in only one; otherwise Envoy rejects the whole port."""
         chains = list(self._chains)
         used_names = {name for chain in chains for name in chain.server_names}
         for chain in self._extra_chains:
@@ -75,7 +75,7 @@ class PortChains:
         draft, tls = self._draft, listener.tls
         stat_prefix = f"ingress_upstream_{listener.port}"
         only = handler.clusters[0].cluster if isinstance(handler, TcpProxy) and len(handler.clusters) == 1 else ""
-        if only in draft.clusters:  # Metrics name the service by it.
+        if only in draft.clusters:  # Metrics take the service name from it.
             stat_prefix = f"upstream.{draft.clusters[only].service}.default.default.{draft.datacenter}"
         own_hosts = hosts or ((listener.hostname,) if listener.hostname not in ("", ANY) else ())
         if has_own_certificate(self._gateway, listener):
@@ -133,7 +133,7 @@ def _validating_clients(tls: ServerTls, listener: APIGatewayListener) -> ServerT
 
 
 def _offered_protocols(protocol: AppProtocol) -> tuple[str, ...]:
-    """Return what a listener offers to clients: those of HTTP may choose HTTP/2, whatever the services speak."""
+    """Return what a listener offers to clients: HTTP clients may choose HTTP/2, whatever the services speak."""
     return alpn_protocols("http2" if protocol == "http" else protocol)
 
 
@@ -143,7 +143,7 @@ def _any_covers(names: Iterable[str], host: str) -> bool:
 
 @functools.lru_cache(1024)
 def _certificate_names(certificate: str) -> tuple[str, ...]:
-    """Return the host names for which a certificate is valid, as far as an Envoy can tell callers apart by them."""
+    """Return the host names that a certificate is valid for and that Envoy can match callers by."""
     try:
         extension = x509.load_pem_x509_certificate(certificate.encode()).extensions.get_extension_for_class(
             x509.SubjectAlternativeName

@@ -134,7 +134,7 @@ def compose_mesh_gateway(draft: Draft, trust_domain: str) -> None:
 def _remote_gateways(draft: Draft) -> Iterator[tuple[str, tuple[Endpoint, ...] | None]]:
     """Yield the other datacenters and their mesh gateways."""
     local_datacenter = draft.datacenter
-    if exposes_servers(draft.service):  # The servers there are only reachable once this gateway leads there.
+    if exposes_servers(draft.service):  # Remote servers are unreachable until this gateway routes there.
         for remote in draft.require(FederatedGateways(local_datacenter)) or ():
             if remote.datacenter != local_datacenter:
                 yield remote.datacenter, remote.all
@@ -153,8 +153,8 @@ def _datacenter_chain(datacenter: str, cluster: str) -> FilterChain:
 def _add_servers(draft: Draft, timeout: float) -> list[FilterChain]:
     """Add clusters for the servers of all datacenters, and return the chains to the remote ones.
 
-    Each server here has a cluster of its name, and one is for those that accept any. Elsewhere the gateways tell them
-    apart.
+    Each local server has a cluster with its name, and one more cluster is for callers that accept any server. In other
+    datacenters, the gateways there choose the server.
     """
     local_datacenter, domain = draft.datacenter, draft.registration.domains[0]
     servers, shared_name = draft.require(ServersByName(local_datacenter)) or (), servers_name(local_datacenter, domain)
@@ -171,7 +171,7 @@ def _add_servers(draft: Draft, timeout: float) -> list[FilterChain]:
 
 
 def _add_peer_clusters(draft: Draft, timeout: float) -> None:
-    """Add clusters for calls to services of peers that are to leave through here (`MeshGateway.Mode` "local").
+    """Add clusters for calls to services of peers that leave through this gateway (`MeshGateway.Mode` "local").
 
     A peer defines the server name of a service at its gateways, which must end in its own trust domain.
     """
@@ -196,8 +196,8 @@ def compose_terminating_gateway(draft: Draft, trust_domain: str) -> None:
     chains: list[FilterChain] = []
     for link in draft.require(GatewayServices(draft.service.service, draft.datacenter)) or ():
         chains += _service_chains(draft, link, trust_domain)
-    # It listens without any service, too, and closes connections: else its check would be critical, and the first
-    # service that is linked would not be reached before that has passed again.
+    # Listen even without any service, and close connections. Otherwise the check would be critical, and the first
+    # linked service would be unreachable until it passed again.
     closing = FilterChain(TcpProxy(), "terminating_gateway.default")
     for name, address, port in bind_addresses(draft):
         draft.listeners.append(Listener(f"{name}:{address}:{port}", address, port, "inbound", tuple(chains), closing))

@@ -53,7 +53,7 @@ def add_public_listener(draft: Draft, trust_domain: str) -> None:
     validated = validated_providers(proxy.envoy_extensions)
     authorization_rules = compose_authorization(draft, proxy.destination_service_name, trust_domain, validated)
     protocols = settings.section(PORT_PROTOCOLS)
-    # The default port is called without a name, and by its name, too, where it has another protocol then.
+    # The default port is called without a name, and also by its name if that has a different protocol.
     port_numbers = {
         item.name.lower(): item.port
         for item in proxy.local_service_ports or ()
@@ -98,10 +98,10 @@ def add_public_listener(draft: Draft, trust_domain: str) -> None:
 def _plain_chains(
     draft: Draft, authorization: Authorization, secure: Mapping[str, FilterChain], numbers: Mapping[int, str]
 ) -> Iterator[FilterChain]:
-    """Yield the chains for callers without TLS, as services have them that move into the mesh.
+    """Yield the chains for callers without TLS, which services have while they migrate into the mesh.
 
     Calls to the service's own ports (`numbers`, with their names) that are redirected here get through. With the
-    extension for plain callers so do those to the proxy's port, and intentions apply; `secure` has the chains for TLS.
+    extension for plain callers, so do calls to the proxy's port, and intentions apply. `secure` has the chains for TLS.
     """
     is_judged = any(item.name == PLAIN_CALLERS for item in draft.service.proxy.envoy_extensions or ())
 
@@ -120,8 +120,8 @@ def _plain_chains(
 
 
 def _plain_proxy(draft: Draft, authorization: Authorization, secure: TcpProxy | HttpProxy) -> TcpProxy | HttpProxy:
-    """Return a proxy like one for callers with TLS, with the rules for those without."""
-    if isinstance(secure, TcpProxy):  # All such callers are one, so the decision is known here.
+    """Return a copy of the proxy for TLS callers, with the rules for plaintext callers."""
+    if isinstance(secure, TcpProxy):  # Plaintext callers are indistinguishable, so the decision is known here.
         is_allowed = all(
             rule.action == "allow" and not rule.permissions and not rule.jwt for rule in authorization.rules
         )
@@ -230,7 +230,7 @@ def _exposed_listener(draft: Draft, path: ExposePath, cluster: str) -> Listener:
 
 
 def _agent_addresses(draft: Draft) -> tuple[str, ...]:
-    """Return the addresses from which this agent may connect; the proxy's own is one of its host, too."""
+    """Return the addresses from which this agent may connect; the proxy's own address is on the same host."""
     host_addresses = (draft.registration.node_address, draft.service.address)
     return (
         "127.0.0.0/8",

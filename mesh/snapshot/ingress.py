@@ -91,7 +91,7 @@ def _add_listener(
         for service, link, _ in routed:
             service_sds = service.tls.sds if service.tls is not None else None
             if service_sds is not None and service_sds.cert_resource:
-                # A host with a certificate of its own is known by the server name that the caller requests.
+                # A host with a certificate of its own is selected by the server name that the caller requests.
                 versions = tls.versions if tls is not None else TlsVersions()
                 own_tls = ServerTls(
                     False,

@@ -12,9 +12,9 @@ from model.structs.routing import ServiceResolverFailoverPolicy
 
 
 def prioritize_endpoints(instances: Instances, locality: Locality) -> tuple[Endpoint, ...] | None:
-    """Return the endpoints with priorities, so that far ones only get calls while no near one is healthy.
+    """Return the endpoints with priorities, so that distant ones get calls only while no nearby one is healthy.
 
-    Endpoints of unknown locality count as far; when the proxy's own locality is unknown, all are the same.
+    Endpoints of unknown locality count as distant; when the proxy's own locality is unknown, all are the same.
     """
     if not instances.endpoints or locality == UNKNOWN_LOCALITY:
         return instances.endpoints

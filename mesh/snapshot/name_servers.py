@@ -1,6 +1,6 @@
 """The DNS servers of a transparent proxy, with which its service finds its upstreams while no Consul server responds.
 
-consul-dataplane asks them before it asks the servers. Ports and names are those that it expects.
+consul-dataplane queries them before it queries the servers. Ports and names are those that it expects.
 """
 
 import re

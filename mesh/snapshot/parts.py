@@ -1,8 +1,8 @@
 """The parts of a snapshot.
 
 A `Listener` accepts connections. Its `FilterChain`s match connections, define their TLS, and pass them to a `TcpProxy`
-or an `HttpProxy`; those lead to `Cluster`s, by name and through a `RouteTable`. The `Endpoint`s of clusters stand
-beside them, because they change far more often.
+or an `HttpProxy`; those lead to `Cluster`s, by name and through a `RouteTable`. The `Endpoint`s of clusters are kept
+separately, because they change far more often.
 
     connection ─> Listener ─> FilterChain ─┬─> TcpProxy ───────────────────┬─> Cluster ─> Endpoints
                                            └─> HttpProxy ─> RouteTable ────┘
@@ -16,7 +16,7 @@ from mesh.snapshot.requests import Authorization, HashPolicy, Normalization, Par
 
 AppProtocol = Literal["tcp", "http", "http2", "grpc"]
 PLAIN_TIMEOUT = 1.0
-"""Seconds after which a silent caller counts as one without TLS, where both may come: some servers speak first."""
+"""Seconds after which a silent caller counts as plaintext, if both are accepted: some servers speak first."""
 TUNNEL_PROTOCOL = "lictor-udp"
 
 
@@ -67,7 +67,7 @@ class ServerTls(Part, frozen=True):
 
     `mutual`: they present a certificate of the mesh, or of one of `peers`. `certificate` is the name of a `KeyPair` to
     present instead of the proxy's leaf; with `sds_cluster` Envoy fetches it from there under that name. Callers from
-    outside the mesh must present a certificate of the `client_roots` (PEM), unless `any_client` will do.
+    outside the mesh must present a certificate issued by the `client_roots` (PEM), unless `any_client` is set.
     """
 
     mutual: bool = True
@@ -86,10 +86,12 @@ class ClientTls(Part, frozen=True):
     """TLS towards a cluster.
 
     In the mesh the proxy presents its leaf, and the other side must have one of `identities` (SPIFFE IDs), verified by
-    the roots of `peer`, or by our own where that is "". `alpn` is what the proxy offers: it names a port
-    (`port_protocol`). Outside the mesh (`mesh` false) there are `ca_file` to verify with, or its contents (`ca_text`)
-    or the proxy's environment variable that has them (`ca_variable`), and `cert_file` and `key_file` to present; each
-    may be "". With `system_roots` the authorities are the system's. There, `identities` are host names or URIs in place
+    the roots of `peer`, or by our own if that is "". `alpn` is what the proxy offers: it names a port
+    (`port_protocol`).
+
+    Outside the mesh (`mesh` false) it verifies with `ca_file`, its contents (`ca_text`) or the proxy's environment
+    variable that holds them (`ca_variable`), and presents `cert_file` and `key_file`; each may be "". With
+    `system_roots` it trusts the system's CAs. Outside the mesh, `identities` are host names or URIs to match in place
     of the server name, and `certificate` is the name of a `KeyPair` to present.
     """
 
@@ -154,12 +156,12 @@ class Balancing(Part, frozen=True):
 
 
 class Cluster(Part, frozen=True):
-    """Instances that are called in one way. Their endpoints are in `Snapshot.endpoints` under the same name.
+    """Instances that are called in the same way.
 
-    That is for the `discovery` "endpoints": "static" clusters have their endpoints here, and so have those that
-    resolve host names, to all their addresses ("strict-dns") or to the next one ("logical-dns", one name only). An
-    "original-destination" connects to the caller's original target, and a "failover" to the first of the clusters in
-    `failover` that has a healthy endpoint. `connect_timeout` is in seconds.
+    With the `discovery` "endpoints", their endpoints are in `Snapshot.endpoints` under the same name. "static" clusters
+    have their endpoints here, and so do those that resolve host names, to all their addresses ("strict-dns") or to the
+    next one ("logical-dns", one name only). An "original-destination" connects to the caller's original target, and a
+    "failover" to the first of the clusters in `failover` that has a healthy endpoint. `connect_timeout` is in seconds.
     """
 
     name: str
@@ -170,7 +172,7 @@ class Cluster(Part, frozen=True):
     endpoints: tuple[Endpoint, ...] = ()
     failover: tuple[str, ...] = ()
     protocol: AppProtocol | Literal["tunnel"] = "tcp"
-    """One for tunnels has the protocol "tunnel"."""
+    """A cluster for tunnels has the protocol "tunnel"."""
     tls: ClientTls | None = None
     connect_timeout: float = 5.0
     limits: Limits = Limits()
@@ -181,26 +183,27 @@ class Cluster(Part, frozen=True):
     last_resort: bool = False
     """Whether ejected endpoints get calls again once all of them are ejected."""
     patience: float | None = None
-    """Seconds to wait for endpoints at first; 0 is for ever, None the proxy's default."""
+    """Initial fetch timeout for endpoints, in seconds; 0 waits forever, None is the proxy's default."""
     custom: str = ""
     """A custom Envoy cluster as JSON, which replaces this one (`envoy_cluster_json`)."""
 
 
 def port_protocol(port: str) -> str:
-    """Return the ALPN protocol by which callers name a port of a service, so that its proxy tells ports apart.
+    """Return the ALPN protocol by which callers name a port of a service, so its proxy can distinguish ports.
 
-    Unlike a server name it needs no support of the mesh gateways on the way, which choose subsets by that.
+    Unlike a server name it needs no support from intermediate mesh gateways, which use the server name to choose
+    subsets.
     """
     return f"lictor-port/{port.lower()}"
 
 
 def tunnel_protocol(port: str) -> str:
-    """Return the ALPN protocol by which callers ask for tunnels to a UDP port; "" for the default port."""
+    """Return the ALPN protocol by which callers request tunnels to a UDP port; "" for the default port."""
     return f"{TUNNEL_PROTOCOL}/{port.lower()}" if port else TUNNEL_PROTOCOL
 
 
 class TcpProxy(Part, frozen=True, tag="tcp"):
-    """Relays bytes to a cluster, or divides connections between some.
+    """Relays bytes to a cluster, or splits connections among several.
 
     With `by_server_name` the cluster is the one whose name is the caller's server name (SNI).
     """
@@ -232,14 +235,14 @@ class HttpProxy(Part, frozen=True, tag="http"):
     max_headers_kb: int = 0
     cors: bool = False
     service: str = ""
-    """The service behind it, if callers are to learn which requests have not reached that."""
+    """The service behind it, if callers should be notified of requests that did not reach it."""
     faults: bool = False
     persistence: bool = False
     tokens: bool = False
 
 
 class UdpTunnel(Part, frozen=True, tag="tunnel"):
-    """Ends the tunnels of `UdpListener`s, and relays their datagrams to the UDP port of a cluster's endpoint.
+    """Terminates the tunnels of `UdpListener`s, and relays their datagrams to the UDP port of a cluster's endpoint.
 
     A sender cannot notice that a program has died, so tunnels are closed when `is_failing` changes.
     """
@@ -288,11 +291,11 @@ class Listener(Part, frozen=True):
     upstream: str = ""
     """The called service, for a listener of one upstream."""
     patience: float | None = None
-    """Seconds to wait for route tables at first, as for the endpoints of a cluster."""
+    """Initial fetch timeout for route tables, in seconds, as for a cluster's endpoints."""
     custom: str = ""
     """A custom Envoy listener as JSON, which replaces this one (`envoy_listener_json` …)."""
     normalization: Normalization = Normalization()
-    """For the requests at a custom listener, as `HttpProxy` has it for others."""
+    """The request normalization of a custom listener; other listeners have it in `HttpProxy`."""
     is_dual_stack: bool = False
     """Whether a listener at `::` also accepts IPv4."""
 
@@ -321,8 +324,8 @@ class UdpListener(Part, frozen=True):
 class NameServer(Part, frozen=True):
     """A DNS server at a UDP port of the proxy's loopback interface.
 
-    It answers for `names` with their addresses, and denies all others of their domain; or it asks the
-    `recursors`.
+    It either answers for `names` with their addresses and denies all other names in their domain, or forwards queries
+    to the `recursors`.
     """
 
     name: str
@@ -353,7 +356,7 @@ class Extension(Part, frozen=True):
     """An entry of `EnvoyExtensions`, `arguments` as JSON. `upstream`: the called service, or "" for its own.
 
     `envoy_version` has the versions of Envoy that it applies to, as `mesh.extensions.rules.version_matches` reads them.
-    `cluster` is that of the service that it calls itself.
+    `cluster` is the cluster of the service that the extension itself calls.
     """
 
     name: str
@@ -382,7 +385,7 @@ class Snapshot(msgspec.Struct, frozen=True, omit_defaults=True):
     routes: tuple[RouteTable, ...] = ()
     clusters: tuple[Cluster, ...] = ()
     endpoints: dict[str, tuple[Endpoint, ...]] = {}
-    """By the name of the cluster. A missing one is unknown at the moment: proxies keep the endpoints that they have."""
+    """By cluster name. If a cluster is missing, its endpoints are currently unknown, and proxies keep the old ones."""
     certificates: tuple[KeyPair, ...] = ()
     extensions: tuple[Extension, ...] = ()
     telemetry: Telemetry = Telemetry()
@@ -391,4 +394,4 @@ class Snapshot(msgspec.Struct, frozen=True, omit_defaults=True):
     problems: tuple[str, ...] = ()
     """Settings that could not be applied, and why; the rest works."""
     has_unprivileged_code: bool = False
-    """Whether it must not be served by an Envoy that holds the keys of others; see `mesh.proxy_code`."""
+    """Whether it must not be served by an Envoy that holds other services' keys; see `mesh.proxy_code`."""

@@ -1,7 +1,7 @@
 """Lets callers try another instance when a call has not reached its service, which is safe for every kind of request.
 
-That is so if no connection to the instance's proxy can be made, or if that proxy reports that none to its service can.
-Requests that may have arrived are repeated only by the policies that users write.
+That is the case if the connection to the instance's proxy fails, or if that proxy reports that it cannot connect to its
+service. Requests that may have arrived are retried only by the policies that users write.
 """
 
 from collections.abc import Iterable, Mapping
@@ -17,7 +17,7 @@ SAFE_CONDITIONS = ("connect-failure", "refused-stream")
 RETRIES = 2
 """Retries of a call to one target."""
 FAILOVER_CONNECT_ATTEMPTS = 8
-"""Attempts for a TCP connection with a failover. Only ejection takes it to the next target, after five failures."""
+"""Connection attempts for TCP with a failover. It fails over only through ejection, which takes five failures."""
 
 
 def add_safe_retries(draft: Draft) -> None:

@@ -72,11 +72,11 @@ class QueryMatch(Part, frozen=True):
 
 
 class RequestMatch(Part, frozen=True):
-    """Conditions that a request must all meet; with none of them it always matches.
+    """Conditions that a request must all meet; with no conditions, every request matches.
 
-    At most one of the paths is set. `path_below` is for that path and all that is below it, but not for others that
-    begin alike. Regular expressions are RE2's and match the whole path without its query. `ignores_case` is for the
-    other paths.
+    At most one of the paths is set. `path_below` matches that path and everything below it, but not other paths with
+    the same string prefix. Regular expressions are RE2's and match the whole path without its query. `ignores_case`
+    applies to the other paths.
     """
 
     path_exact: str = ""
@@ -90,7 +90,7 @@ class RequestMatch(Part, frozen=True):
 
 
 class HeaderChanges(Part, frozen=True):
-    """Headers to add beside those that are there, to set, and to remove."""
+    """Headers to append, to set, and to remove."""
 
     add: tuple[tuple[str, str], ...] = ()
     set: tuple[tuple[str, str], ...] = ()
@@ -109,9 +109,9 @@ class WeightedCluster(Part, frozen=True):
 class RetryPolicy(Part, frozen=True):
     """The conditions of retries. `conditions` are Envoy's names, `attempts` come after the first.
 
-    Each attempt may take `timeout` seconds; None: as long as the whole request. A request is also repeated if the
+    Each attempt may take `timeout` seconds; None: as long as the whole request. A request is also retried if the
     proxy of one of the services in `undelivered` reports that it has not reached that service.
-    The first retry comes after up to `backoff` seconds, later ones after more.
+    The first retry comes after up to `backoff` seconds, later ones after longer delays.
     """
 
     attempts: int = 1
@@ -173,7 +173,7 @@ class CorsPolicy(Part, frozen=True):
 
 
 class Fault(Part, frozen=True):
-    """A delay in seconds for some percent of the requests, and a status in place of a response; 0 for none."""
+    """A delay in seconds for a percentage of the requests, and a status in place of a response; 0 for none."""
 
     delay: float = 0.0
     delay_percent: float = 100.0
@@ -197,7 +197,7 @@ class JwtRequirement(Part, frozen=True):
 
 
 NO_CLUSTER = "nowhere"
-"""Stands for the cluster of a missing service: the response to such requests is 500."""
+"""Placeholder for the cluster of a missing service: the response to such requests is 500."""
 
 
 class Route(Part, frozen=True):
@@ -275,8 +275,8 @@ class JwtProvider(Part, frozen=True):
 class Authorization(Part, frozen=True):
     """The rules for callers of a service: the first for a source decides, without one the default.
 
-    Callers are known by the names in their certificates: those of `trust_domain`, and of the domain that each of the
-    `peers` (name, domain) has. For `plain` callers, which have none, there is one rule at most. With `validates`, a
+    Callers are identified by the names in their certificates: those of `trust_domain`, and of the domain that each of
+    the `peers` (name, domain) has. For `plain` callers, which have none, there is one rule at most. With `validates`, a
     request with a token that none of the `providers` accepts gets 401.
     """
 
@@ -312,7 +312,7 @@ class RouteTable(Part, frozen=True):
     """The routes of a listener. `authorization` is None where every caller is allowed.
 
     `any_port`: whether hosts also match with any port in the request, which need not be the listener's.
-    `validates_clusters`: whether the table is refused if it leads to a cluster that does not exist. `providers` are
+    `validates_clusters`: whether the table is rejected if it leads to a cluster that does not exist. `providers` are
     those of the `tokens` of its routes.
     """
 

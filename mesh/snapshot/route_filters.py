@@ -1,4 +1,4 @@
-"""Faults and session persistence, which routes of gateways and routes in the mesh have alike."""
+"""Faults and session persistence, which are common to gateway routes and mesh routes."""
 
 import hashlib
 import re
@@ -38,7 +38,7 @@ def with_filters(proxy: HttpProxy, routes: Iterable[Route]) -> HttpProxy:
 
 
 def pin_shares(routes: Iterable[Route]) -> Iterator[Route]:
-    """Yield the routes, and before each that divides persistent sessions, one for the sessions of each share.
+    """Yield the routes, preceding each that splits persistent sessions with one route per share.
 
     A proxy chooses the cluster first, and only then looks at a session's endpoint. So a second cookie names the share.
     """

@@ -1,7 +1,7 @@
-"""Reads the free-form settings of proxies and upstreams (`Config`), which nothing validated before.
+"""Reads the free-form settings of proxies and upstreams (`Config`), which are not validated earlier.
 
 Keys are found in any spelling (`max_connections`, `MaxConnections`), numbers may be strings. Invalid settings are left
-out and reported, so that one wrong setting costs no more than itself.
+out and reported, so that one wrong setting does not affect the others.
 """
 
 import functools
@@ -14,7 +14,7 @@ from model.go.durations import SECOND, DurationError, parse_duration
 
 MAX_MILLISECONDS = 365 * 24 * 3600_000
 EXACT_BALANCE = "exact_balance"
-"""The one mode of balancing connections over the threads of a proxy."""
+"""The only mode for balancing connections across a proxy's threads."""
 
 PROXY_KEYS = (
     *("protocol", "port_protocols", "bind_address", "bind_port", "local_service_address", "handshake_timeout_ms"),
@@ -31,7 +31,7 @@ PROXY_KEYS = (
     *("envoy_mesh_gateway_no_default_bind", "envoy_gateway_remote_tcp_enable_keepalive"),
     *(f"envoy_gateway_remote_tcp_keepalive_{what}" for what in ("time", "interval", "probes")),
 )
-"""The settings of proxies and gateways, some of them for their start."""
+"""The settings of proxies and gateways, including bootstrap settings."""
 UPSTREAM_KEYS = (
     *("protocol", "connect_timeout_ms", "limits", "passive_health_check", "balance_outbound_connections"),
     *("envoy_listener_json", "envoy_cluster_json", "mesh_gateway", "envoy_extensions", "udp_idle_timeout_ms"),
@@ -55,7 +55,7 @@ def _normalize_key(name: str) -> str:
 
 
 class Settings:
-    """Some settings; `context` names them in messages to `report`, also about keys not in `known_keys`."""
+    """A set of settings. Problems, including keys not in `known_keys`, go to `report`, labelled with `context`."""
 
     def __init__(
         self,
@@ -84,7 +84,7 @@ class Settings:
         return ""
 
     def choice(self, name: str, choices: Sequence[str]) -> str:
-        """Return one of some strings, "" when it is not set."""
+        """Return one of `choices`, or "" when it is not set."""
         value = self.string(name)
         if value and value not in choices:
             self._report_invalid(name, f"one of {', '.join(choices)}")
@@ -114,12 +114,12 @@ class Settings:
             ):
                 return float(value)
         except (ValueError, OverflowError):
-            pass  # Not a number, or one that nothing can hold.
+            pass  # Not a number, or out of range.
         self._report_invalid(name, f"a number from {minimum:g} to {maximum:g}")
         return None
 
     def count(self, name: str, maximum: int = (1 << 32) - 1) -> int | None:
-        """Return a whole number from 0, None when it is not set."""
+        """Return a non-negative integer, or None when it is not set."""
         number = self.number(name, 0, maximum)
         return None if number is None else int(number)
 
@@ -143,9 +143,9 @@ class Settings:
         return None
 
     def section(self, name: str, known_keys: Iterable[str] | None = None) -> "Settings":
-        """Settings inside these; empty when there are none."""
+        """Return a nested section of settings; empty if there is none."""
         value = self._values.get(_normalize_key(name), {})
-        if isinstance(value, list) and len(value) == 1:  # As HCL has a block.
+        if isinstance(value, list) and len(value) == 1:  # This is how HCL represents a block.
             value = value[0]
         if not isinstance(value, Mapping):
             self._report_invalid(name, "a map")
@@ -153,5 +153,5 @@ class Settings:
         return Settings(value, f"{self._context}: {name}", self._report, known_keys)
 
     def items(self) -> Mapping[str, Any]:
-        """Return all settings, by keys without case and underscores."""
+        """Return all settings, with keys lowercased and stripped of underscores."""
         return self._values

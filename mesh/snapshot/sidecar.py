@@ -49,7 +49,7 @@ PASSTHROUGH = "original-destination"
 OUTBOUND_PORT = 15001
 PREPARED_QUERY = "prepared_query"
 MAX_CHAINS = 2000
-"""Maximum number of filter chains that tell named ports apart by their numbers: so many take some 30 ms."""
+"""Maximum number of filter chains that match named ports by number; this many take about 30 ms."""
 
 
 def compose_sidecar(draft: Draft, trust_domain: str) -> None:
@@ -190,7 +190,7 @@ class _Outbound:
     def _custom_listener(self, upstream: Upstream, settings: Settings) -> str:
         """Return the custom listener of an upstream.
 
-        Entries about routing would have no effect beside it, so they win.
+        It is ignored if the service has routing entries, which it would otherwise disable.
         """
         custom = {key: settings.string(key) for key in ("envoy_listener_json", "envoy_cluster_json")}
         if any(custom.values()) and upstream.destination_type != PREPARED_QUERY and not upstream.destination_peer:
@@ -302,7 +302,7 @@ class _Outbound:
         addresses = {
             service.service: tuple(address for address in instances.given if address in instances.virtual)
             for service, instances in services.items()
-            if service.service not in of_peers  # Their names are the same there, and the servers tell them apart.
+            if service.service not in of_peers  # Their DNS names collide; only the servers can resolve them.
         }
         draft.name_servers += list_name_servers(addresses, draft.datacenter, draft.registration.recursors)
 
@@ -343,7 +343,7 @@ class _Outbound:
         return instances if ports == instances.ports else msgspec.structs.replace(instances, ports=ports)
 
     def _allows_direct_calls(self, service: str) -> bool:
-        """Return whether the entries allow calls to single instances, as for Pods no agent registers that."""
+        """Return whether the entries allow calls to single instances; for Pods, no agent registers that."""
         chain = self._draft.require(Chain(service, self._draft.datacenter, evaluate_in=self._draft.datacenter))
         targets = (chain.targets or {}).values() if chain is not None else ()
         return any(target.service == service and target.transparent_proxy.dialed_directly for target in targets)
@@ -351,11 +351,11 @@ class _Outbound:
     def _assign_addresses(
         self, candidates: Iterable[_VirtualService]
     ) -> tuple[dict[_VirtualService, Instances], tuple[str, ...]]:
-        """Return the instances of services, each address for one only, and the addresses that several claim.
+        """Return each service's instances with unique addresses, and the addresses that several services claim.
 
-        An Envoy refuses the whole listener where two chains are for one address. An address that an operator or the
-        catalog assigned to a service wins over those that instances of another one report. Those of a canary have the
-        address of its Service, which leads to that part only.
+        Envoy rejects the whole listener if two chains match the same address. An address that an operator or the
+        catalog assigned to a service takes precedence over those reported by another service's instances. A canary's
+        instances have the address of its Service, which leads to that part only.
         """
         result = {service: self._instances(service) for service in candidates}
         # Others may exist in configuration only.
@@ -396,7 +396,7 @@ class _Outbound:
         """Return the numbers by which named ports are reached; if there are too many, the most common ones.
 
         Each costs a chain for every service (`_repeat_for_ports`). Where a scheduler assigns them, each instance has
-        its own. Services of peers get the remaining ones: no export of a peer takes a port from a service here.
+        its own. Services of peers get the remaining ones: a peer's export never takes a port from a local service.
         """
         numbers: set[int] = set()
         for group in ([item for item in candidates if not item.peer], candidates):
@@ -470,8 +470,9 @@ class _Outbound:
         return chains
 
     def _direct_chains(self, name: str, instances: Instances, numbers: Set[int]) -> Iterator[FilterChain]:
-        """Yield the chains for calls to single instances by their own addresses, such as those of a replicated
-        database: one for each named port, and one for all others.
+        """Yield the chains for calls to single instances by their own addresses, as for a replicated database.
+
+        There is one for each named port, and one for all others.
         """
         draft = self._draft
         server_name = service_sni(name, draft.datacenter, self._trust_domain)
@@ -493,9 +494,9 @@ def _reachable_ports(instances: Instances) -> set[int]:
 
 
 def _repeat_for_ports(chains: Sequence[FilterChain], excluded: Set[tuple[str, ...]]) -> list[FilterChain]:
-    """Return the chains, with general ones repeated for each port of another one, except for some addresses.
+    """Return the chains, repeating port-less ones for each port that another matches, except for `excluded`.
 
-    Envoy matches the port first: a chain for it hides all that have none.
+    Envoy matches the port first: a chain with a port hides all chains without one.
     """
     existing = {(chain.addresses, chain.port) for chain in chains}
     ports = sorted({chain.port for chain in chains} - {0})

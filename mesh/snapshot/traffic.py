@@ -126,7 +126,7 @@ class Traffic(NamedTuple):
     routes: tuple[Route, ...]
     dialed: Mapping[int, tuple[Route, ...]] = {}
     declared_protocol: str = ""
-    """The protocol as the entries have it; for `udp` the other one is "tcp"."""
+    """The protocol as declared in the entries; for `udp`, the effective protocol is "tcp"."""
 
 
 def backend_tls(config: BackendTLS | None, certificate: str = "") -> ClientTls | None:
@@ -163,7 +163,7 @@ def compose_mirrors(
 ) -> Iterator[Mirror]:
     """Yield the clusters that get copies of requests; `certificate` is as for `backend_tls`.
 
-    They are services, so their own routes for some requests do not apply; nor are copies copied.
+    They are services, so their own conditional routes do not apply; nor are mirrored requests mirrored again.
     """
     for mirror in mirrors:
         port = mirror.port.lower()
@@ -287,7 +287,7 @@ class _ChainTranslator:
         )
 
     def _resolver_cluster(self, node: DiscoveryGraphNode) -> str:
-        """Add the cluster of a resolver and return its name; with failover it is one above those of its targets."""
+        """Add the cluster of a resolver and return its name; with failover it aggregates its targets' clusters."""
         resolver = node.resolver
         assert resolver is not None
         first = self._targets[resolver.target]
@@ -339,7 +339,7 @@ class _ChainTranslator:
             name = f"{target.service}.default.{target.peer}.external.{self._trust_domain}"
         else:
             name = target.name or target.sni
-        if self._options.tls is not None:  # Routes may ask for different TLS to one service.
+        if self._options.tls is not None:  # Routes may require different TLS settings for one service.
             name = f"{hashlib.sha256(msgspec.json.encode(self._options.tls)).hexdigest()[:12]}~{name}"
         if self._options.outside:
             name = OUTSIDE_PREFIX + name
@@ -364,8 +364,8 @@ class _ChainTranslator:
             self._draft.peers.update((bundle.peer, bundle) for bundle in bundles if bundle.peer == target.peer)
         outliers = self._options.outliers
         if outliers.max_ejection_percent is None and (has_failover or near_first or outliers != OutlierDetection()):
-            # Envoy ejects a tenth of the endpoints at most, so of a few never any. A last one is better than none,
-            # unless there is a failover.
+            # By default Envoy ejects at most 10% of the endpoints, so none in a small cluster. Keeping a last endpoint
+            # is better than having none, unless there is a failover.
             max_ejection = 100 if has_failover or near_first else 50
             outliers = msgspec.structs.replace(outliers, max_ejection_percent=max_ejection)
         cluster = Cluster(
@@ -471,7 +471,7 @@ def compose_direct_response(config: HTTPDirectResponse | None) -> DirectResponse
 
 
 def header_changes(config: HTTPHeaderModifiers | HTTPHeaderFilter | None) -> HeaderChanges:
-    """Convert changes to headers, without those that proxies refuse."""
+    """Convert changes to headers, without those that proxies reject."""
     if config is None:
         return HeaderChanges()
     return HeaderChanges(
@@ -484,8 +484,8 @@ def header_changes(config: HTTPHeaderModifiers | HTTPHeaderFilter | None) -> Hea
 def _is_changeable(header: str) -> bool:
     """Return whether an Envoy accepts a change of a header.
 
-    For one invalid change it refuses all routes, and Consul's entries may have such; another host has a setting of its
-    own.
+    One invalid change makes it reject all routes, and Consul's entries may contain such changes. Rewriting the host has
+    its own setting.
     """
     return header.lower() not in ("", "host") and not header.startswith(":")
 

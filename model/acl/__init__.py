@@ -1,1 +1,1 @@
-"""Access control: the rule language, and decisions by rules. Pure; tokens are handled in `server/acl/`."""
+"""Access control: the rule language, and rule evaluation. Pure; tokens are handled in `server/acl/`."""

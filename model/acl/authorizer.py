@@ -1,23 +1,23 @@
-"""The interface for checks of a token's rights."""
+"""The interface for checking a token's permissions."""
 
 from typing import Protocol
 
 
 class Authorizer(Protocol):
-    """Checks the rights of one token. Every method takes a resource's name and returns whether access is allowed."""
+    """Checks one token's permissions. Every method takes a resource's name and returns whether access is allowed."""
 
     @property
     def allows_all(self) -> bool:
-        """Whether every access but those to "acl" is allowed, so that rows need no checks of their own."""
+        """Whether all access except to "acl" is allowed, so that rows need not be checked individually."""
 
     def allowed(self, resource: str, access: str, name: str = "") -> bool:
         """Return whether `access` ("read", "list" …) to a resource ("key", "service", "operator" …) is allowed."""
 
     def allowed_every(self, resource: str, access: str) -> bool:
-        """Return whether an access to all resources of a kind is allowed, whatever their names."""
+        """Return whether `access` to all resources of a kind is allowed, whatever their names."""
 
     def allowed_some(self, resource: str, access: str) -> bool:
-        """Return whether an access to any resource of a kind is allowed."""
+        """Return whether `access` to any resource of a kind is allowed."""
 
     def key_read(self, key: str) -> bool:
         """Return whether a key may be read."""
@@ -38,11 +38,11 @@ class Authorizer(Protocol):
         """Raise RpcError with Consul's text ("Permission denied …") unless it is allowed."""
 
     def require_every(self, resource: str, access: str) -> None:
-        """Raise RpcError unless an access to all resources of a kind is allowed."""
+        """Raise RpcError unless `access` to all resources of a kind is allowed."""
 
 
 class AllowAll:
-    """The authorizer while access control is disabled."""
+    """The authorizer used when ACLs are disabled."""
 
     allows_all = True
 

@@ -1,4 +1,4 @@
-"""The rights to write a health check, which agents and servers require alike."""
+"""The permissions needed to write a health check, enforced by both agents and servers."""
 
 from collections.abc import Callable
 

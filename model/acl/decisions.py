@@ -1,4 +1,4 @@
-"""Decides by rules whether an access to a resource is allowed, denied, or left to the default."""
+"""Evaluates rules: access to a resource is allowed, denied, or left to the default."""
 
 from collections.abc import Iterable
 
@@ -10,11 +10,11 @@ ACCESSES = {
     "service": ("read", "write"),
     "key": ("read", "list", "write", "write-prefix"),
 }
-"""The resources, and the accesses to each."""
+"""The resources, and the kinds of access to each."""
 _REQUIRED_LEVELS = {"read": Level.READ, "list": Level.LIST, "write": Level.WRITE, "write-prefix": Level.WRITE}
 _IMPLIED_BY_OPERATOR = ("mesh", "peering")
 _CASE_INSENSITIVE = ("service", "intention", "node", "session")
-"""Resources whose names the catalog and the mesh compare without regard to case, while rules spell them exactly."""
+"""Resources whose names the catalog and the mesh compare case-insensitively, while rules match them exactly."""
 
 
 class RuleEvaluator:
@@ -28,7 +28,7 @@ class RuleEvaluator:
         self._unwritable = {kind: _fold_unwritable(rules.named[kind]) for kind in _CASE_INSENSITIVE}
 
     def decide(self, resource: str, access: str, name: str = "") -> bool | None:
-        """Decide about one access (see `ACCESSES`) to one resource, or to the whole cluster's `resource`."""
+        """Evaluate one kind of access (see `ACCESSES`) to a named resource, or to the cluster-wide `resource`."""
         needed = _REQUIRED_LEVELS[access]
         grants = self._rules.named.get(resource)
         if grants is None:
@@ -58,7 +58,7 @@ class RuleEvaluator:
         return False
 
     def level(self, resource: str, name: str) -> Level | None:
-        """Return the level for a name: of its exact rule, or else of the rule with the longest prefix."""
+        """Return the level for a name: that of its exact rule, or else that of the longest matching prefix."""
         grants = self._rules.named[resource]
         exact = grants.exact.get(name)
         if exact is not None:
@@ -66,11 +66,11 @@ class RuleEvaluator:
         return self._longest_prefix_level(resource, name)
 
     def decide_all(self, resource: str, access: str) -> bool | None:
-        """Decide about an access to all resources of a kind, whatever their names."""
+        """Evaluate access to all resources of a kind, whatever their names."""
         return self._decide_for_all(self._rules.named[resource], _REQUIRED_LEVELS[access])
 
     def decide_any(self, resource: str, access: str) -> bool | None:
-        """Decide about an access to any resource of a kind."""
+        """Evaluate access to any resource of a kind."""
         return self._decide_for_any(self._rules.named[resource], _REQUIRED_LEVELS[access])
 
     def _longest_prefix_level(self, resource: str, name: str) -> Level | None:
@@ -89,7 +89,7 @@ class RuleEvaluator:
         return None if level is None else level >= needed
 
     def decide_prefix(self, prefix: str, needed: Level) -> bool | None:
-        """Decide about an access to every key below a prefix: no rule there may deny it."""
+        """Evaluate access to every key below a prefix: no rule there may deny it."""
         grants = self._rules.named["key"]
         base = self._longest_prefix_level("key", prefix)
         if base is not None and base < needed:

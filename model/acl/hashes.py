@@ -1,4 +1,4 @@
-"""Hashes of policies, roles and tokens: BLAKE2b over their rights, which servers compare for replication."""
+"""Hashes of policies, roles and tokens: BLAKE2b over their permissions, which servers compare for replication."""
 
 import hashlib
 from collections.abc import Iterable

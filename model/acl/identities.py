@@ -13,7 +13,7 @@ from model.structs.acl import ACLLink, ACLNodeIdentity, ACLPolicy, ACLServiceIde
 GLOBAL_MANAGEMENT_ID = "00000000-0000-0000-0000-000000000001"
 GLOBAL_READ_ONLY_ID = "00000000-0000-0000-0000-000000000002"
 ANONYMOUS_ID = "00000000-0000-0000-0000-000000000002"
-"""The accessor of the token for requests without one."""
+"""The accessor ID of the anonymous token."""
 RESERVED_PREFIX = "00000000-0000-0000-0000-0000000000"
 """The prefix of IDs that belong to the cluster itself."""
 
@@ -57,7 +57,7 @@ BUILTIN_POLICIES = {
 
 
 def management_token(accessor: str, secret: str, description: str, now: int) -> ACLToken:
-    """Return a new token with all rights; `now` is in nanoseconds since the Unix epoch."""
+    """Return a new token with all permissions; `now` is in nanoseconds since the Unix epoch."""
     token = ACLToken(
         accessor_id=accessor,
         secret_id=secret,

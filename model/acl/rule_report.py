@@ -13,9 +13,7 @@ _INVALID = re.compile(r"Invalid (\w+?)(?:_prefix)?(?: intentions)? policy: (.*)"
 
 
 class Grant(NamedTuple):
-    """A grant of a rule: `level` for resources of a `kind` whose name is, or with `is_prefix` begins with,
-    `name`.
-    """
+    """One rule's grant: `level` on resources of a `kind` named `name`, or starting with it if `is_prefix` is set."""
 
     kind: str
     name: str
@@ -24,7 +22,10 @@ class Grant(NamedTuple):
 
 
 class RuleReport(NamedTuple):
-    """`error` is "" for valid rules; `line` is its line, from 1, or 0. `ignored` are unknown keywords."""
+    """The result of checking rules.
+
+    `error` is "" for valid rules; `line` is its 1-based line number, or 0. `ignored` lists unknown keywords.
+    """
 
     error: str
     line: int
@@ -50,7 +51,7 @@ def _find_unknown_keys(text: str) -> tuple[str, ...]:
     try:
         parsed = parse_hcl(text) if text.strip() else {}
     except HclError:
-        return ()  # It is JSON in a form of its own.
+        return ()  # JSON, which has its own structure.
     return tuple(name for name in parsed if name.casefold() not in existing)
 
 

@@ -1,7 +1,7 @@
 """Parses the rules of policies, in HCL or JSON, to `Rules`, and merges those of several policies.
 
-The language: https://developer.hashicorp.com/consul/docs/security/acl/acl-rules. Rules about named resources are
-blocks with the name, or a prefix of names, as their label; rules about the whole cluster are plain values. Unknown
+The language: https://developer.hashicorp.com/consul/docs/security/acl/acl-rules. Rules for named resources are
+blocks with the name, or a prefix of names, as their label; cluster-wide rules are plain values. Unknown
 blocks and keys are ignored, as Consul does, so that rules for its enterprise version load.
 """
 
@@ -27,11 +27,11 @@ class Level(IntEnum):
 
 
 class RulesError(Exception):
-    """Invalid rules of a policy; names the rule and the reason, with Consul's text."""
+    """A policy's rules are invalid; the message is Consul's, and names the rule and the reason."""
 
 
 class Grants(NamedTuple):
-    """The rules about one kind of resource: by exact name, and by prefix."""
+    """The rules for one kind of resource: by exact name, and by prefix."""
 
     exact: dict[str, Level]
     prefix: dict[str, Level]
@@ -56,7 +56,7 @@ NAMED_RESOURCES = {
 }
 """The kinds of resources with names, by the names of their blocks."""
 CLUSTER_RESOURCES = ("acl", "keyring", "operator", "mesh", "peering")
-"""The resources of the whole cluster."""
+"""The cluster-wide resources."""
 _LEVELS = {"deny": Level.DENY, "read": Level.READ, "list": Level.LIST, "write": Level.WRITE}
 
 
@@ -85,10 +85,9 @@ def parse_rules(text: str) -> Rules:
 
 
 def parse_stored_rules(text: str) -> Rules:
-    """Parse the rules of a policy that was accepted once, without those that are invalid by now. Raises
-    RulesError.
+    """Parse the rules of a previously accepted policy, skipping those that are now invalid. Raises RulesError.
 
-    Earlier versions ignored some rules, and so accepted texts with invalid ones.
+    Earlier versions ignored some rules, and so accepted policies that contained invalid ones.
     """
     return _parse(text)[0]
 
@@ -131,7 +130,7 @@ def _collect_errors(problems: list[RulesError]) -> Iterator[None]:
 
 
 _PLAIN_THRESHOLD = 4096
-"""Characters from which on the parser for plain rules is tried first."""
+"""From this many characters, the parser for plain rules is tried first."""
 _PLAIN_RULE = re.compile(
     r"""\s*+([a-z_]++)[ ]++"([^"\\$\n]*+)"[ ]*+\{\s*+policy[ ]*+=[ ]*+"([a-z]*+)"\s*+\}[ ]*+\n""", re.ASCII
 )
@@ -141,7 +140,7 @@ def _parse_plain(text: str) -> Rules | None:
     """Parse rules in the form that programs generate, each `kind "name" { policy = "level" }`; None for any
     other text.
 
-    Twenty thousand take 30 ms this way, and ten times as long as HCL.
+    Twenty thousand rules take 30 ms this way, and ten times as long with the HCL parser.
     """
     charge(len(text) / 40)
     rules, position = empty_rules(), 0
@@ -185,7 +184,7 @@ def _parse_named_rule(rules: Rules, kind: str, suffix: str, label: str, body: di
     _add_grant(getattr(rules.named[kind], "prefix" if suffix else "exact"), label, level)
     if kind != "service":
         return
-    # The right to read a service includes its intentions; the right to write these must be explicit.
+    # Permission to read a service includes its intentions; permission to write them must be explicit.
     granted = _LEVELS.get(intentions.lower()) if intentions else min(level, Level.READ)
     if granted is None or granted is Level.LIST:
         raise RulesError(f"Invalid {where} intentions policy: {_format_rule(kind, label, policy, intentions)}")
@@ -232,7 +231,7 @@ def _format_rule(kind: str, label: str, policy: str, intentions: str) -> str:
 
 
 def _add_grant(grants: dict[str, Level], name: str, level: Level) -> None:
-    """Add a grant; of two for the same name a denial wins, and otherwise the higher level."""
+    """Add a grant; if the name already has one, a denial wins, and otherwise the higher level."""
     old = grants.get(name)
     if old is None or level is Level.DENY or (old is not Level.DENY and level > old):
         grants[name] = level

@@ -1,7 +1,8 @@
 """The templated policies that every cluster has, and the policies that are generated from them.
 
 Source: https://developer.hashicorp.com/consul/api-docs/acl/templated-policies, for Nomad's clients also
-https://developer.hashicorp.com/nomad/docs/secure/acl/consul, for gateways what they need to register and to route.
+https://developer.hashicorp.com/nomad/docs/secure/acl/consul, and for gateways the permissions that they need to
+register and to route.
 """
 
 import json
@@ -26,7 +27,7 @@ _NAME_VARIABLE = "{{.Name}}"
 """Where the variable goes, as Consul's templates write it."""
 MAX_VARIABLE = 256
 _VARIABLE = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.\-]*", re.ASCII)
-"""What a variable may be. It stands in rules, between quotation marks."""
+"""The valid values of a variable, which is inserted into rules between quotation marks."""
 _SCHEMA = json.dumps(
     {"type": "object", "properties": {"name": {"type": "string", "minLength": 1}}, "required": ["name"]}
 )

@@ -1,7 +1,7 @@
-"""Signature Version 4 of requests to AWS, which proves who sends them without revealing the secret.
+"""Signature Version 4 for requests to AWS, which authenticates the sender without revealing the secret.
 
-Source: https://docs.aws.amazon.com/IAM/latest/UserGuide/reference_sigv-create-signed-request.html; its example of a
-signature is a test.
+Source: https://docs.aws.amazon.com/IAM/latest/UserGuide/reference_sigv-create-signed-request.html; its example
+signature is used as a test.
 """
 
 import hashlib
@@ -38,10 +38,10 @@ def sign_request(
     when: str,
     body_hash: str = "",
 ) -> dict[str, str]:
-    """Return the headers of a request with its signature. `timestamp` is UTC, as 20150830T123600Z; AWS accepts
-    it for some minutes. `body_hash`, in hexadecimal, is that of a body which is not in memory.
+    """Return the headers of a request, including its signature.
 
-    Raises ValueError for an invalid URL.
+    `when` is a UTC timestamp such as 20150830T123600Z; AWS accepts it for a few minutes. `body_hash` is the hexadecimal
+    hash of a body that is not in memory. Raises ValueError for an invalid URL.
     """
     parts = urlsplit(url)
     signed_headers = {**headers, "Host": parts.netloc, "X-Amz-Date": when}

@@ -34,7 +34,7 @@ def encode_varint(number: int) -> bytes:
 
 
 def bytes_field(number: int, data: bytes) -> bytes:
-    """Encode a field with bytes, a string or a message, also an empty one."""
+    """Encode a field with bytes, a string or a message, even if it is empty."""
     return encode_varint(number << 3 | BYTES) + encode_varint(len(data)) + data
 
 
@@ -49,7 +49,7 @@ def string_field(number: int, value: str) -> bytes:
 
 
 def repeated_string_field(number: int, value: list[str] | None) -> bytes:
-    """Encode a repeated string, with empty ones."""
+    """Encode a repeated string, including empty strings."""
     return b"".join(bytes_field(number, item.encode("utf-8", "replace")) for item in value or ())
 
 

@@ -31,8 +31,9 @@ class _FieldDecoder(NamedTuple):
 
 
 class StructCodec:
-    """Encodes and decodes structs as messages. `numbers` has those of each struct's fields; fields without one
-    are not sent, and are decoded as their zero values.
+    """Encodes and decodes structs as messages.
+
+    `numbers` holds each struct's field numbers; fields without one are not sent, and decode to their zero values.
     """
 
     def __init__(self, numbers: Numbers) -> None:
@@ -105,7 +106,7 @@ class StructCodec:
                 continue
             attribute, read, gathered = reader
             if gathered is None:
-                if attribute in values:  # No encoder does so, but it could make decoding take seconds.
+                if attribute in values:  # No encoder does this, but it could make decoding take seconds.
                     raise ProtobufError(f"{cls.__name__}.{attribute} is there twice")
                 values[attribute] = read(raw)
             elif gathered is list:
@@ -157,5 +158,5 @@ class StructCodec:
 
 
 def _to_signed(raw: int) -> int:
-    """Convert an integer whose negative values take the upper half of 64 bits."""
+    """Convert an unsigned 64-bit integer to a signed one (two's complement)."""
     return raw - (1 << 64) if raw >> 63 else raw

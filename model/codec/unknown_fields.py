@@ -1,6 +1,6 @@
-"""Fields that somebody newer sends and this version does not have.
+"""Fields that a newer version sends and this version does not have.
 
-Go's encoder writes every field of a struct, so an unknown one that is empty says nothing and is passed over.
+Go's encoder writes every field of a struct, so an empty unknown field carries no information and is ignored.
 """
 
 import functools
@@ -49,7 +49,7 @@ def is_empty(value: Any) -> bool:
 
 
 def _within(kind: Any, value: Any) -> Iterator[str]:
-    """Yield what is unknown in a field's value."""
+    """Yield the unknown fields inside a field's value."""
     origin = typing.get_origin(kind)
     if origin is list and value.__class__ is list:
         element, _ = unwrap(typing.get_args(kind)[0], [])

@@ -24,7 +24,7 @@ MAX_DEPTH = 64
 
 
 class WireError(ValueError):
-    """Bytes that are not the expected value; the text names the field."""
+    """The bytes do not decode to the expected value; the message names the field."""
 
 
 class Name:
@@ -49,7 +49,7 @@ OMIT = Marker("OMIT")
 OMIT_ZERO = Marker("OMIT_ZERO")
 """Omitted from JSON while it is a struct of zero values (which Go's `omitempty` alone would not do)."""
 WIRE_OMIT = Marker("WIRE_OMIT")
-"""Omitted on the wire while it is empty: a field of newer Consuls, which snapshots of older ones lack."""
+"""Omitted on the wire while it is empty: a field of newer Consul versions, which snapshots of older ones lack."""
 HIDDEN = Marker("HIDDEN")
 """Never in JSON, neither written nor read."""
 INPUT_ONLY = Marker("INPUT_ONLY")
@@ -64,7 +64,7 @@ FLOAT32 = Marker("FLOAT32")
 """A single-precision number on the wire."""
 
 UNSIGNED = frozenset(("create_index", "modify_index", "lock_index", "flags", "hash", "serial_number"))
-"""The whole numbers that are unsigned ones of 64 bits; all others are signed."""
+"""The integer fields that are unsigned 64-bit; all others are signed."""
 
 Duration = Annotated[int, DURATION]
 ReadableDuration = Annotated[int, READABLE_DURATION]
@@ -153,7 +153,7 @@ def fields_of(cls: type[Wire]) -> tuple[Field, ...]:
     return fields
 
 
-# Compilation: each class gets one function each way, made from source text as `dataclasses` does it.
+# Compilation: each class gets one function each way, generated from source text as `dataclasses` does it.
 
 _to_wire: dict[Any, Callable[[Any], Any]] = {}
 _from_wire: dict[Any, Callable[[Any], Any]] = {}
@@ -258,7 +258,7 @@ def _wire_expression(kind: Any, value: str, optional: bool, names: Namespace) ->
 
 def make_function(source: str, names: Namespace) -> Callable[..., Any]:
     """Compile the source text of a lambda."""
-    function: Callable[..., Any] = eval(source, names.values)  # source made here, from field names only
+    function: Callable[..., Any] = eval(source, names.values)  # source generated here, from field names only
     return function
 
 
@@ -449,7 +449,7 @@ def is_nested_deeper(value: Any, limit: int) -> bool:
 
 
 class _Packers(threading.local):
-    """The packers of a thread, by whether floats have single precision: making one costs more than most packing."""
+    """The packers of a thread, by whether floats have single precision: creating one costs more than most calls."""
 
     def __init__(self) -> None:
         self.idle: dict[bool, Any] = {}
@@ -480,9 +480,9 @@ _CONTAINER_SIZE = 64
 
 
 def decoded_size(data: bytes) -> int:
-    """Estimate the memory of decoded msgpack, as an upper bound: an empty map is one byte, and 64 in memory.
+    """Estimate the memory of decoded msgpack, as an upper bound: an empty map is 1 byte encoded, 64 decoded.
 
-    Costs a nanosecond for each byte of `data`. Bytes of strings count too, where they look like a map's.
+    Costs a nanosecond for each byte of `data`. Bytes of strings count too, if they look like the start of a map.
     """
     return len(data) + _CONTAINER_SIZE * (len(data) - len(data.translate(None, _CONTAINER_BYTES)))
 
@@ -541,7 +541,7 @@ def raw_bytes(value: Any, where: str) -> bytes:
 
 
 def unpack_sequence(data: bytes, maximum: int | None, minimum: int = 1) -> list[Any]:
-    """Decode a sequence of msgpack values; raises WireError beyond `maximum` and below `minimum` of them."""
+    """Decode a sequence of msgpack values; raises WireError for more than `maximum` or fewer than `minimum`."""
     try:
         return _unpack_sequence(data, maximum, minimum, None)
     except WireError as error:

@@ -1,6 +1,6 @@
 """What Consul 1.16 supports of lictor's state: the kinds that it can restore, and the settings that it ignores.
 
-Consul stops for good at a kind of record or entry that it does not know, and skips unknown fields without a word.
+Consul fails permanently on an unknown kind of record or entry, and silently skips unknown fields.
 Kinds and values are listed as Consul has them, so that a new one counts as unsupported. A new field of a stored struct
 needs a line in `UNSUPPORTED_FIELDS`; a test fails without it.
 
@@ -31,8 +31,10 @@ ENTRY_KINDS = frozenset(
 """The kinds of configuration entries that Consul restores."""
 
 RESTRICTION, FEATURE = True, False
-"""Whether Consul may allow something without the setting that lictor refuses: by authentication, encryption, or the
-conditions under which a request reaches a service."""
+"""Whether Consul, without the setting, may allow something that lictor refuses.
+
+This covers authentication, encryption, and the conditions under which a request reaches a service.
+"""
 
 UNSUPPORTED_FIELDS: dict[type[Wire], dict[str, bool]] = {
     acl.ACLBindingRule: {"bind_vars": FEATURE},
@@ -88,7 +90,7 @@ UNSUPPORTED_FIELDS: dict[type[Wire], dict[str, bool]] = {
     routing.ServiceRouteMatch: {"dialed_port": FEATURE, "port": FEATURE},
     routing.ServiceSplit: {"port": FEATURE},
 }
-"""By struct and attribute, the fields that Consul drops, and whether they restrict."""
+"""By struct and attribute, the fields that Consul drops, and whether each is a restriction."""
 
 _SUPPORTED_VALUES: dict[tuple[type[Wire], str], tuple[str, ...]] = {
     (acl.ACLAuthMethod, "type"): ("aws-iam", "jwt", "kubernetes"),
@@ -110,7 +112,7 @@ _RESTRICTING_VALUES = frozenset(("lictor/cors", "lictor/jwt", "lictor/plain-call
 class UnsupportedSetting(NamedTuple):
     """A setting that has no effect in Consul, by its path such as `Listeners[0].Default`.
 
-    `value` is set if Consul keeps the field, and only does not support that value.
+    `value` is set if Consul keeps the field, but does not support that value.
     """
 
     path: str

@@ -1,4 +1,4 @@
-"""Which writes need which `gossip.consul.LOG_FORMAT`: older servers would drop their new fields without a word.
+"""Which writes need which `gossip.consul.LOG_FORMAT`: older servers would silently drop their new fields.
 
 The leader refuses such a write while any server is older (`server.compat.newer_fields`). An older server cannot do
 that, so every agent also checks the server to which it sends a write.
@@ -94,7 +94,7 @@ _NEWER_OIDC_KEYS = (
     *("OIDCClientAssertion", "OIDCClientUsePKCE", "OIDCLogoutURL", "OIDCPostLogoutRedirectURIs", "JWKSURL"),
     *("JWKSCACert", "JWTValidationPubKeys", "BoundIssuer", "ExpirationLeeway", "NotBeforeLeeway", "ClockSkewLeeway"),
 )
-"""Settings of auth methods of the type `oidc` for which servers before `LOG_FORMAT` 5 refuse all logins."""
+"""Settings of `oidc` auth methods that make servers before `LOG_FORMAT` 5 refuse all logins."""
 _WRITTEN_ROWS: dict[type[Wire], Callable[[Any], Iterable[Any]]] = {
     ACLAuthMethodSetRequest: lambda args: (args.auth_method,),
     ACLBindingRuleSetRequest: lambda args: (args.binding_rule,),
@@ -105,7 +105,7 @@ _WRITTEN_ROWS: dict[type[Wire], Callable[[Any], Iterable[Any]]] = {
     RegisterRequest: lambda args: (args.check, *(args.checks or ())),
     TxnRequest: lambda args: (op.check.check for op in args.ops or () if op and op.check),
 }
-"""By the type of a write's arguments, the rows in them that may need a newer format."""
+"""For each type of write arguments, a function that returns the rows that may need a newer format."""
 
 
 class Requirement(NamedTuple):
@@ -123,7 +123,7 @@ class NewerField(NamedTuple):
 
 
 def find_requirement(row: Any) -> Requirement | None:
-    """Return the format that a row needs; None if every release stores it whole."""
+    """Return the format that a row needs; None if every release stores it intact."""
     if isinstance(row, HealthCheck):
         return Requirement("checks of the type session", 4) if row.definition.session_name else None
     if isinstance(row, ACLToken | ACLRole):
@@ -151,7 +151,7 @@ def check_receiver(args: Wire, find_format: Callable[[], int | None]) -> None:
     find_rows = _WRITTEN_ROWS.get(type(args))
     for row in find_rows(args) if find_rows is not None else ():
         requirement = find_requirement(row)
-        # By their tags, Consul's servers cannot be told from those of the first format.
+        # Tags do not distinguish Consul's servers from those of the first format.
         if requirement is None and isinstance(row, ConfigEntry | Intention) and (dropped := find_dropped(row)):
             requirement = Requirement(f"entries with {dropped[0]}", 2)
         if requirement is not None and (find_format() or requirement.log_format) < requirement.log_format:
@@ -159,7 +159,7 @@ def check_receiver(args: Wire, find_format: Callable[[], int | None]) -> None:
 
 
 def newer_fields(value: Any) -> Iterator[NewerField]:
-    """Yield such fields that are set in an entry, or in a part of one."""
+    """Yield the newer fields that are set in an entry, or in a part of one."""
     if isinstance(value, list):
         for item in value:
             yield from newer_fields(item)

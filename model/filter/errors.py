@@ -2,4 +2,4 @@
 
 
 class FilterError(ValueError):
-    """An invalid expression, or one that does not apply to the rows; the text says where and why."""
+    """An invalid expression, or one that does not apply to the rows; the message says where and why."""

@@ -22,7 +22,7 @@ _UNFILTERABLE = frozenset(
 """Fields that filters cannot select, in any struct."""
 _MISSING = object()
 MAX_PATTERNS = 32
-"""Maximum regular expressions in one filter: fewer than the cache holds."""
+"""Maximum regular expressions in one filter; fewer than the cache holds."""
 _TRUE = frozenset(("1", "t", "T", "true", "TRUE", "True"))
 _FALSE = frozenset(("0", "f", "F", "false", "FALSE", "False"))
 _INTEGER = re.compile(
@@ -78,7 +78,7 @@ def _type_argument(kind: Any, position: int) -> Any:
 
 
 def _compile_match(match: Comparison, kind: Any, depth: int) -> Predicate:
-    """Compile the test of a value of a kind, after `depth` names of the selector."""
+    """Compile the test for a value of type `kind`, reached after `depth` parts of the selector."""
     origin = typing.get_origin(kind)
     if depth == len(match.selector):
         return _compile_operator(match, kind, origin)

@@ -1,9 +1,9 @@
 """Parses filter expressions to a tree of comparisons.
 
 Source: the public description of Consul's filtering, and the recorded texts of its errors, which name the furthest
-position of the parser and everything that was expected there. To produce the same errors, the grammar is written as
-Consul's must be: ordered choices that try one form after the other. Results are memoized by rule and position, which
-keeps the work linear.
+position of the parser and everything that was expected there. To produce the same errors, the grammar mirrors the
+inferred structure of Consul's: ordered choices that try each form in sequence. Results are memoized by rule and
+position, which keeps the work linear.
 """
 
 import re
@@ -146,7 +146,7 @@ class _Parser:
         return position if end is None else end
 
     def _words(self, position: int, words: tuple[str, ...]) -> int | None:
-        """Parse words, each after some space."""
+        """Parse words, each preceded by whitespace."""
         for word in words:
             after = self._space(position)
             end = None if after is None else self._word(after, word)

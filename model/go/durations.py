@@ -67,13 +67,14 @@ def parse_duration(text: str) -> int:
 
 
 def add_duration_hint(problem: str) -> str:
-    """Add the form of durations to an error, if it is about one: Go's text does not say it."""
+    """Append the duration syntax to an error about a duration, as Go's message does not explain it."""
     return f"{problem}; {_HINT}" if ' duration "' in problem else problem
 
 
 def _fraction_nanoseconds(unit: int, fraction: str) -> int:
-    """Return the nanoseconds of the digits behind a point, as Go computes them: with floats, and while 63 bits
-    hold them.
+    """Return the nanoseconds of the digits after the decimal point.
+
+    Computed as in Go: with floats, using as many digits as fit in 63 bits.
     """
     value, scale = 0, 1.0
     for digit in fraction:

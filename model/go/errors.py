@@ -1,4 +1,4 @@
-"""Errors of the network and the system with the texts of Go's standard library, which clients and users know.
+"""Network and system errors, worded as in Go's standard library, which clients and users expect.
 
 `dial_text` and similar functions return the texts of Go's `net` package: `dial tcp 127.0.0.1:1: connect: connection
 refused` where Python has `[Errno 111] Connection refused`. All such errors are formatted here before users see them.
@@ -137,7 +137,7 @@ def lookup_text(host: str, error: BaseException) -> str:
 
 
 def _first_connect_error(error: BaseException) -> OSError | None:
-    """Return the first error when several addresses failed: asyncio joins them in one error without a number."""
+    """Return the first error when several addresses failed: asyncio joins them in one error without an errno."""
     if isinstance(error, OSError) and error.errno is None:
         text = str(error)
         if text.startswith("Multiple exceptions: [Errno "):
@@ -163,9 +163,7 @@ def file_text(operation: str, path: str, error: OSError) -> str:
 
 
 def go_text(error: BaseException, operation: str = "open") -> str:
-    """Return the text of any error in Go's form; for system errors with the path and the operation, if there is
-    a path.
-    """
+    """Return the text of any error in Go's form; a system error with a path includes the operation and the path."""
     import ssl
 
     if isinstance(error, ssl.SSLError):

@@ -5,7 +5,7 @@ import ipaddress
 
 Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 _MAX_LENGTH = 45
-"""Characters of the longest notation of an address."""
+"""Length of the longest textual form of an address."""
 
 
 def parse_ip(text: str) -> Address | None:

@@ -124,7 +124,7 @@ _EMPTY = "_empty"
 
 
 def _omit_test(field: Field, value: str, names: Namespace) -> str:
-    """Return the source of the test whether an omittable field is present."""
+    """Return the source of the condition that an omittable field is present."""
     is_struct = isinstance(field.kind, type) and issubclass(field.kind, Wire)
     if field.optional and (is_struct or field.kind in (str, int, bool, float, GoTime)):
         return f"{value} is not None"  # a pointer is left out when nil, whatever it points to
@@ -211,15 +211,15 @@ def parse_json(raw: bytes, allow_trailing: bool = True) -> Any:
 
 
 def match_fields(members: dict[str, Any], *names: str) -> dict[str, Any]:
-    """Return an object with the fields `names` spelled so. As in Go, case is ignored, and so is a null value."""
+    """Return an object with its keys respelled as in `names`. As in Go, case is ignored, and so is a null value."""
     spellings = {name.lower(): name for name in names}
     return {spellings.get(key.lower(), key): value for key, value in members.items() if value is not None}
 
 
 MAX_EXPLAINED = 16 << 10
-"""Maximum bytes of an invalid text for which Go's error is determined, which takes time."""
+"""Maximum size in bytes of invalid input for which Go's error is reproduced, as that takes time."""
 MAX_SURROGATES = 4096
-"""Lone surrogates that are replaced in one text."""
+"""Maximum lone surrogates replaced in one text."""
 
 
 def _explain_syntax_error(raw: bytes, reason: str) -> str:
@@ -250,7 +250,7 @@ def _extract_first_value(raw: bytes, reason: str) -> bytes | None:
     position = reason.rpartition("(byte ")[2].rstrip(")")
     if "trailing characters" not in reason or not position.isdigit():
         return None
-    first = raw[: int(position)].rstrip()[:-1]  # The place that is named lies behind the first character too many.
+    first = raw[: int(position)].rstrip()[:-1]  # The reported position is after the first extra character.
     return first if len(first) < len(raw) else None
 
 
@@ -311,8 +311,8 @@ _readers: dict[type, _StructFields] = {}
 def decode_json(cls: type[W], raw: bytes, *, unknown: Literal["error", "ignore"] = "error", style: Style = "go") -> W:
     """Decode a body into a struct.
 
-    `unknown` decides about fields that the struct does not have; `style` "agent" also accepts the snake-case keys of
-    the agent's endpoints. Raises JsonError with Go's text.
+    `unknown` controls the handling of fields that the struct does not have; `style` "agent" also accepts the snake-case
+    keys of the agent's endpoints. Raises JsonError with Go's text.
     """
     return from_json(cls, parse_json(raw), unknown=unknown, style=style)
 
@@ -380,7 +380,7 @@ def _value_from_json(
     elif kind is int:
         if marker in (DURATION, READABLE_DURATION):
             if style == "agent" and actual in (list, dict, bool):
-                return 0  # The agent's endpoints read durations by hand and pass over what is neither text nor number.
+                return 0  # The agent's endpoints parse durations by hand, and skip all but strings and numbers.
             return _parse_duration_value(value, f"{_owner_name(owner, style)}.{path}")
         if actual is int and -_SIGNED_LIMIT <= value < 2 * _SIGNED_LIMIT:
             return value
@@ -407,7 +407,7 @@ def _value_from_json(
 
 
 def _owner_name(owner: str, style: Style) -> str:
-    """Return the struct's name in Consul's errors: the agent's endpoints embed it in one without a name."""
+    """Return the struct's name in Consul's errors: the agent's endpoints embed it in an anonymous struct."""
     return ".Alias" if style == "agent" else owner
 
 

@@ -13,7 +13,7 @@ _KEY = "looking for beginning of object key string"
 
 
 class _SyntaxError(Exception):
-    """The text ends too early (`place` is None), or a byte is invalid at its place."""
+    """The text ends too early (`place` is None), or a byte is invalid at that position."""
 
     def __init__(self, place: int | None, where: str = "") -> None:
         super().__init__(where)

@@ -9,7 +9,7 @@ import re
 
 MAX_LENGTH = 1000
 MAX_MEMORY = 512 << 10
-"""Maximum bytes of one pattern, with its states while it matches."""
+"""Maximum bytes of one pattern, including its states during matching."""
 CACHE_SIZE = 128
 """Compiled patterns in the cache."""
 _GO_MESSAGES = {
@@ -24,7 +24,7 @@ _GO_MESSAGES = {
     "invalid named capture group": "invalid named capture",
     "pattern too large - compile failed": "expression too large",
 }
-"""RE2's error messages, and those of Go."""
+"""Maps RE2's error messages to Go's."""
 _RE2_ERROR = re.compile(r"(missing \)|unexpected \)|missing \]|[^:]+)(?:: (.*))?", re.DOTALL)
 
 
@@ -55,7 +55,7 @@ class Regexp:
         return self._compiled.search(_encode(text)) is not None
 
     def groups(self, text: str) -> tuple[str, ...]:
-        """Return the first match and its groups ("" for those that took no part); () without a match."""
+        """Return the first match and its groups ("" for those that did not match); () without a match."""
         match = self._compiled.search(_encode(text))
         if match is None:
             return ()

@@ -35,7 +35,7 @@ def _hash_number(value: float) -> int:
     try:
         return _fnv(struct.pack("<d", float(value)))
     except OverflowError:
-        # Not a number of Go's; any hash will do, as long as it is always the same.
+        # Not representable in Go; any hash will do, as long as it is stable.
         return hash_string(str(value))
 
 
@@ -100,7 +100,8 @@ def struct_hasher(
 ) -> Hasher:
     """Return the hasher of a struct; its type's name is "" if it has none.
 
-    `newer_fields` do not exist in the Consul whose hashes these are: they count only where they are set.
+    `newer_fields` do not exist in the Consul version whose hashes these reproduce, so they count only where they are
+    set.
     """
 
     def hash_struct(value: Any) -> int:

@@ -1,4 +1,4 @@
-"""Strings in the format of Go's fmt package, for errors that users of Consul know."""
+"""Strings in the format of Go's fmt package, for errors that must match Consul's."""
 
 _ESCAPES = {
     "\a": "\\a",
@@ -26,6 +26,6 @@ def _escape(character: str) -> str:
     number = ord(character)
     if number < 0x80:
         return f"\\x{number:02x}"
-    if 0xDC80 <= number <= 0xDCFF:  # A byte that was no UTF-8.
+    if 0xDC80 <= number <= 0xDCFF:  # A byte that was not valid UTF-8.
         return f"\\x{number - 0xDC00:02x}"
     return f"\\u{number:04x}" if number < 0x10000 else f"\\U{number:08x}"

@@ -167,7 +167,7 @@ class _Decoder:
 
 
 def _merge_blocks(value: Any) -> Any:
-    """Merge a list of objects, as HCL writes a block, into one object."""
+    """Merge a list of objects, which is how HCL represents a block, into one object."""
     if isinstance(value, list) and all(isinstance(item, dict) for item in value):
         return {key: item_value for item in value for key, item_value in item.items()}
     return value

@@ -14,11 +14,11 @@ _UNUSED = {
     ("http-route", "rules", "filters"): _FILTERS,
     ("http-route", "rules", "services", "filters"): _FILTERS,
 }
-"""Keys that newer clients write even where nothing is set, by where they stand. With a value they are unknown keys."""
+"""Keys that newer clients send even when unset, by location. With a value they are treated as unknown keys."""
 
 
 def _without_unused(kind: str, raw: Any) -> Any:
-    """The entry without such keys."""
+    """Return the entry without its unset `_UNUSED` keys."""
 
     def clean(value: Any, path: tuple[str, ...]) -> Any:
         if isinstance(value, list):
@@ -37,7 +37,7 @@ def _without_unused(kind: str, raw: Any) -> Any:
 
 
 def _is_empty(value: Any, has_switches: bool) -> bool:
-    """Whether nothing is set. `has_switches`: what is off, is not set either."""
+    """Return whether nothing is set. With `has_switches`, options that are off count as unset."""
     if has_switches and isinstance(value, dict):
         return not any(value.values())
     return value is None or value in ({}, [])

@@ -1,4 +1,4 @@
-"""Parses configuration files in JSON. Bounded in size and depth; errors name the place."""
+"""Parses configuration files in JSON. Bounded in size and depth; errors give the position."""
 
 import codecs
 import json
@@ -11,11 +11,11 @@ MAX_JSON = 4 << 20
 """Maximum characters of a text."""
 
 MAX_DEPTH = 32
-"""Maximum levels of objects and lists, with the outermost."""
+"""Maximum nesting of objects and lists, including the outermost."""
 
 
 class HclError(ValueError):
-    """Invalid configuration text, JSON or HCL; the message names the place."""
+    """Invalid configuration text, JSON or HCL; the message gives the position."""
 
 
 def decode_text(raw: bytes) -> str:
@@ -30,8 +30,8 @@ Pairs = Callable[[list[tuple[str, Any]]], dict[str, Any]]
 
 
 def parse_json_text(text: str, merge_pairs: Pairs = dict) -> dict[str, Any]:
-    """Parse a JSON object; blank text is an empty one. `merge_pairs` decides about duplicate keys, of which the
-    last one wins otherwise. Raises HclError.
+    """Parse a JSON object; blank text is an empty one. `merge_pairs` handles duplicate keys;
+    without it the last one wins. Raises HclError.
     """
     if len(text) > MAX_JSON:
         raise HclError(f"the text has {len(text)} characters, {MAX_JSON} at most")

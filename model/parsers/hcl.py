@@ -23,7 +23,7 @@ from model.budget import charge
 from model.parsers.config_json import MAX_DEPTH, HclError, parse_json_text
 
 MAX_HCL = 1 << 20
-"""Characters that a text may have."""
+"""Maximum length of a text, in characters."""
 
 _BLANK = re.compile(r"(?:[ \t\r\n]+|(?:\#|//)[^\n]*|/\*.*?\*/)+", re.DOTALL)
 _COMMAS = re.compile(r'("(?:[^"\\]|\\.)*+"?)|(\[)(?:\s*+,)++|,(?=\s*+[\]},])', re.DOTALL)
@@ -79,7 +79,7 @@ def _merge_pairs(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 
 
 class _Token(NamedTuple):
-    """A token: `kind` is "name", "text", "number" (all with a `value`), a sign such as "{", or "end"."""
+    """A token: `kind` is "name", "text", "number" (all with a `value`), punctuation such as "{", or "end"."""
 
     kind: str
     value: Any
@@ -213,9 +213,7 @@ def _join_parts(parts: list[str]) -> str:
 
 
 def _interpolation_end(text: str, start: int) -> int:
-    """Return the position after the closing brace of a `${`; braces and quotes inside do not affect the string
-    around.
-    """
+    """Return the position after the closing brace of a `${`; braces and quotes inside do not end the outer string."""
     depth = 0
     for sign in re.compile(r"[{}]").finditer(text, start):
         depth += 1 if sign.group() == "{" else -1
@@ -225,8 +223,9 @@ def _interpolation_end(text: str, start: int) -> int:
 
 
 def _parse_heredoc(text: str, start: int, opening: re.Match[str]) -> tuple[str, int]:
-    """Return the text before the closing mark, and the end of that. After `<<-` its indentation is removed if
-    all lines have it.
+    """Return the text before the closing marker, and the position after the marker.
+
+    After `<<-`, the marker's indentation is removed if all lines have it.
     """
     indented, mark = opening.groups()
     closing = re.compile(rf"^([ \t]*){mark}$", re.MULTILINE).search(text, opening.end())
@@ -320,7 +319,7 @@ class _Parser:
 
 
 def _merge_value(body: dict[str, Any], path: list[str], value: Any) -> None:
-    """Merge a value into what its key and labels have already."""
+    """Merge a value into whatever is already stored under its key and labels."""
     key, *labels = path
     existing = body.get(key)
     if labels and isinstance(existing, dict):
@@ -333,7 +332,7 @@ def _merge_value(body: dict[str, Any], path: list[str], value: Any) -> None:
     elif existing is None or not (isinstance(existing, dict | list) or isinstance(value, dict | list)):
         body[key] = value
     else:
-        # Values of other types are preserved, too: the validation of the values rejects them by name.
+        # Values of other types are preserved, too: validation later rejects them by name.
         if not isinstance(existing, list):
             existing = body[key] = [existing]
         existing.extend(value if isinstance(value, list) else [value])

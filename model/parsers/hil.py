@@ -1,7 +1,7 @@
 """The subset of HIL, the interpolation language of Consul's templates, that its fields use: `${name}` in a
 string.
 
-A string is parsed once; the caller decides about the meaning of names and calls. `$${` stands for a literal `${`.
+A string is parsed once; the caller interprets names and calls. `$${` stands for a literal `${`.
 HIL's arithmetic and conditions are not supported: Consul's templates do not need them.
 """
 
@@ -12,7 +12,7 @@ _EXPRESSION = re.compile(r"\s*([A-Za-z_][\w.-]*)\s*(?:(\()\s*(-?\d{1,18})?\s*\))
 
 
 class HilError(ValueError):
-    """An invalid template; the message names the place."""
+    """An invalid template; the message gives the position."""
 
 
 class Literal(NamedTuple):

@@ -1,7 +1,7 @@
 """Parses YAML to plain dicts, lists, strings, numbers and booleans, with the line of every value.
 
 Unquoted words are read as in YAML 1.2: `yes`, `on` and `12:30` are strings, only `true` and `false` are booleans.
-Size, depth and the number of values are bounded, with those that aliases repeat. Errors name the place.
+Size, depth and the number of values are bounded, including values repeated by aliases. Errors give the position.
 """
 
 import re
@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 MAX_YAML = 16 << 20
-"""Characters that a text may have."""
+"""Maximum length of a text, in characters."""
 MAX_DEPTH = 64
 MAX_VALUES = 200_000
 """Maximum values in one text; aliases count each time."""
@@ -22,7 +22,7 @@ _NULLS = ("", "~", "null", "Null", "NULL")
 
 
 class YamlError(ValueError):
-    """Invalid YAML, or too much of it; the message names the place."""
+    """Invalid or oversized YAML; the message gives the position."""
 
 
 class YamlDocument(NamedTuple):
@@ -32,7 +32,7 @@ class YamlDocument(NamedTuple):
     lines: dict[str, int]
 
     def line_of(self, path: str) -> int:
-        """Return the line of a field, or of the innermost one around it that exists."""
+        """Return the line of a field, or of its nearest existing parent."""
         while path and path not in self.lines:
             path = path[: max(path.rfind("."), path.rfind("["), 0)]
         return self.lines[path]

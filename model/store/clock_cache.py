@@ -1,16 +1,16 @@
-"""A cache that is bounded by bytes and that strangers cannot flush. Pure.
+"""A cache that is bounded in bytes and that untrusted clients cannot flush. Pure.
 
-Entries that were used since the clock's hand last passed stay for another round (the CLOCK algorithm), so unused
-entries replace each other. A key gets an entry when it comes for the second time: a name that is invented and never
-requested again costs a number.
+Entries used since the clock hand last passed stay for another round (the CLOCK algorithm), so unused entries evict each
+other. A key is only cached the second time it is seen: a made-up name that is never requested again costs only a
+number.
 """
 
 from typing import Generic, Protocol, TypeVar
 
 OVERHEAD = 512
-"""Bytes that go with an entry, about."""
+"""Approximate overhead of an entry, in bytes."""
 MAX_ONCE = 16384
-"""How many keys are remembered that came once."""
+"""Maximum number of remembered keys that were seen only once."""
 
 
 class Entry(Protocol):
@@ -27,17 +27,17 @@ E = TypeVar("E", bound=Entry)
 
 
 class ClockCache(Generic[E]):
-    """Entries by key, `max_bytes` in all."""
+    """Entries by key, `max_bytes` in total."""
 
     def __init__(self, max_bytes: int) -> None:
         self.entries: dict[bytes, E] = {}
-        """To look things up in; `put` and `clear` change it."""
+        """For lookups only; change it through `put` and `clear`."""
         self.bytes = 0
         self._max_bytes = max_bytes
         self._seen_once: set[int] = set()
 
     def is_worth_it(self, key: bytes) -> bool:
-        """Return whether to cache a value under this key: from its second time on."""
+        """Return whether to cache a value under this key: true from the second time the key is seen."""
         if key in self.entries:
             return True
         hashed_key = hash(key)
@@ -49,11 +49,11 @@ class ClockCache(Generic[E]):
         return False
 
     def has_room_for(self, key: bytes, size: int) -> bool:
-        """Return whether a value of this size may be cached: it must not take more than a fourth of all bytes."""
+        """Return whether a value of this size may be cached: it must not take more than a quarter of the cache."""
         return (size + len(key) + OVERHEAD) * 4 <= self._max_bytes
 
     def put(self, key: bytes, entry: E, size: int) -> bool:
-        """Cache an entry of about `size` bytes in place of the one under its key; False: it is too large."""
+        """Cache an entry of about `size` bytes, replacing any under the same key; returns False if it is too large."""
         self.drop(key)
         if not self.has_room_for(key, size):
             return False

@@ -1,4 +1,4 @@
-"""Keys in order: a list of short lists, so that adding or removing a key among millions moves a few hundred others."""
+"""Sorted keys in a list of short lists, so that adding or removing one among millions moves only a few hundred."""
 
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterator
@@ -7,13 +7,13 @@ from typing import Any
 
 Key = Any
 CHUNK = 1000
-"""A list is split when it is twice as long, and joined to the next one when it is half as long."""
+"""Target chunk size: a chunk is split at twice this length, and merged with the next at half of it."""
 
 
 class SortedKeys:
     """Unique keys in order. A range begins at its first key and ends before `end`; None leaves a side open.
 
-    Like those of a `dict`, iterators are no longer right once a key is added or removed.
+    As with a `dict`, adding or removing a key invalidates iterators.
     """
 
     __slots__ = ("_chunks", "_highest")
@@ -54,7 +54,7 @@ class SortedKeys:
             self._replace(position, position + 1, chunk)
 
     def between(self, start: Key | None, end: Key | None, *, with_end: bool = False) -> Iterator[Key]:
-        """Iterate over a range; `with_end` has its end in it."""
+        """Iterate over a range; `with_end` makes the end inclusive."""
         first = 0 if start is None else bisect_left(self._highest, start)
         if first == len(self._chunks):
             return iter(())
@@ -70,7 +70,7 @@ class SortedKeys:
         return chain(chunk[offset:], chain.from_iterable(self._chunks[first + 1 : last]), last_keys)
 
     def count_between(self, start: Key | None, end: Key | None) -> int:
-        """Count a range without going through it."""
+        """Count the keys in a range without iterating over it."""
         first, begin = self._find(start) if start is not None else (0, 0)
         last, stop = self._find(end) if end is not None else (len(self._chunks), 0)
         return max(0, sum(map(len, self._chunks[first:last])) - begin + stop) if first <= last else 0
@@ -84,7 +84,7 @@ class SortedKeys:
             self._replace(first, last + 1, self._chunks[first][:begin], remainder)
 
     def neighbours(self, key: Key) -> list[Key]:
-        """Return the last key before this one and the first at or after it, as far as they exist."""
+        """Return the last key before this one and the first at or after it, where they exist."""
         position, offset = self._find(key)
         previous = (
             self._chunks[position][offset - 1 : offset]

@@ -48,9 +48,9 @@ class Watch:
             self._future.set_result(None)
 
     async def wait(self, watches: "WatchRegistry", seconds: float) -> bool:
-        """Wait for a change; returns False when `seconds` went by without one.
+        """Wait for a change; returns False if there was none within `seconds`.
 
-        Must be called in the same turn of the event loop as the read.
+        Must be called in the same iteration of the event loop as the read.
         """
         self._future = asyncio.get_running_loop().create_future()
         watches.add(self)
@@ -74,7 +74,7 @@ class WatchRegistry:
         self.records: list[set[Topic]] = []
         """Sets that collect the changed topics."""
         self._by_topic: dict[Topic, dict[Watch, None]] = {}
-        """Watches in the order in which they came."""
+        """Watches in the order of registration."""
         self._prefixes = 0
         self.waiting_reads = 0
         """Number of waiting blocking reads."""
@@ -125,19 +125,19 @@ class WatchRegistry:
 
 
 class ChangesDuringRead:
-    """Records the changes between the state that a read saw and the moment in which its watch begins to wait."""
+    """Records the changes made between a read and the moment its watch starts waiting."""
 
     def __init__(self, watches: WatchRegistry) -> None:
         self._watches = watches
         self._topics: set[Topic] | None = None
 
     def begin(self) -> None:
-        """Start recording: the read sees the state of this turn of the event loop."""
+        """Start recording: the read sees the state of this iteration of the event loop."""
         self._topics = set()
         self._watches.records.append(self._topics)
 
     def end(self) -> None:
-        """Stop recording: the watch begins to wait in this turn."""
+        """Stop recording: the watch begins to wait in this iteration."""
         if self._topics is not None:
             self._watches.records = [record for record in self._watches.records if record is not self._topics]
 
@@ -171,7 +171,7 @@ class Journal:
         self._last_number = 0
 
     def add_indexes(self, indexes: "Indexes") -> int:
-        """Return the number of new indexes."""
+        """Register an `Indexes` object, and return its number."""
         self._last_number += 1
         self.indexes[self._last_number] = indexes
         return self._last_number
@@ -220,9 +220,9 @@ class TableSnapshot(Generic[Row]):
 
 
 _BULK_THRESHOLD = 200
-"""Rows from which on they are deleted in bulk."""
+"""From this many rows, deletion is done in bulk."""
 _CHARGE_THRESHOLD = 8
-"""Rows up to which a look into an index costs nothing to speak of."""
+"""Index lookups of up to this many rows are too cheap to charge for."""
 
 
 class Table(Generic[Row]):
@@ -265,7 +265,7 @@ class Table(Generic[Row]):
         return list(map(self._rows.__getitem__, self._keys))
 
     def snapshot(self) -> "TableSnapshot[Row]":
-        """Return all present rows sorted by their keys, to be iterated over later and in a thread.
+        """Return all current rows sorted by their keys, to be iterated over later and in a thread.
 
         Costs the caller two plain copies, 25 ms for a million rows; `rows` takes thirty times as long.
         """
@@ -306,7 +306,7 @@ class Table(Generic[Row]):
         return value in self._indexes[index]
 
     def index(self, index: str) -> Container[Hashable]:
-        """Return the values of an index, to ask whether one is among them."""
+        """Return the values of an index, for membership tests."""
         return self._indexes[index]
 
     def index_values(self, index: str) -> list[Any]:
@@ -331,7 +331,7 @@ class Table(Generic[Row]):
     def delete_prefix(self, prefix: str) -> list[Row]:
         """Delete the rows whose string keys begin with `prefix`, and return them.
 
-        A hundred thousand take some 30 ms: all work that can be done in bulk is.
+        A hundred thousand rows take about 30 ms, as the work is done in bulk wherever possible.
         """
         start, end = prefix or None, _prefix_end(prefix)
         if self._keys.count_between(start, end) < _BULK_THRESHOLD:
@@ -401,7 +401,7 @@ class Indexes:
 
     @property
     def changes(self) -> int:
-        """A counter of all changes of the state's indexes: while it is the same, all of them are."""
+        """A counter of changes to the state's indexes; as long as it is unchanged, so are all indexes."""
         return self._journal.index_changes
 
     def get(self, *names: str) -> int:
@@ -436,7 +436,7 @@ class Indexes:
             self._journal.undo.append((self._restore, name, old))
 
     def snapshot(self) -> dict[str, int]:
-        """Return all parts and their present indexes."""
+        """Return all parts and their current indexes."""
         return self._values.copy()
 
     def highest(self) -> int:

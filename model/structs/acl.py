@@ -105,13 +105,13 @@ class ACLAuthorizationResponse(Wire, frozen=True):
 
 
 class ACLTemplatedPolicyVariables(Wire, frozen=True):
-    """What fills in the template of a policy."""
+    """The variables of a policy template."""
 
     name: Annotated[str, OMIT] = ""
 
 
 class ACLTemplatedPolicy(Wire, frozen=True):
-    """A policy that is made of a template whenever rights are judged."""
+    """A policy that is generated from a template whenever permissions are evaluated."""
 
     datacenters: Annotated[list[str] | None, OMIT] = None
     template_id: Annotated[str, OMIT] = ""
@@ -120,7 +120,7 @@ class ACLTemplatedPolicy(Wire, frozen=True):
 
 
 class ACLBindingRule(Wire, frozen=True):
-    """The rights that a login through an auth method gets."""
+    """The permissions that a login through an auth method gets."""
 
     auth_method: str = ""
     bind_name: str = ""
@@ -188,7 +188,7 @@ class ACLBindingRuleSetRequest(Wire, frozen=True):
 
 
 class ACLBootstrapRecord(Wire, frozen=True):
-    """The record of old snapshots that the first management token was created."""
+    """In old snapshots, records that the first management token was created."""
 
     allow_bootstrap: bool = False
     create_index: int = 0
@@ -271,7 +271,7 @@ class ACLLogoutRequest(Wire, frozen=True):
 
 
 class ACLNodeIdentity(Wire, frozen=True):
-    """The rights of one node's agent."""
+    """The permissions of one node's agent."""
 
     datacenter: str = ""
     node_name: str = ""
@@ -470,14 +470,14 @@ class ACLRoleSetRequest(Wire, frozen=True):
 
 
 class ACLServiceIdentity(Wire, frozen=True):
-    """The rights of one service."""
+    """The permissions of one service."""
 
     datacenters: Annotated[list[str] | None, OMIT] = None
     service_name: str = ""
 
 
 class ACLToken(Wire, frozen=True):
-    """A secret with its rights."""
+    """A secret with its permissions."""
 
     accessor_id: str = ""
     auth_method: Annotated[str, OMIT] = ""

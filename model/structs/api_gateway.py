@@ -1,6 +1,4 @@
-"""Configuration entries of API gateways: the gateway, routes to services, certificates, and the present
-bindings.
-"""
+"""Configuration entries of API gateways: the gateway, routes to services, certificates, and the current bindings."""
 
 from typing import Annotated
 
@@ -45,9 +43,9 @@ class Status(Wire, frozen=True):
 
 
 class ClientValidation(Wire, frozen=True):
-    """The authorities (PEM) of the certificates that clients must present.
+    """The CA certificates (PEM) against which client certificates are verified.
 
-    With `insecure_fallback` they are asked for one, and let in with any or none.
+    With `insecure_fallback`, a certificate is requested, but clients are admitted with any certificate or none.
     """
 
     ca_certificates: Annotated[str, Name("CACertificates")] = ""
@@ -65,7 +63,7 @@ class APIGatewayTLSConfiguration(Wire, frozen=True):
 
 
 class APIGatewayPolicy(Wire, frozen=True):
-    """The tokens of which requests to a listener must have one; as in Consul Enterprise since 1.17."""
+    """The tokens that a listener accepts, one of which each request needs; as in Consul Enterprise since 1.17."""
 
     jwt: Annotated[IntentionJWTRequirement | None, Name("JWT"), OMIT] = None
 
@@ -136,7 +134,7 @@ class URLRewrite(Wire, frozen=True):
 
 
 class RetryFilter(Wire, frozen=True):
-    """The retries of a request; as in Consul since 1.17, which has neither `per_try_timeout` nor `backoff`."""
+    """Retry settings for a request; as in Consul since 1.17, which has neither `per_try_timeout` nor `backoff`."""
 
     num_retries: int = 0
     retry_on: list[str] | None = None
@@ -180,7 +178,7 @@ class HTTPCors(Wire, frozen=True):
     """Sites whose pages may call a service (CORS).
 
     Origins are `https://shop.example`, with `*` for a part of the host, or `*` for all. `*` also stands for all methods
-    and headers. `max_age`: for how long browsers remember the response.
+    and headers. `max_age` is how long browsers cache the response.
     """
 
     allow_origins: list[str] | None = None
@@ -214,7 +212,7 @@ class HTTPResponseFilters(Wire, frozen=True):
 
 
 class HTTPHeaderMatch(Wire, frozen=True):
-    """A condition on a header; with `invert` its value must be another, or the header must be missing."""
+    """A condition on a header; with `invert` its value must differ, or the header must be missing."""
 
     match: str = ""
     name: str = ""
@@ -249,8 +247,8 @@ class HTTPMatch(Wire, frozen=True):
 class HTTPService(Wire, frozen=True):
     """A service with its share of the requests, sent to its named `port`, or to the default one.
 
-    One `outside` the mesh is called at its registered instances, in plain text or with `tls`. With `refuse` there is no
-    service: the share gets status 500.
+    A service `outside` the mesh is called at its registered instances, in plain text or with `tls`. With `refuse` there
+    is no service: the share gets status 500.
     """
 
     name: str = ""
@@ -274,7 +272,7 @@ class HTTPRouteRule(Wire, frozen=True):
 
 
 class HTTPRouteConfigEntry(Wire, frozen=True):
-    """http-route: routes requests from API gateways to services, for some hosts and all below some `subdomains`.
+    """http-route: routes requests from API gateways to services, for given hosts and all hosts below `subdomains`.
 
     Of the rules that match a request the most specific one applies, or the first one if they are `ordered`.
     """
@@ -294,7 +292,7 @@ class HTTPRouteConfigEntry(Wire, frozen=True):
 
 
 class TCPService(Wire, frozen=True):
-    """A service behind a TCP route with its share of the connections; the rest as for HTTPService."""
+    """A service behind a TCP route with its share of the connections; otherwise like HTTPService."""
 
     name: str = ""
     weight: Annotated[int, OMIT, WIRE_OMIT] = 0
@@ -305,11 +303,10 @@ class TCPService(Wire, frozen=True):
 
 
 class TCPRouteConfigEntry(Wire, frozen=True):
-    """tcp-route: routes connections from API gateways to services; at "tls" listeners, those for some server
-    names.
+    """tcp-route: routes connections from API gateways to services; at "tls" listeners, by server name.
 
-    `server_names` may begin with `*.`; without any the route accepts all connections of its listener. With the
-    `protocol` "udp" it is for the datagrams of such listeners instead.
+    `server_names` may begin with `*.`; without any the route accepts all connections of its listener. If `protocol` is
+    "udp", it routes the datagrams of UDP listeners instead.
     """
 
     kind: str = ""
@@ -344,7 +341,7 @@ class InlineCertificateConfigEntry(Wire, frozen=True):
 class FileSystemCertificateConfigEntry(Wire, frozen=True):
     """file-system-certificate: paths of a certificate and its key, which the Envoy of an API gateway reads itself.
 
-    As Consul has it since 1.19.
+    As in Consul since 1.19.
     """
 
     kind: str = ""

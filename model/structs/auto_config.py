@@ -1,4 +1,4 @@
-"""The request of a client agent without configuration, with a JWT that identifies it, and the response.
+"""The auto-config request of an unconfigured client agent, identified by a JWT, and its response.
 
 Source: the notes on the RPC protocol; both are encoded as Protocol Buffers messages in a raw string.
 """
@@ -13,7 +13,7 @@ from model.structs.connect import CARoot, IndexedCARoots, IssuedCert
 
 
 class AutoConfigRequest(Wire, frozen=True):
-    """Arguments of `AutoConfig.InitialConfiguration`. `consul_token` is the agent's present one, if any."""
+    """Arguments of `AutoConfig.InitialConfiguration`. `consul_token` is the agent's current token, if any."""
 
     consul_token: str = ""
     csr: Annotated[str, Name("CSR")] = ""
@@ -70,7 +70,7 @@ class AutoConfigTls(Wire, frozen=True):
 
 
 class AutoConfigSettings(Wire, frozen=True):
-    """The servers' settings for the agent; its own have precedence."""
+    """The servers' settings for the agent; the agent's own settings take precedence."""
 
     acl: AutoConfigAcl | None = None
     datacenter: str = ""
@@ -83,7 +83,7 @@ class AutoConfigSettings(Wire, frozen=True):
 class AutoConfigResponse(Wire, frozen=True):
     """Reply of `AutoConfig.InitialConfiguration`: settings, the agent's certificate and the trusted roots.
 
-    `extra_ca_certificates` (PEM) sign for servers, where the mesh's authority does not.
+    `extra_ca_certificates` (PEM) verify servers whose certificates do not come from the mesh's CA.
     """
 
     ca_roots: IndexedCARoots | None = None

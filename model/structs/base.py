@@ -40,7 +40,7 @@ class Meta(Wire, frozen=True):
 
     @property
     def refused(self) -> bool:
-        """Whether the question was refused without a look at the state: the answer says nothing."""
+        """Whether the query was refused without reading the state, so that the reply carries no information."""
         return self.index == 0
 
 

@@ -141,7 +141,7 @@ class PeeredCallers(Wire, frozen=True):
 
 
 class PeeredDecisions(Wire, frozen=True):
-    """What the intentions of an exported service decide about a peer's services; "*" stands for all others."""
+    """The intention decisions of an exported service for a peer's services; "*" stands for all others."""
 
     allowed: list[str] | None = None
     by_request: list[str] | None = None
@@ -149,8 +149,9 @@ class PeeredDecisions(Wire, frozen=True):
 
 
 class PeeringServiceMeta(Wire, frozen=True):
-    """The data that proxies in a peered cluster need to call an instance. Consul has no `callers` (all, if there
-    are none), no `decisions` and no `ports`.
+    """The data that proxies in a peered cluster need to call an instance.
+
+    Empty `callers` means all. Consul has no `callers`, `decisions` or `ports`.
     """
 
     callers: Annotated[PeeredCallers | None, OMIT, WIRE_OMIT] = None
@@ -441,6 +442,6 @@ class PeeredServiceName(Wire, frozen=True):
 
 
 def service_names(service: NodeService) -> list[str]:
-    """Return the names that a registration needs the right to write: a proxy is an instance of its destination, too."""
+    """Return the names that a registration needs write permission for: a proxy also counts as its destination."""
     destination = service.proxy.destination_service_name if service.kind == "connect-proxy" else ""
     return list(dict.fromkeys((service.service, destination or service.service)))

@@ -308,7 +308,7 @@ class ProxyReportsRequest(Query, frozen=True):
 
 
 class ProxyReportsResponse(Wire, frozen=True):
-    """Reply of `Internal.ProxyReports`: what the agents respond to `mesh.explain.facts.ProxyQuery`."""
+    """Reply of `Internal.ProxyReports`: the agents' responses to `mesh.explain.facts.ProxyQuery`."""
 
     responses: list[bytes] | None = None
 

@@ -144,7 +144,7 @@ class MeshTLSConfig(Wire, frozen=True):
 
 
 class RequestNormalizationMeshConfig(Wire, frozen=True):
-    """What proxies do to the paths and headers of requests before they apply rules; the actions are Envoy's."""
+    """How proxies normalize the paths and headers of requests before applying rules; the actions are Envoy's."""
 
     headers_with_underscores_action: Annotated[str, OMIT] = ""
     insecure_disable_path_normalization: Annotated[bool, OMIT] = False
@@ -327,7 +327,7 @@ class TerminatingGatewayConfigEntry(Wire, frozen=True):
 
 
 class GlobalRateLimitConfig(Wire, frozen=True):
-    """Calls per second on each server; None is no limit. `priority`: they replace those of the servers' own files."""
+    """Calls per second on each server; None means no limit. With `priority` they override the servers' config files."""
 
     exclude_endpoints: Annotated[list[str] | None, Name("excludeEndpoints")] = None
     priority: Annotated[bool, Name("priority")] = False

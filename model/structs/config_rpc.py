@@ -194,7 +194,7 @@ KINDS_TO_READ = frozenset((*CONFIG_ENTRY_KINDS, "sameness-group"))
 
 
 def kind_of(entry: ConfigEntry) -> str:
-    """Return the kind of an entry, also if its struct does not have the field."""
+    """Return the kind of an entry, even if its struct does not have the field."""
     if isinstance(entry, MeshConfigEntry):
         return "mesh"
     if isinstance(entry, ExportedServicesConfigEntry):
@@ -203,7 +203,7 @@ def kind_of(entry: ConfigEntry) -> str:
 
 
 def entry_class(kind: object) -> type[ConfigEntry]:
-    """Return the struct of a kind of entries; raises WireError for a kind that there is not."""
+    """Return the struct for a kind of entry; raises WireError for an unknown kind."""
     cls = CONFIG_ENTRY_KINDS.get(kind) if isinstance(kind, str) else None
     if cls is None:
         raise WireError(f"invalid config entry kind: {str(kind)[:64]!r}")

@@ -50,7 +50,7 @@ class DiscoverySplit(Wire, frozen=True):
 class DiscoveryGraphNode(Wire, frozen=True):
     """A node of the chain: router, splitter or resolver.
 
-    Routes with a `DialedPort` stand apart, so that readers who do not know that condition apply them to nothing.
+    Routes with a `DialedPort` are kept separate, so that readers that do not support that condition never apply them.
     """
 
     dialed_routes: Annotated[list[DiscoveryRoute] | None, OMIT, WIRE_OMIT] = None
@@ -65,7 +65,8 @@ class DiscoveryGraphNode(Wire, frozen=True):
 class DiscoveryTarget(Wire, frozen=True):
     """A set of endpoints: service, subset, datacenter.
 
-    `port` is the named one that calls go to ("": the default one); None where it is the one that the chain is for.
+    `port` is the named port that calls go to: "" for the default port, None for the port that the chain was compiled
+    for.
     """
 
     connect_timeout: Annotated[ReadableDuration, OMIT] = 0

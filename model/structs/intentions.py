@@ -9,7 +9,7 @@ from model.structs.catalog import ServiceName
 
 
 class IntentionHTTPHeaderPermission(Wire, frozen=True):
-    """A condition on one request header. `ignore_case` is for all strings but `regex`."""
+    """A condition on one request header. `ignore_case` applies to all strings except `regex`."""
 
     contains: Annotated[str, OMIT, WIRE_OMIT] = ""
     exact: Annotated[str, OMIT] = ""
@@ -47,7 +47,7 @@ class IntentionJWTProvider(Wire, frozen=True):
 
 
 class IntentionJWTRequirement(Wire, frozen=True):
-    """The providers of which a request must have a valid token."""
+    """The accepted providers; a request needs a valid token from one of them."""
 
     providers: Annotated[list[IntentionJWTProvider] | None, OMIT] = None
 
@@ -61,7 +61,7 @@ class IntentionPermission(Wire, frozen=True):
 
 
 class Intention(Wire, frozen=True):
-    """The rule whether a source may call a destination."""
+    """A rule that allows or denies calls from a source to a destination."""
 
     action: Annotated[str, OMIT] = ""
     created_at: Annotated[GoTime, OMIT] = ZERO_TIME
@@ -141,7 +141,7 @@ class IntentionQueryMatch(Wire, frozen=True):
 
 
 class IntentionQueryCheck(Wire, frozen=True):
-    """A query whether a source may call a destination."""
+    """A query that checks whether a source may call a destination."""
 
     destination_ns: str = ""
     destination_name: str = ""

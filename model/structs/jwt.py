@@ -48,7 +48,7 @@ class RetryPolicyBackOff(Wire, frozen=True):
 
 
 class JWKSRetryPolicy(Wire, frozen=True):
-    """The retries when keys are fetched."""
+    """The retry policy for fetching keys."""
 
     num_retries: Annotated[int, OMIT] = 0
     retry_policy_back_off: Annotated[RetryPolicyBackOff | None, OMIT] = None
@@ -97,7 +97,7 @@ class RemoteJWKS(Wire, frozen=True):
     retry_policy: Annotated[JWKSRetryPolicy | None, OMIT] = None
     uri: Annotated[str, Name("URI"), OMIT] = ""
     use_sni: Annotated[bool, Name("UseSNI"), OMIT, WIRE_OMIT] = False
-    """Whether to name the host in TLS, which proxies do in any case."""
+    """Whether to send the host name in SNI, which proxies do regardless."""
 
 
 class JSONWebKeySet(Wire, frozen=True):

@@ -21,7 +21,7 @@ class DirEntry(Wire, frozen=True):
 
 
 class Author(Wire, frozen=True):
-    """Who made a change of keys and when; the leader adds it to commands while there is a history."""
+    """Who changed keys, and when; the leader adds it to commands while the history is enabled."""
 
     accessor_id: Annotated[str, WIRE_OMIT] = ""
     address: Annotated[str, WIRE_OMIT] = ""
@@ -94,7 +94,7 @@ class HistoryRecord(Wire, frozen=True):
 
 
 class KeyHistoryRequest(Query, frozen=True):
-    """Arguments of `KVS.History`, which lists what came after the index `since`, and `KVS.ListAt`, which undoes it."""
+    """Arguments of `KVS.History`, which lists the changes after index `since`, and `KVS.ListAt`, which undoes them."""
 
     datacenter: str = ""
     key: str = ""

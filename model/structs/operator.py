@@ -22,7 +22,7 @@ class RaftServer(Wire, frozen=True):
 
 
 class ServiceUsage(Wire, frozen=True):
-    """The numbers of a datacenter's catalog. Billable are ordinary services, without Consul's own."""
+    """The counts of a datacenter's catalog. Billable instances are ordinary services, excluding Consul's own."""
 
     services: int = 0
     service_instances: int = 0
@@ -116,7 +116,7 @@ class LoadRow(Wire, frozen=True):
 
 
 class LoadReport(Wire, frozen=True):
-    """Reply of `Operator.Load`: the load of one server in the last `seconds`, and all CPU time that it used."""
+    """Reply of `Operator.Load`: the load of one server in the last `seconds`, and its total CPU time."""
 
     cpu_seconds: float = 0.0
     rows: list[LoadRow] | None = None
@@ -157,7 +157,7 @@ class AutopilotSetConfigRequest(Wire, frozen=True):
 
 
 class Retention(Wire, frozen=True):
-    """How many bytes of the history of keys a datacenter keeps, and for how long what is dead; 0 disables each."""
+    """How many bytes of key history a datacenter keeps, and how long dead nodes and services stay; 0 disables each."""
 
     key_history_bytes: int = 0
     key_history_prefixes: Annotated[list[str] | None, NEVER_NULL] = None
@@ -272,7 +272,7 @@ class AutopilotState(Wire, frozen=True):
 
 
 class RaftRecoverRequest(Wire, frozen=True):
-    """Arguments of `Operator.RaftRecover`: without `confirm` it changes nothing. `passed_on`: it was forwarded."""
+    """Arguments of `Operator.RaftRecover`: without `confirm` it changes nothing. `passed_on` is set if forwarded."""
 
     confirm: bool = False
     datacenter: str = ""
@@ -281,7 +281,7 @@ class RaftRecoverRequest(Wire, frozen=True):
 
 
 class RaftVoter(Wire, frozen=True):
-    """The fate of a voting server: `state` describes it, and its log ends at `last_index`."""
+    """The status of a voting server: `state` describes it, and its log ends at `last_index`."""
 
     address: str = ""
     id: str = ""
@@ -292,7 +292,7 @@ class RaftVoter(Wire, frozen=True):
 
 
 class RaftRecoverResponse(Wire, frozen=True):
-    """Reply of `Operator.RaftRecover`: `survivor` continues alone, or would."""
+    """Reply of `Operator.RaftRecover`: `survivor` is the server that continues alone, or would in a dry run."""
 
     recovered: bool = False
     summary: str = ""
@@ -303,7 +303,7 @@ class RaftRecoverResponse(Wire, frozen=True):
 class TakeOverRequest(Wire, frozen=True):
     """Arguments of `Operator.TakeOver`: without `confirm` it changes nothing.
 
-    With `stand` the receiver itself stands for election; `silent` are the IDs of members that are not lictor's.
+    With `stand` the receiver itself stands for election; `silent` are the IDs of members that do not run lictor.
     """
 
     confirm: bool = False
@@ -388,7 +388,7 @@ class SnapshotResponse(Meta, frozen=True):
 
 
 class FeatureGate(Wire, frozen=True):
-    """A switch of the datacenter for one feature. `source` and `reason` say who set it."""
+    """A datacenter-wide switch for one feature. `source` and `reason` say who set it."""
 
     name: str = ""
     stage: str = ""
@@ -490,9 +490,7 @@ class AssignVirtualIPsRequest(Query, frozen=True):
 
 
 class AssignVirtualIPsResponse(Wire, frozen=True):
-    """Whether the service has an automatic address, which manual ones require; and the services that lost
-    addresses to it.
-    """
+    """Whether the service has an automatic address (manual ones need it), and which services lost addresses to it."""
 
     found: bool = False
     unassigned_from: list[PeeredServiceName] | None = None

@@ -57,7 +57,7 @@ class Problem(Wire, frozen=True):
 
 
 class Request(Wire, frozen=True):
-    """Subscribes to a kind of resources, or acknowledges one: then it has the nonce."""
+    """Subscribes to a kind of resource or, if it has a nonce, acknowledges a resource."""
 
     error: Problem | None = None
     peer_id: str = ""

@@ -22,7 +22,7 @@ class RemoteInfo(Wire, frozen=True):
 
 
 class StreamStatus(Wire, frozen=True):
-    """The status of the stream with a peer. Only the leader knows it."""
+    """The status of the stream with a peer. Only available on the leader."""
 
     imported_services: list[str] | None = None
     exported_services: list[str] | None = None
@@ -93,7 +93,7 @@ class PeeringSecrets(Wire, frozen=True):
 
 
 class PeeringTrustBundle(Wire, frozen=True):
-    """The roots (PEM) that sign for the services of a peer."""
+    """The root certificates (PEM) for the services of a peer."""
 
     trust_domain: str = ""
     peer_name: str = ""
@@ -129,7 +129,7 @@ class PeeringQuery(Query, frozen=True):
 
     datacenter: str = ""
     name: str = ""
-    """A peer; of `TrustBundles`, a service whose callers may come from peers, or "" for all peers."""
+    """A peer's name; for `TrustBundles`, a service whose callers may come from peers, or "" for all peers."""
 
 
 class IndexedPeerings(Meta, frozen=True):

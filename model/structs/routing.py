@@ -35,7 +35,7 @@ class ServiceRouteHTTPMatchQueryParam(Wire, frozen=True):
 
 
 class ServiceRouteHTTPMatch(Wire, frozen=True):
-    """Conditions on a request, all of which must hold. `case_insensitive` is for an exact path and a prefix."""
+    """Conditions on a request, all of which must hold. `case_insensitive` applies to exact paths and prefixes."""
 
     case_insensitive: Annotated[bool, OMIT, WIRE_OMIT] = False
     header: Annotated[list[ServiceRouteHTTPMatchHeader] | None, OMIT] = None
@@ -47,10 +47,10 @@ class ServiceRouteHTTPMatch(Wire, frozen=True):
 
 
 class ServiceRouteMatch(Wire, frozen=True):
-    """The conditions of a route. It is for calls to the named `port`, or else to the default one.
+    """The conditions of a route. It applies to calls to the named `port`, or else to the default port.
 
-    With a `dialed_port` it is for calls that transparent proxies get at that number, and would lead to the default
-    port; the other routes do not apply to these then.
+    With a `dialed_port`, it applies to calls that transparent proxies receive at that port number and would otherwise
+    send to the default port; the other routes then do not apply to those calls.
     """
 
     dialed_port: Annotated[int, OMIT, WIRE_OMIT] = 0
@@ -80,7 +80,7 @@ class HTTPDirectResponse(Wire, frozen=True):
 
 
 class HTTPFault(Wire, frozen=True):
-    """Faults on purpose: some requests wait for a `delay`, and some get a `status` in place of a response."""
+    """Injected faults: some requests wait for a `delay`, and some get a `status` in place of a response."""
 
     delay: Annotated[ReadableDuration, OMIT] = 0
     delay_percent: float = 100.0
@@ -89,7 +89,7 @@ class HTTPFault(Wire, frozen=True):
 
 
 class SessionPersistence(Wire, frozen=True):
-    """Keeps a client at one instance, by a `cookie` or by a `header` that it sends back.
+    """Pins a client to one instance, by a `cookie` or by a `header` that it sends back.
 
     Without a `lifetime` the cookie lasts until the browser is closed.
     """
@@ -125,7 +125,7 @@ class ServiceRouteDestination(Wire, frozen=True):
 
     A `redirect` or a `direct_response` responds at once. `path_rewrite` replaces the whole path, `host_rewrite` the
     host; `mirrors` get copies. Each attempt may take `per_try_timeout`, and is repeated if `retry_on` has
-    gateway-error, 5xx or reset, after up to `retry_backoff`. `port` is a named one of the service. Consul has none of
+    gateway-error, 5xx or reset, after up to `retry_backoff`. `port` is a named port of the service. Consul has none of
     these, nor `fault` and `session_persistence`.
     """
 
@@ -251,7 +251,7 @@ class LoadBalancer(Wire, frozen=True):
 class ServiceResolverSubset(Wire, frozen=True):
     """A named subset of a service's instances.
 
-    It may have its own load balancer and timeout, in place of the service's; Consul's has not.
+    It may have its own load balancer and timeout, in place of the service's; Consul does not support this.
     """
 
     connect_timeout: Annotated[ReadableDuration, OMIT, WIRE_OMIT] = 0

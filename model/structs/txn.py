@@ -124,5 +124,5 @@ def is_write(op: TxnOp) -> bool:
         return op.kv.verb in WRITE_VERBS
     for part in (op.node, op.service, op.check):
         if part is not None:
-            return part.verb != "get"  # Those that nobody knows, too, as in Consul.
+            return part.verb != "get"  # Unknown verbs count as writes, as in Consul.
     return op.session is not None

@@ -1,7 +1,7 @@
-"""gRPC for streams that are open for weeks, and on the server's side for thousands of them.
+"""gRPC for streams that are open for weeks, with thousands of them on the server side.
 
     status       the codes, and the error that ends a call
-    frames       HTTP/2's, as far as a server of gRPC needs them
+    frames       the HTTP/2 frames that a gRPC server needs
     connection   one HTTP/2 connection and its calls, sans-IO
     server       the same on asyncio, with the handlers of methods
     client_connection, client    one call to an external server, sans-IO and on asyncio

@@ -12,7 +12,7 @@ from rpc.grpc.status import CallError, Code
 from rpc.streams import set_acknowledgement_timeout
 
 CONNECT_TIMEOUT = 5.0
-"""Seconds that connecting may take, with the handshake."""
+"""Connect timeout in seconds, including the handshake."""
 _CHUNK = 64 << 10
 
 
@@ -75,7 +75,7 @@ class ClientCall:
         return self._messages.pop(0)
 
     def set_acknowledgement_timeout(self, seconds: float) -> None:
-        """Close the call once the server has acknowledged nothing of what was sent for that long."""
+        """Close the call if sent data stays unacknowledged by the server for `seconds`."""
         set_acknowledgement_timeout(self._writer, seconds)
 
     def close(self) -> None:
@@ -91,7 +91,7 @@ class WrongServer(CallError):
 async def start_call(
     address: str, context: ssl.SSLContext | None, server_name: str, method: str, max_message: int = MAX_MESSAGE
 ) -> ClientCall:
-    """Start a call of a method at `host:port`, with messages of the server of at most so many bytes.
+    """Start a call of a method at `host:port`, accepting messages of at most `max_message` bytes.
 
     Without a context there is no TLS. Raises CallError when there is no connection.
     """

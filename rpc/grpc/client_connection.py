@@ -28,7 +28,7 @@ class ClientConnection:
     """The client's side of a connection; `authority` names the server. The call begins with the connection."""
 
     def __init__(self, method: str, authority: str, max_message: int = MAX_MESSAGE) -> None:
-        """`max_message`: limit of the bytes of a message of the server."""
+        """`max_message` is the maximum size in bytes of a message from the server."""
         self._max_message = max_message
         self._http = H2Connection(H2Configuration(client_side=True, header_encoding="utf-8"))
         self._http.local_settings.update({SettingCodes.ENABLE_PUSH: 0, SettingCodes.MAX_HEADER_LIST_SIZE: MAX_HEADERS})
@@ -63,7 +63,7 @@ class ClientConnection:
         self._flush()
 
     def receive(self, data: bytes) -> list[bytes]:
-        """Process data of the server; return its messages."""
+        """Process data from the server; return its messages."""
         messages: list[bytes] = []
         try:
             for event in self._http.receive_data(self._gentle_end.filter_frames(data)):

@@ -1,7 +1,7 @@
 """One HTTP/2 connection with gRPC calls on it, on the server's side. Sans-IO: bytes in, events and bytes out.
 
-A message that the client's window has no room for is queued here; `unsent` returns how much is, so that handlers can
-wait, too. A client that breaks the rules loses its call, or the connection where HTTP/2 says so.
+A message that the client's window has no room for is queued here; `unsent` returns the queued bytes, so that handlers
+can wait too. A client that violates the protocol loses its call, or the connection where HTTP/2 says so.
 
 The `h2` package is too slow for thousands of Envoys: `docs/decisions/libraries.md`.
 """
@@ -15,13 +15,15 @@ from rpc.grpc.frames import ConnectionBroken, ErrorCode, Frame
 from rpc.grpc.status import Code, encode_text
 
 MAX_CALLS = 100
-"""Limit of the concurrent calls on a connection, unless its server sets another."""
+"""Maximum concurrent calls on a connection, unless its server sets another limit."""
 MAX_HEADERS = 16 << 10
 MAX_MESSAGE = 4 << 20
-"""Bytes of one message from a caller."""
+"""Maximum size in bytes of a message from a caller."""
 MAX_RESETS = 1000
-"""Limit of the calls, beyond those that succeeded, that a client may reset before their response: doing only that is an
-known attack."""
+"""How many calls a client may reset before their response, in excess of those that succeeded.
+
+Opening calls only to reset them is a known attack.
+"""
 _PREFIX = 5
 _PSEUDO = frozenset((":method", ":scheme", ":path", ":authority"))
 _RESPONSE_HEADERS = [(":status", "200"), ("content-type", "application/grpc")]
@@ -37,7 +39,7 @@ class Opened(NamedTuple):
 
 
 class Message(NamedTuple):
-    """A message of the client."""
+    """A message from the client."""
 
     call: int
     data: bytes
@@ -50,7 +52,7 @@ class HalfClosed(NamedTuple):
 
 
 class Aborted(NamedTuple):
-    """The client reset the call, or lost it by breaking the rules."""
+    """The client reset the call, or lost it by violating the protocol."""
 
     call: int
 
@@ -79,7 +81,7 @@ class _Call:
         self.outgoing = bytearray()
         """The bytes to be sent."""
         self.credit = 0
-        """The difference of the client's window to that of a new call; mostly negative."""
+        """The client's window minus that of a new call; usually negative."""
         self.has_response = False
         self.status: tuple[Code, str] | None = None
 
@@ -97,7 +99,7 @@ class Connection:
         self._reader = frames.FrameReader()
         self._decoder = Decoder(MAX_HEADERS)
         self._block: tuple[int, bool, bytearray] | None = None
-        """Incomplete headers: the call, whether nothing follows them, and their bytes."""
+        """An incomplete header block: the call, whether it ends the stream, and its bytes."""
         self._settled = False
         """True once the client has sent its settings, which must come first."""
         self._calls: dict[int, _Call] = {}
@@ -123,7 +125,7 @@ class Connection:
         return data
 
     def receive(self, data: bytes) -> list[CallEvent]:
-        """Process data of the client."""
+        """Process data from the client."""
         events: list[CallEvent] = []
         if self.closed:
             return events
@@ -154,14 +156,14 @@ class Connection:
         self._flush(call, state)
 
     def finish(self, call: int, code: Code = Code.OK, text: str = "") -> None:
-        """End a call once everything before has been sent."""
+        """End a call once all queued messages have been sent."""
         state = self._calls.get(call)
         if state is not None and state.status is None:
             state.status = (code, text)
             self._flush(call, state)
 
     def request_read_confirmation(self, call: int) -> None:
-        """Have the client confirm when it has read everything up to here. A busy one reads nothing."""
+        """Have the client confirm when it has read everything up to here. A busy client reads nothing."""
         self._out += frames.encode_frame(frames.PING, 0, 0, call.to_bytes(8, "big"))
 
     def unsent(self, call: int) -> int:
@@ -198,7 +200,7 @@ class Connection:
             self._block = call, bool(frame.flags & frames.END_STREAM), bytearray(frame.content())
             self._read_headers(frame, events)
         elif kind == frames.CONTINUATION:
-            if self._block is None or not payload:  # An endless series of empty ones would be an attack.
+            if self._block is None or not payload:  # An endless series of empty frames would be an attack.
                 raise ConnectionBroken(ErrorCode.PROTOCOL_ERROR)
             self._block[2].extend(payload)
             self._read_headers(frame, events)
@@ -218,7 +220,7 @@ class Connection:
             if state is not None:
                 events.append(Aborted(call))
         elif kind == frames.GOAWAY:
-            # Without an error, calls under way may finish (RFC 9113, 6.8); then the caller ends the connection.
+            # Without an error, calls in progress may finish (RFC 9113, 6.8); then the caller ends the connection.
             self.closed = payload[4:8] != frames.encode_number(ErrorCode.NO_ERROR)
         elif kind == frames.PUSH:
             raise ConnectionBroken(ErrorCode.PROTOCOL_ERROR)
@@ -262,7 +264,7 @@ class Connection:
         self._out += frames.encode_frame(frames.RESET, 0, call, frames.encode_number(reason))
 
     def _abort_call(self, call: int, reason: ErrorCode, events: list[CallEvent]) -> None:
-        """Abort a call whose client breaks the rules."""
+        """Abort a call whose client violates the protocol."""
         self._reset(call, reason)
         del self._calls[call]
         events.append(Aborted(call))
@@ -316,7 +318,7 @@ class Connection:
             self._out += frames.encode_frame(frames.UPDATE, 0, 0, frames.encode_number(self._unacknowledged))
             self._unacknowledged = 0
         state = self._calls.get(call)
-        if state is None:  # It has ended here, and the client does not know yet.
+        if state is None:  # The call has ended on this side, and the client has not noticed yet.
             return
         if state.is_half_closed:
             self._abort_call(call, ErrorCode.STREAM_CLOSED, events)
@@ -330,7 +332,7 @@ class Connection:
             self._half_close(call, events)
 
     def _parse_messages(self, call: int, state: _Call, data: bytes, events: list[CallEvent]) -> bool:
-        """Emit the complete messages. Return whether the call goes on."""
+        """Emit the complete messages. Return whether the call continues."""
         buffer = state.buffer
         buffer += data
         while len(buffer) >= _PREFIX:
@@ -376,7 +378,7 @@ class Connection:
             self._given_up = max(0, self._given_up - 1)
             if (
                 not state.is_half_closed
-            ):  # A client that still sends has to stop, as RFC 9113 has it for a complete response.
+            ):  # A client that is still sending must stop, as RFC 9113 specifies after a complete response.
                 self._reset(call, ErrorCode.NO_ERROR)
 
 

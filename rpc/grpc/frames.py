@@ -1,4 +1,4 @@
-"""HTTP/2's frames (RFC 9113), as far as a server of gRPC needs them: bytes to frames, and frames to bytes."""
+"""The HTTP/2 frames (RFC 9113) that a gRPC server needs: parsing and encoding."""
 
 from collections.abc import Iterator
 from enum import IntEnum
@@ -8,9 +8,9 @@ from model.codec.protobuf import encode_varint
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 MAX_FRAME_PAYLOAD = 16384
-"""Limit of a frame's payload, unless its reader accepts more."""
+"""Maximum payload of a frame, unless the receiver accepts more."""
 WINDOW = 65535
-"""The initial window in bytes, unless the reader sets another."""
+"""The initial window in bytes, unless the receiver sets another."""
 MAX_WINDOW = (1 << 31) - 1
 _HEADER_BYTES = 9
 
@@ -25,7 +25,7 @@ MAX_STREAMS, INITIAL_WINDOW, MAX_FRAME, MAX_HEADER_LIST = 3, 4, 5, 6
 
 
 class ErrorCode(IntEnum):
-    """The error codes of a stream's or a connection's end."""
+    """The error codes for closing a stream or a connection."""
 
     NO_ERROR = 0
     PROTOCOL_ERROR = 1
@@ -100,10 +100,10 @@ class FrameReader:
 
 
 class GracefulGoAwayFilter:
-    """Removes the frames by which a server announces the connection's end without an error.
+    """Filters out the GOAWAY frames with which a server announces a graceful shutdown.
 
-    The call under way may finish (RFC 9113, 6.8), but the `h2` package ends it. `stream` is that of the call; a server
-    that has not accepted it sends a lower number, and that frame stays.
+    The call in progress may finish (RFC 9113, 6.8), but the `h2` package ends it. `stream` is the call's stream; a
+    server that has not accepted the call sends a lower number, and that frame is kept.
     """
 
     def __init__(self, stream: int = 0) -> None:
@@ -111,7 +111,7 @@ class GracefulGoAwayFilter:
         self._partial = b""
 
     def filter_frames(self, data: bytes) -> bytes:
-        """Return the other complete frames."""
+        """Return the complete frames that are not filtered out."""
         data, offset, frames = self._partial + data, 0, []
         while len(data) - offset >= _HEADER_BYTES:
             length = int.from_bytes(data[offset : offset + 3], "big")
@@ -160,9 +160,9 @@ def parse_settings(payload: bytes) -> Iterator[tuple[int, int]]:
 def encode_headers(stream: int, fields: list[tuple[str, str]], last: bool) -> bytes:
     """Encode a list of headers in as many frames as it takes.
 
-    It is written without the tables of HPACK (RFC 7541): no connection has to keep one for the few that we send.
+    HPACK's tables (RFC 7541) are not used, so no connection has to keep one for the few headers that we send.
     """
-    # First, that our table is empty: a reader with a small one demands to hear of it (RFC 7541, 4.2).
+    # First announce that our table is empty: a receiver with a small table requires that (RFC 7541, 4.2).
     block = b"\x20" + b"".join(b"\0" + _encode_string(name) + _encode_string(value) for name, value in fields)
     fragments = [block[at : at + MAX_FRAME_PAYLOAD] for at in range(0, len(block), MAX_FRAME_PAYLOAD)]
     frames = []

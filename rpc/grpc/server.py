@@ -16,7 +16,7 @@ from rpc.grpc.status import CallError, Code
 log = logging.getLogger("lictor.grpc")
 
 READ_SLICE = 8192
-"""Bytes that are read from one connection in one turn of the loop: they may hold hundreds of small frames."""
+"""Bytes read from one connection per loop iteration: they may hold hundreds of small frames."""
 HIGH_WATER = 256 << 10
 """Bytes that may be queued for a client before `Call.drain` waits."""
 
@@ -25,10 +25,10 @@ class Handler(Protocol):
     """Serves one call. `on_message` may raise CallError, which ends the call."""
 
     def on_message(self, message: bytes) -> None:
-        """Handle a message of the client."""
+        """Handle a message from the client."""
 
     def on_half_close(self) -> None:
-        """Handle the end of the client's messages; it waits for the rest of the response."""
+        """Handle the end of the client's messages; the client still waits for the rest of the response."""
 
     def on_close(self) -> None:
         """Clean up: the call is over, ended by either side. Called once."""
@@ -65,13 +65,13 @@ class Call:
         return self._connection.http.unsent(self._number)
 
     async def drain(self) -> None:
-        """Wait while too much is queued for the client, and for a turn with time left: a change wakes thousands."""
+        """Wait while too much is queued, then for a loop iteration with time left: one change wakes thousands."""
         while self.unsent > HIGH_WATER:
             await self._connection.wait_for_progress()
         await checkpoint()
 
     def pause_reading(self) -> None:
-        """Pause reading the client's connection; at most `READ_SLICE` bytes that were received still come."""
+        """Pause reading the client's connection; up to `READ_SLICE` received bytes may still be delivered."""
         self._connection.pause_call(self._number)
 
     def resume_reading(self) -> None:
@@ -107,7 +107,7 @@ class _GrpcProtocol(asyncio.Protocol):
         on_close: Callable[[], None],
         max_calls: int,
     ) -> None:
-        """Add itself to `connections` once its handshake is done, which may never happen."""
+        """The protocol adds itself to `connections` once its handshake is done, which may never happen."""
         self._methods = methods
         self._connections = connections
         self._client = client
@@ -282,7 +282,7 @@ class GrpcServer:
     def make_protocol(self, client: str = "", on_close: Callable[[], None] = lambda: None) -> asyncio.Protocol:
         """Return a protocol for one new connection; `client` names it in logs where its socket does not.
 
-        `on_close` is called once it is lost.
+        `on_close` is called when the connection is lost.
         """
 
         return _GrpcProtocol(self._methods, self._connections, client, on_close, self._max_calls)
@@ -294,7 +294,7 @@ class GrpcServer:
 
 
 class _UnaryHandler:
-    """Serves a call by a coroutine that gets the client's first message."""
+    """Serves a call with a coroutine that receives the client's first message."""
 
     def __init__(self, call: Call, function: Callable[[bytes, Call], Awaitable[None]]) -> None:
         self._call = call
@@ -324,7 +324,7 @@ class _UnaryHandler:
         self._call.finish(code, text)
 
     def on_half_close(self) -> None:
-        """Require that the message has come."""
+        """Fail the call if the request message has not arrived."""
         if not self._has_message:
             raise CallError(Code.INVALID_ARGUMENT, "a message is missing")
 

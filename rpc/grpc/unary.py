@@ -25,7 +25,7 @@ _CODES = (
     (CONNECT_NOT_ENABLED, Code.FAILED_PRECONDITION),
     (ACL_NOT_FOUND, Code.UNAUTHENTICATED),
     (PERMISSION_DENIED, Code.PERMISSION_DENIED),
-    (TOO_MANY_READS, Code.RESOURCE_EXHAUSTED),  # Clients go to another server then …
+    (TOO_MANY_READS, Code.RESOURCE_EXHAUSTED),  # Clients then try another server …
     (TOO_MANY_WRITES, Code.UNAVAILABLE),  # … and wait for the leader here.
     (SIGN_RATE_LIMITED, Code.RESOURCE_EXHAUSTED),
     (NO_LEADER, Code.UNAVAILABLE),

@@ -1,1 +1,1 @@
-"""Tokens: resolves a secret to the permissions of its bearer."""
+"""Tokens: resolves a secret to its permissions."""

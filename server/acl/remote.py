@@ -1,6 +1,6 @@
-"""Tokens that another server resolves: a client agent's servers, or for a secondary datacenter the primary one.
+"""Tokens resolved remotely: by the servers for a client agent, by the primary datacenter for a secondary.
 
-Results are cached for `token_ttl`. While no server responds, `down_policy` decides.
+Results are cached for `token_ttl`. While no server responds, `down_policy` applies.
 """
 
 import logging
@@ -19,15 +19,15 @@ from server.acl.settings import AclSettings
 log = logging.getLogger("lictor.acl")
 
 CALL_GRACE = 15.0
-"""Limit of the seconds from the refresh of a token to the end of the call that needed it."""
+"""Maximum seconds from the refresh of a token to the end of the call that needed it."""
 _MAX_CACHED_TOKENS = 1024
-"""Limit of the cached tokens, for valid and for unknown ones."""
+"""Maximum cached tokens, for valid and for unknown ones each."""
 ReadToken = Callable[[ACLTokenGetRequest], Awaitable[ACLTokenResponse]]
 """Calls `ACL.TokenRead` on another server; raises RpcError."""
 
 
 class CachedToken(NamedTuple):
-    """A cached result: the authorizer, None for an unknown token; and its time, in seconds of a monotonic clock.
+    """A cached result: the authorizer (None for an unknown token), and when it was read, in monotonic seconds.
 
     `vouched`: a server has confirmed that the token exists.
     """
@@ -77,7 +77,7 @@ class RemoteTokens:
     def authorizer(self, secret: str) -> TokenAuthorizer:
         """Return the authorizer of a token that `refresh` has read. Raises RpcError.
 
-        Old results do not count: a caller that does not refresh the token is refused.
+        Expired results are not used: a caller that does not refresh the token is refused.
         """
         cached = self._valid_tokens.get(secret) or self._unknown_tokens.get(secret)
         if (

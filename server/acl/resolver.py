@@ -22,22 +22,22 @@ if TYPE_CHECKING:  # Client agents resolve tokens, too, and have no state.
     from server.state.store import Store
 
 _MAX_CACHED_TOKENS = 4096
-"""Limit of the cached authorizers, which the next change of the ACL tables discards."""
+"""Maximum cached authorizers; the next change to the ACL tables discards them."""
 _MAX_CACHED_POLICIES = 512
-"""Limit of the cached policies."""
+"""Maximum cached policies."""
 
 MANAGEMENT_SECRET_KEY = "server-management-token"
-"""The key in the system metadata of the secret for the servers' own calls."""
+"""The system metadata key of the secret for the servers' own calls."""
 MANAGEMENT = parse_rules(MANAGEMENT_RULES)
 
 _CLUSTER_RESOURCES = ("keyring", "operator", "mesh", "peering")
-"""Cluster-wide resources that decide about rows; permissions for "acl" are always checked."""
+"""Cluster-wide resources that affect access to rows; permissions for "acl" are always checked."""
 
 _WHY_ANONYMOUS = "The anonymous token is used implicitly when a request does not specify a token."
 
 _parse = lru_cache(_MAX_CACHED_POLICIES)(parse_stored_rules)
 _LONG_RULES = 16 << 10
-"""Characters above which rules are not parsed on the event loop."""
+"""Rules longer than this many characters are not parsed on the event loop."""
 _MAX_CACHED_LONG_RULES = 64
 _parsed_long_rules: dict[str, Rules] = {}
 
@@ -48,18 +48,18 @@ def _cached_rules(text: str) -> Rules:
 
 
 class ConfiguredToken(NamedTuple):
-    """A token of this agent's configuration, in no table: its name in errors, and its rules."""
+    """A token from this agent's configuration, not stored in any table: its name in errors, and its rules."""
 
     accessor: str
     rules: Rules
 
     def authorizer(self, default_allow: bool) -> "TokenAuthorizer":
-        """Return the authorizer of its bearer."""
+        """Return the token's authorizer."""
         return TokenAuthorizer(self.accessor, self.rules, default_allow)
 
 
 class TokenAuthorizer:
-    """The permissions of one token's bearer; implements `server.query.authorizer.Authorizer`."""
+    """The permissions of one token; implements `server.query.authorizer.Authorizer`."""
 
     __slots__ = ("_allow", "_decisions", "accessor", "allows_all")
 
@@ -71,19 +71,19 @@ class TokenAuthorizer:
         self.allows_all = all_named and all(self.allowed(kind, "write") for kind in _CLUSTER_RESOURCES)
 
     def allowed(self, resource: str, access: str, name: str = "") -> bool:
-        """Return whether an access is allowed; without a matching rule the default decides, except for "acl"."""
+        """Return whether access is allowed; without a matching rule the default applies, except for "acl"."""
         decided = self._decisions.decide(resource, access, name)
         if decided is None:
             return self._allow and resource != "acl"
         return decided
 
     def allowed_every(self, resource: str, access: str) -> bool:
-        """Return whether an access to all resources of a kind is allowed."""
+        """Return whether access to all resources of a kind is allowed."""
         decided = self._decisions.decide_all(resource, access)
         return self._allow if decided is None else decided
 
     def allowed_some(self, resource: str, access: str) -> bool:
-        """Return whether an access to any resource of a kind is allowed."""
+        """Return whether access to any resource of a kind is allowed."""
         decided = self._decisions.decide_any(resource, access)
         return self._allow if decided is None else decided
 
@@ -109,12 +109,12 @@ class TokenAuthorizer:
         return self.allowed("session", "read", node)
 
     def require(self, resource: str, access: str, name: str = "") -> None:
-        """Raise RpcError with Consul's text unless an access is allowed."""
+        """Raise RpcError with Consul's text unless access is allowed."""
         if not self.allowed(resource, access, name):
             raise self.permission_error(resource, access, name)
 
     def require_every(self, resource: str, access: str) -> None:
-        """Raise RpcError unless an access to all things of a kind is allowed."""
+        """Raise RpcError unless access to all resources of a kind is allowed."""
         if not self.allowed_every(resource, access):
             raise self.permission_error(resource, access, f"all {resource}s")
 
@@ -186,7 +186,7 @@ class Resolver:
         return self.settings.enabled
 
     def token(self, secret: str) -> ACLToken:
-        """Return the token with a secret; without a secret the anonymous one. Raises RpcError when there is none."""
+        """Return the token with a secret, or the anonymous token for an empty one. Raises RpcError if there is none."""
         token = self._acl().token_by_secret(secret or ANONYMOUS_SECRET)
         if token is None and secret in ("", ANONYMOUS_SECRET):
             return ACLToken(accessor_id=ANONYMOUS_ID, secret_id=ANONYMOUS_SECRET)
@@ -265,7 +265,7 @@ class Resolver:
                     _parsed_long_rules[policy.rules] = rules
 
     async def prepare(self, secret: str) -> None:
-        """Read what only the primary datacenter knows of a token; to be called before `authorizer`."""
+        """Fetch a token from the primary datacenter if it cannot be resolved locally; call before `authorizer`."""
         if self.remote_tokens is not None and self._is_remote(secret):
             await self.remote_tokens.refresh(secret)
 
@@ -275,7 +275,7 @@ class Resolver:
         return self.settings.is_secondary(self._datacenter)
 
     def never_expires(self, secret: str) -> bool:
-        """Return whether a token's permissions hold until a row changes, rather than until some time."""
+        """Return whether a token's permissions hold until a row changes, rather than until an expiration time."""
         if not self.settings.enabled:
             return True
         if self._is_remote(secret):

@@ -7,9 +7,9 @@ from typing import NamedTuple
 class AclSettings(NamedTuple):
     """Access control as configured. Times in seconds.
 
-    `default_allow` decides what no rule does; `primary_datacenter` ("": the own one) has authority over policies, roles
-    and the tokens that are not local to a datacenter; `initial_management` is the secret of a management token that the
-    first leader makes. An operator puts the index of the last bootstrap into `reset_file` to repeat it.
+    `default_allow` applies where no rule does. `primary_datacenter` ("" for the local one) has authority over policies,
+    roles and non-local tokens. `initial_management` is the secret of a management token that the first leader creates.
+    To bootstrap again, an operator writes the index of the last bootstrap to `reset_file`.
     """
 
     enabled: bool = False
@@ -23,17 +23,17 @@ class AclSettings(NamedTuple):
     min_expiration: float = 60.0
     reset_file: Path | None = None
     intention_policy: str = ""
-    """ "allow" or "deny": what holds for connections that no intention is about; "": what `default_allow` says."""
+    """"allow" or "deny", for connections that match no intention; "" to follow `default_allow`."""
 
     @property
     def allows_connections(self) -> bool:
-        """Whether services may connect where no intention says anything."""
+        """Whether services may connect when no intention matches."""
         if self.intention_policy:
             return self.intention_policy == "allow"
         return self.default_allow or not self.enabled
 
     def is_secondary(self, datacenter: str) -> bool:
-        """Return whether another datacenter than this one has authority over policies, roles and most tokens."""
+        """Return whether another datacenter has authority over policies, roles and most tokens."""
         return self.enabled and self.primary_datacenter not in ("", datacenter)
 
     @property

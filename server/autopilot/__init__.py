@@ -1,1 +1,1 @@
-"""Autopilot: judges the servers' health, and decides which may vote and which to remove."""
+"""Autopilot: assesses the servers' health, and decides which may vote and which to remove."""

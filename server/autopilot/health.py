@@ -35,7 +35,7 @@ SERF_STATUS = {"none": 0, "alive": 1, "leaving": 2, "left": 3, "failed": 4}
 
 
 class Forwarder(Protocol):
-    """The way in which `Autopilot` reaches the servers."""
+    """The interface through which `Autopilot` calls the servers."""
 
     async def forward(self, method: str, args: Empty, address: str) -> RaftStats:
         """Call a method of the server at an address."""
@@ -46,13 +46,13 @@ class Autopilot:
 
     def __init__(self, initial: AutopilotConfig = DEFAULT_AUTOPILOT) -> None:
         self.initial = initial
-        """The settings of a cluster without any."""
+        """The settings for a cluster that has none stored."""
         self._observations: dict[str, Observation] = {}
         self.plan = Plan(frozenset())
-        """Who should vote, by the last observations."""
+        """Which servers should vote, according to the last observations."""
 
     def clear(self) -> None:
-        """Forget everything: another server leads now."""
+        """Discard all observations: another server leads now."""
         self._observations.clear()
         self.plan = Plan(frozenset())
 
@@ -68,7 +68,7 @@ class Autopilot:
     ) -> None:
         """Update the observations; `stats` lacks the servers that did not respond.
 
-        `now` is in Unix seconds, `clock` in seconds of a clock that never jumps.
+        `now` is in Unix seconds, `clock` in seconds of a monotonic clock.
         """
         leader = stats.get(leader_id, AutopilotStats())
         previous, self._observations = self._observations, {}
@@ -163,7 +163,7 @@ class Autopilot:
 
 
 def _node_types(observations: Iterable[Observation]) -> dict[str, str]:
-    """Return by ID what each server is for; the first voter of a zone is its own, others stand in for lost zones."""
+    """Return each server's role by ID; a zone's first voter represents it, and others stand in for lost zones."""
     types, zones = {}, set()
     for observation in observations:
         server, member = observation.server, observation.member

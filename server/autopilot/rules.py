@@ -1,6 +1,6 @@
 """Autopilot's decisions, as pure functions: health, removal, and the failure tolerance of the cluster.
 
-All times but `Observation.since` are seconds of a clock that never jumps.
+All times but `Observation.since` are seconds of a monotonic clock.
 """
 
 from collections.abc import Iterable, Mapping
@@ -14,12 +14,16 @@ NEVER = 3600 * SECOND
 """The value of `last_contact` without any contact."""
 ABSENT_GRACE = 300.0
 """Seconds for which a server may be unknown to the gossip pool before it counts as dead: after the whole cluster was
-down, the first servers elect a leader while others still start."""
+down, the first servers elect a leader while others are still starting.
+"""
 
 
 FAILURE_PERIODS = 3
-"""A failed server is removed after so many stabilization times. One that restarts, or was cut off for a moment, keeps
-its vote: as a newcomer it would have to wait for it, and another failure meanwhile could cost the quorum."""
+"""A failed server is removed after this many stabilization periods.
+
+One that restarts or is briefly cut off keeps its vote: as a new server it would have to wait to regain it, and another
+failure in the meantime could cost the quorum.
+"""
 
 
 class Member(NamedTuple):
@@ -39,8 +43,8 @@ class Member(NamedTuple):
 class Observation(NamedTuple):
     """The last observation of a server.
 
-    `since` is when (Unix seconds) it became healthy, or ceased to be; `stable_since` is the same on the steady clock;
-    `absent_since` is when it was first seen not to be alive, None while it is.
+    `since` is when (Unix seconds) it became healthy, or ceased to be; `stable_since` is the same on the monotonic
+    clock; `absent_since` is when it was first seen not to be alive, None while it is.
     """
 
     server: Server
@@ -53,7 +57,7 @@ class Observation(NamedTuple):
 
 
 def is_healthy(member: Member, stats: AutopilotStats, leader: AutopilotStats, config: AutopilotConfig) -> bool:
-    """Return whether a server is alive, had contact with the leader lately and is not far behind in the same term."""
+    """Return whether a server is alive, had recent contact with the leader, and is not far behind in the same term."""
     return (
         member.status == "alive"
         and stats.last_contact <= config.last_contact_threshold
@@ -70,7 +74,7 @@ def failure_tolerance(observations: Iterable[Observation]) -> int:
 
 
 def quorum(voters: int) -> int:
-    """Return how many of so many voters must agree."""
+    """Return the size of a majority of `voters`."""
     return voters // 2 + 1
 
 
@@ -93,10 +97,10 @@ def is_dead(observation: Observation, config: AutopilotConfig, now: float) -> bo
 
 
 def find_replaced_disks(servers: Iterable[Server], disks: Mapping[str, str]) -> list[Server]:
-    """Return the members with another disk than the known one, with their new entries in the configuration.
+    """Return the members whose disk differs from the recorded one, with their new entries in the configuration.
 
-    `disks` has what they reported. A server that lost its disk has lost its vote, and gets the state as a newcomer;
-    while no disk is known of a member, the first that it reports counts.
+    `disks` has the disks that they reported. A server that lost its disk has lost its vote, and receives the state as a
+    new server. If no disk is recorded for a member, the first one that it reports is accepted.
     """
     return [
         Server(server.id, server.address, server.voter and not server.disk, disk)
@@ -108,12 +112,12 @@ def find_replaced_disks(servers: Iterable[Server], disks: Mapping[str, str]) -> 
 def find_removable(
     observations: Iterable[Observation], config: AutopilotConfig, leader_id: str, now: float
 ) -> list[Observation]:
-    """Return the dead servers that may be removed, the longest absent ones first.
+    """Return the dead servers that may be removed, the longest absent first.
 
-    A quorum of the voters that there were always stays, and so do `min_quorum` of them. While fewer than a quorum are
-    alive, nothing can be agreed on, and no voter goes. Nor does one that failed if an even number would stay: that
-    bears no more losses than the odd number before, and fewer once the server is back. It goes when another has taken
-    its place, or failed as well.
+    A quorum of the existing voters always remains, and so do `min_quorum` of them. While fewer than a quorum are alive,
+    nothing can be committed, and no voter is removed. Nor is a failed voter removed if an even number would remain:
+    that tolerates no more failures than the odd number before, and fewer once the server is back. It is removed when
+    another server has replaced it, or has failed as well.
     """
     if not config.cleanup_dead_servers:
         return []

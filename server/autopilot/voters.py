@@ -1,7 +1,7 @@
 """Decides which servers vote, as pure functions: one in each redundancy zone, and those of the newest version.
 
-A server without a zone is a zone of its own, so without any tags everyone votes who has been healthy for long enough.
-Nothing is remembered between two rounds: a new leader continues from whatever its predecessor has done.
+A server without a zone is a zone of its own, so without any tags every server that has been healthy for long enough
+votes. No state is kept between rounds: a new leader continues from whatever its predecessor has done.
 """
 
 import re
@@ -14,7 +14,7 @@ from model.structs.operator import AutopilotConfig
 from server.autopilot.rules import Observation, quorum
 
 MIN_VOTERS = 3
-"""Fewer voters survive no loss, so standbys make up for missing zones."""
+"""Fewer voters tolerate no failure, so standbys make up for missing zones."""
 _VERSION = re.compile(r"v?(\d{1,18}(?:\.\d{1,18})*)(?:-([^+]+))?(?:\+.*)?", re.ASCII)
 
 
@@ -38,7 +38,7 @@ class _Candidate(NamedTuple):
 
 
 def version_order(text: str) -> tuple[tuple[int, ...], bool, str]:
-    """Return a key that sorts versions such as `1.10.0` and `v2.0.0-rc1`; whatever else is older than all."""
+    """Return a key that sorts versions such as `1.10.0` and `v2.0.0-rc1`; anything else sorts as the oldest."""
     match = _VERSION.fullmatch(text)
     if match is None:
         return (), False, ""
@@ -47,7 +47,7 @@ def version_order(text: str) -> tuple[tuple[int, ...], bool, str]:
 
 
 def plan_voters(observations: Sequence[Observation], config: AutopilotConfig, leader_id: str, now: float) -> Plan:
-    """Return who should vote. Only stable servers are added, and a lost voter only goes for another one."""
+    """Return which servers should vote. Only stable ones are added; a lost voter is only removed if it is replaced."""
     candidates = _find_candidates(observations, config, leader_id, now)
     floor = max(MIN_VOTERS, config.min_quorum)
     if not config.upgrade_version_tag:
@@ -85,7 +85,7 @@ def plan_voters(observations: Sequence[Observation], config: AutopilotConfig, le
 def _find_candidates(
     observations: Iterable[Observation], config: AutopilotConfig, leader_id: str, now: float
 ) -> list[_Candidate]:
-    """Return the voters and the stable non-voters, those first that should rather vote."""
+    """Return the voters and the stable non-voters, the preferred voters first."""
     candidates = []
     for observation in sorted(
         observations, key=lambda row: (row.server.id != leader_id, not row.server.voter, not row.healthy, row.server.id)
@@ -105,7 +105,7 @@ def _find_candidates(
 
 
 def _can_take_over(new: Iterable[_Candidate], old_voters: Sequence[_Candidate], floor: int) -> bool:
-    """Return whether servers of the new version are as many, in as many zones, as the voters that they replace."""
+    """Return whether the new version has as many servers, in as many zones, as the voters that it replaces."""
     usable = [candidate for candidate in new if candidate.usable]
     has_zones = len({candidate.zone for candidate in usable}) >= len({voter.zone for voter in old_voters})
     return has_zones and len(usable) >= floor
@@ -130,8 +130,8 @@ def _choose(candidates: Sequence[_Candidate], floor: int, reserve: Sequence[_Can
 def order_changes(observations: Sequence[Observation], planned: frozenset[str], leader_id: str) -> list[Observation]:
     """Return the servers whose vote has to change, in a safe order; the leader comes last.
 
-    Promotions come first, so that there are never too few voters. But one more than an odd number raises the quorum,
-    which the new voter alone would then uphold: so a failed voter that is being replaced loses its vote before.
+    Promotions come first, so that there are never too few voters. But adding to an odd number of voters raises the
+    quorum, which would then depend on the new voter alone, so a failed voter that is being replaced is demoted first.
     """
     voters = [row for row in observations if row.server.voter]
     promotions = [row for row in observations if not row.server.voter and row.server.id in planned]

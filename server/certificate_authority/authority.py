@@ -1,6 +1,6 @@
 """The leader's side of the CA: chooses the provider and the trusted roots, and issues certificates.
 
-Every change is a command, so a later leader goes on from the replicated state, whichever provider has the keys.
+Every change is a command, so a later leader continues from the replicated state, whichever provider has the keys.
 """
 
 import asyncio
@@ -39,7 +39,7 @@ from server.state.store import Store
 log = logging.getLogger("lictor.connect.ca")
 
 PROPAGATION_DELAY = 5.0
-"""Seconds in which agents and proxies receive a new root."""
+"""Seconds allowed for agents and proxies to receive a new root."""
 
 
 LeafIdentity = ServiceIdentity | AgentIdentity | GatewayIdentity | ServerIdentity
@@ -70,13 +70,13 @@ class CertificateAuthority:
         self.initial_config = initial_config
         """The agent's settings, for a cluster without a CA."""
         self._change_lock = asyncio.Lock()
-        """Held while the roots change: each new one is signed by the one before."""
+        """Held while the roots change: each new one is signed by its predecessor."""
         self._limits = SigningLimits()
         self._last_error = ""
         """The error of the last attempt to create a root."""
         self._current_provider: tuple[tuple[str, str, dict[str, Any] | None], Provider] | None = None
         self.sign_in_primary: SignIntermediate = _primary_unreachable
-        """In a secondary datacenter, has the primary one sign; set by `server.leader.secondary_ca`."""
+        """In a secondary datacenter, has the primary sign an intermediate; set by `server.leader.secondary_ca`."""
 
     @property
     def is_secondary(self) -> bool:
@@ -113,8 +113,9 @@ class CertificateAuthority:
     async def initialize(self) -> None:
         """Set up the CA, if no earlier leader has. Raises RaftError when leadership is lost meanwhile.
 
-        A provider with a remote service is left to `maintain`: it may be down. So is an authority that changes at
-        this moment, which may wait for such a service. In a secondary datacenter `follow_primary` does it.
+        A provider with a remote service is left to `maintain`, as the service may be down. So is a CA that is being
+        changed right now, as the change may be waiting for such a service. In a secondary datacenter `follow_primary`
+        does it.
         """
         if not self.is_secondary and not self._change_lock.locked():
             async with self._change_lock:
@@ -123,7 +124,7 @@ class CertificateAuthority:
                     await self._ensure_root(config, self._provider(config))
 
     async def maintain(self) -> None:
-        """Do what is due; called twice a minute while this server leads. Raises RpcError, RaftError."""
+        """Run due maintenance; called twice a minute while this server leads. Raises RpcError, RaftError."""
         if self._state().config is None:
             return
         if self.is_secondary:
@@ -159,7 +160,7 @@ class CertificateAuthority:
         return _with_supported_provider(config)
 
     async def _ensure_root(self, config: CAConfiguration, provider: Provider) -> None:
-        """Ensure that a root signs, and that its intermediate certificate, if it has one, is renewed in time."""
+        """Ensure that a root is active, and that its intermediate certificate, if it has one, is renewed in time."""
         active = self._state().active_root()
         if active is None:
             await self._install(config, await provider.ensure_root(None))
@@ -174,7 +175,7 @@ class CertificateAuthority:
     async def _install(
         self, config: CAConfiguration, root: IssuingRoot, cross_certificates: tuple[str, ...] = ()
     ) -> None:
-        """Let a root sign from now on, with a configuration. Raises RpcError when another change came first."""
+        """Make a root active, together with a configuration. Raises RpcError if another change came first."""
         current, index = self._state().list_roots()
         rows = roots.rotate(current, self._row(config, root, cross_certificates), time.time())
         config = msgspec.structs.replace(config, modify_index=0)
@@ -184,7 +185,7 @@ class CertificateAuthority:
             raise RpcError("could not atomically update roots and config")
 
     async def _announce(self, config: CAConfiguration, root: IssuingRoot) -> None:
-        """Distribute a root that the one before has not signed, before certificates of it appear."""
+        """Distribute a root that is not cross-signed by its predecessor, before it issues any certificates."""
         current, index = self._state().list_roots()
         row = self._row(config, root)
         announced = msgspec.structs.replace(row, active=False, rotated_out_at=GoTime.from_unix(time.time()))
@@ -207,7 +208,7 @@ class CertificateAuthority:
             await self._change(CARequest(op="set-roots", index=index, roots=remaining))
 
     async def configure(self, new_config: CAConfiguration) -> None:
-        """Change the configuration; another key, root or provider rotates the root. Raises RpcError."""
+        """Change the configuration; a different key, root or provider rotates the root. Raises RpcError."""
         async with self._change_lock:
             old = self._require_configuration()
             if new_config.provider not in PROVIDERS:
@@ -233,7 +234,7 @@ class CertificateAuthority:
                 await previous.retire(provider.name)
 
     def _previous_provider(self, config: CAConfiguration) -> Provider | None:
-        """Return the provider that another one replaces; None when it cannot be used, as after a restore."""
+        """Return the provider that is being replaced; None if it cannot be used, as after a restore."""
         try:
             return self._provider(config)
         except RpcError as error:
@@ -252,7 +253,7 @@ class CertificateAuthority:
                 raise RpcError("the present root cannot sign the next one: change it with ForceWithoutCrossSigning")
             cross_certificates = await previous.cross_sign(root.certificate)
         if not cross_certificates or not certificates.is_chain_to(cross_certificates, active.root_cert):
-            cross_certificates = ()  # The provider's root may have been replaced from outside.
+            cross_certificates = ()  # The provider's root may have been replaced externally.
             await self._announce(config, root)
         await self._install(config, root, cross_certificates)
         log.info("CA rotated to new root under provider: provider=%s", provider.name)
@@ -273,7 +274,7 @@ class CertificateAuthority:
     async def follow_primary(self, reply: IndexedCARoots) -> str:
         """In a secondary datacenter: trust the roots of the primary one, and issue leaves under its active root.
 
-        Returns the ID of that root. To be called at least once a minute: that renews the intermediate certificate in
+        Returns the ID of that root. Call at least once a minute, so that the intermediate certificate is renewed in
         time. Raises RpcError, RaftError.
         """
         active = next((root for root in reply.roots or () if root.id == reply.active_root_id), None)
@@ -317,7 +318,7 @@ class CertificateAuthority:
         return pem
 
     async def _follow_roots(self, config: CAConfiguration, primary_roots: list[CARoot], issuer: str) -> None:
-        """Replace the own roots by those of the primary datacenter, with a configuration, if they differ."""
+        """Replace the local roots with the primary datacenter's, together with a configuration, if they differ."""
         current, index = self._state().list_roots()
         rows = [roots.with_issuer(root, issuer) if root.active else root for root in primary_roots]
         if roots.comparable(current) != roots.comparable(rows):
@@ -334,11 +335,11 @@ class CertificateAuthority:
         check: Callable[[LeafIdentity], None],
         any_trust_domain: bool = False,
     ) -> IssuedCert:
-        """Issue a leaf for a request. Raises RpcError with the reason.
+        """Issue a leaf for a CSR. Raises RpcError with the reason.
 
-        `check` raises RpcError when the caller may not have a certificate of an identity. Of the request nothing is
-        taken but its key, the identity, and those of its names that such an identity may have. With `any_trust_domain`
-        the request need not know ours; the certificate is for ours all the same.
+        `check` raises RpcError if the caller may not have a certificate for an identity. Only the CSR's key, its
+        identity, and those of its names that the identity may have are used. With `any_trust_domain` the CSR may name
+        any trust domain; the certificate is still issued for ours.
         """
         settings = parse_config(self._require_configuration().config)
         try:
@@ -388,7 +389,7 @@ class CertificateAuthority:
     async def _issue(
         self, request: x509.CertificateSigningRequest, identity: Identity, names: list[x509.GeneralName], ttl: float
     ) -> tuple[IssuedCertificate, str]:
-        """Have a leaf signed; return it, and its chain (PEM), which leads to the root and to the one before."""
+        """Have a leaf signed; return it, and its chain (PEM), which leads to the root and to the previous root."""
         provider, root = self._provider(self._require_configuration()), self._state().active_root()
         if root is None or not await provider.activate(root):
             raise RpcError(f"{NOT_INITIALIZED}: {self._last_error}" if self._last_error else NOT_INITIALIZED)
@@ -402,7 +403,7 @@ class CertificateAuthority:
     async def sign_intermediate(self, csr: str) -> str:
         """Let another datacenter issue leaves under the active root; return its certificate (PEM).
 
-        Raises RpcError with what is wrong.
+        Raises RpcError with the reason.
         """
         if self.is_secondary:
             raise RpcError("only the primary datacenter signs intermediate certificates")

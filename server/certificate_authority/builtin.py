@@ -26,7 +26,7 @@ NOT_INITIALIZED = "internal error: CA is not initialized"
 
 
 def provider_id(config: Settings) -> str:
-    """Return the ID of the state for a configuration: by it Consul finds the key again after a restore."""
+    """Return the ID of the provider state for a configuration; Consul uses it to find the key after a restore."""
     fields = f"{config.private_key},{config.root_cert},{config.key_type},{config.key_bits},true"
     return hashlib.sha256(fields.encode()).digest().hex(":")
 
@@ -58,7 +58,7 @@ class BuiltinProvider:
         return await self._new_root()
 
     async def renew_issuer(self, active: CARoot) -> IssuingRoot:
-        """Create another root: a key that the state does not have is lost."""
+        """Create a new root: a key that is missing from the state is lost."""
         return await self._new_root()
 
     async def _rename_state(self, state: CAConsulProviderState, identifier: str) -> None:
@@ -166,10 +166,10 @@ class BuiltinProvider:
         return (certificates.to_pem(certificate),)
 
     async def renew_access(self) -> None:
-        """Do nothing: the state needs no access."""
+        """Do nothing: the built-in provider needs no credentials."""
 
     async def retire(self, successor: str) -> None:
-        """Delete the keys that do not sign any longer."""
+        """Delete the keys that no longer sign."""
         signing = self._state().signing_state() if successor == self.name else None
         for state in self._state().provider_states.rows():
             if state is not signing:

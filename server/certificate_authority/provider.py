@@ -10,13 +10,13 @@ from mesh.identity.spiffe import Identity
 from model.structs.connect import CARoot
 
 SignIntermediate = Callable[[str], Awaitable[str]]
-"""Has a request (PEM) for an intermediate certificate signed; returns that (PEM). Raises RpcError."""
+"""Has a CSR (PEM) for an intermediate certificate signed, and returns the certificate (PEM). Raises RpcError."""
 
 
 class IssuingRoot(NamedTuple):
     """A root under which a provider signs, and the certificates that lead to it from the leaves.
 
-    The first of these issues; without any the root itself does. All are PEM.
+    The first of these issues the leaves; if there are none, the root does. All are PEM.
     """
 
     certificate: str
@@ -24,9 +24,9 @@ class IssuingRoot(NamedTuple):
 
 
 class LeafRequest(NamedTuple):
-    """A leaf certificate to be issued: for the key of a checked request, for an identity and names; `ttl` in seconds.
+    """A leaf certificate to be issued, for the key of a validated CSR, an identity and names; `ttl` is in seconds.
 
-    Nothing else of the request counts.
+    Everything else in the CSR is ignored.
     """
 
     request: x509.CertificateSigningRequest
@@ -36,7 +36,7 @@ class LeafRequest(NamedTuple):
 
 
 class Provider(Protocol):
-    """One configuration of a provider in use. Every method may raise RpcError, whose text is for the operator."""
+    """A configured provider. Every method may raise RpcError, whose text is for the operator."""
 
     @property
     def name(self) -> str:
@@ -53,19 +53,19 @@ class Provider(Protocol):
         """In the primary datacenter: return the root, created if there is none; `active` is the current one."""
 
     async def renew_issuer(self, active: CARoot) -> IssuingRoot:
-        """In the primary datacenter: return the active root with another certificate that issues leaves.
+        """In the primary datacenter: return the active root with a new issuing certificate.
 
-        Another root only where the key of this one is lost.
+        Returns a new root only if the key of the active one is lost.
         """
 
     async def activate(self, active: CARoot) -> bool:
-        """Issue leaves under the active root as its row says; return False when the keys for that are missing.
+        """Issue leaves under the active root as described by its row; return False if the keys are missing.
 
-        Called before every signature: it does something only the first time, and for another row.
+        Called before every signature, but only acts the first time and when the row has changed.
         """
 
     async def obtain_intermediate(self, root: CARoot, sign: SignIntermediate) -> str:
-        """In another datacenter: have a new key signed under a root; return its certificate."""
+        """In a secondary datacenter: have a new key signed under a root; return its certificate."""
 
     async def sign_leaf(self, leaf: LeafRequest) -> tuple[IssuedCertificate, str]:
         """Issue a leaf; also return the certificate (PEM) that issued it, "" for the root itself."""
@@ -74,7 +74,7 @@ class Provider(Protocol):
         """In the primary datacenter: let the holder of a key issue leaves; return its certificate (PEM)."""
 
     async def cross_sign(self, root: str) -> tuple[str, ...]:
-        """Return certificates (PEM) by which those who trust this provider's root trust another root (PEM), too."""
+        """Return certificates (PEM) that let clients trusting this provider's root also trust another root (PEM)."""
 
     async def renew_access(self) -> None:
         """Renew the provider's own credentials; called every half minute while this server leads."""

@@ -18,7 +18,7 @@ PROVIDERS = (BUILTIN, VAULT)
 
 
 def make_provider(config: CAConfiguration, state: Callable[[], ConnectCa], apply: ApplyCommand) -> Provider:
-    """Return the provider of a configuration. Raises RpcError that names what is wrong with it."""
+    """Return the provider of a configuration. Raises RpcError describing what is wrong with it."""
     if config.provider == VAULT:
         return VaultProvider(config)
     if config.provider == BUILTIN:

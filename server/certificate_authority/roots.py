@@ -11,13 +11,13 @@ from model.structs.connect import CARoot
 from server.certificate_authority.provider import IssuingRoot
 
 RENEW_AT = 0.5
-"""The share of the intermediate certificate's life after which it is renewed."""
+"""The fraction of the intermediate certificate's lifetime after which it is renewed."""
 
 
 def make_row(root: IssuingRoot, provider: str, cluster: str, cross_certificates: Sequence[str] = ()) -> CARoot:
-    """Return the row of a provider's root while it signs. Raises CertificateError.
+    """Return the row for a provider's active root. Raises CertificateError.
 
-    `cross_certificates` (PEM) link it to the previous root, for those who only trust that one.
+    `cross_certificates` (PEM) link it to the previous root, for clients that only trust that one.
     """
     certificate = certificates.load_certificate(root.certificate)
     intermediates = [
@@ -46,7 +46,7 @@ def find_issuer(root: CARoot) -> x509.Certificate | None:
     for pem in root.intermediate_certs or ():
         certificate = certificates.load_certificate(pem)
         if certificates.subject_identifier(certificate).hex(":") == root.signing_key_id:
-            # A root that was signed by the one before has the same key as the root, which issues itself.
+            # A cross-signed copy of the root has the root's own key; then the root issues leaves itself.
             root_certificate = certificates.load_certificate(root.root_cert)
             return (
                 None
@@ -75,7 +75,7 @@ def rotate(current: Iterable[CARoot], new: CARoot, now: float) -> list[CARoot]:
 
 
 def _merge_intermediates(old_root: CARoot, new: CARoot) -> list[str] | None:
-    """Return the certificates below a root that stays: the new ones, and the links from the previous root."""
+    """Return the certificates below an unchanged root: the new ones, and the links from the previous root."""
     issuer = find_issuer(old_root)
     issuer_pem = "" if issuer is None else certificates.to_pem(issuer)
     kept_certificates = [pem for pem in old_root.intermediate_certs or () if pem != issuer_pem]

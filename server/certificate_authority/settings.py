@@ -8,7 +8,7 @@ from model.errors import RpcError
 from model.go.durations import HOUR, DurationError, format_duration, parse_duration
 
 MAX_DURATION = (1 << 63) - 1
-"""Nanoseconds: some 292 years."""
+"""In nanoseconds: about 292 years."""
 DEFAULT_CONFIG: dict[str, Any] = {"LeafCertTTL": "72h", "IntermediateCertTTL": "8760h", "RootCertTTL": "87600h"}
 
 
@@ -22,11 +22,11 @@ class Settings(NamedTuple):
     key_bits: int = 256
     csr_per_second: float = 50.0
     csr_at_once: int = 0
-    """The limit of concurrent signatures; 0: none."""
+    """Maximum concurrent signatures; 0 means no limit."""
     disable_cross_signing: bool = False
     private_key: str = ""
     root_cert: str = ""
-    """A key and a root certificate (PEM) from elsewhere, for the built-in provider."""
+    """An externally supplied key and root certificate (PEM), for the built-in provider."""
 
     def __repr__(self) -> str:
         return f"Settings({self.key_type}, {self.key_bits})"  # The key is a secret.

@@ -1,8 +1,9 @@
-"""The rules by which earlier releases refused commands about configuration entries. Nothing here may change.
+"""The rules by which earlier releases rejected commands about configuration entries. Nothing here may change.
 
-They checked entries as they applied the log. Now the leader does so before (`server.endpoints.mesh.entry_changes`), and
-its commands say so. Those without that mark take effect, or not, as they did in the release that wrote them: whatever
-rules come later, a log means what it meant. So nothing is imported that may get other rules.
+Those releases checked entries while applying the log. Now the leader checks them beforehand
+(`server.endpoints.mesh.entry_changes`), and marks its commands. Unmarked commands succeed or fail as they did in the
+release that wrote them, so a log keeps its meaning whatever rules come later. For the same reason, this module imports
+nothing whose rules may change.
 """
 
 from collections.abc import Callable, Iterable
@@ -177,7 +178,7 @@ def _check_plain_connections(lookup: Lookup, kind: str, name: str, entry: Any) -
 
 
 def _check_permitted(lookup: Lookup, entries: Iterable[Any], services: Iterable[str]) -> None:
-    """Permissions are about requests, so their service has to speak HTTP."""
+    """Permissions apply to requests, so their service has to speak HTTP."""
     for entry in entries:
         if isinstance(entry, ServiceIntentionsConfigEntry) and entry.name in services:
             spoken = {_protocol_of(lookup, entry.name), *(port.protocol for port in _ports(lookup, entry.name))}
@@ -239,7 +240,7 @@ def _affected_services(kind: str, name: str, entries: list[Any]) -> set[str]:
 
 
 def _protocol_of(lookup: Lookup, service: str, port: str = "", release: Release = Release.SECOND) -> str:
-    """Return a service's protocol; in the second release one that is only redirected has that of its target."""
+    """Return a service's protocol; in the second release, a service that is only redirected inherits its target's."""
     seen = {service}
     while release >= Release.SECOND and lookup("service-defaults", service) is None:
         entry = lookup("service-resolver", service)
@@ -281,13 +282,13 @@ class _Target(NamedTuple):
 
 
 class _Chain:
-    """Goes through the discovery chain of a service. Raises RpcError where its entries contradict each other."""
+    """Walks the discovery chain of a service. Raises RpcError where its entries contradict each other."""
 
     def __init__(self, release: Release, name: str, lookup: Lookup, datacenter: str, port: str = "") -> None:
         self.release, self.name, self.lookup, self.datacenter, self.port = release, name, lookup, datacenter, port
         self.protocol = ""
         self.splits: dict[str, int] = {}
-        """How many parts each splitter has that was met."""
+        """The number of parts of each splitter visited."""
         self.resolved: set[_Target] = set()
         self.routing = not port or _protocol_of(lookup, name, port) in _HTTP
         router = lookup("service-router", name) if self.routing and not port else None
@@ -321,7 +322,7 @@ class _Chain:
         self._split_or_resolve(self.name, ())
 
     def _split_or_resolve(self, service: str, above: tuple[str, ...]) -> int:
-        """Go on where no subset is named; returns into how many parts requests are divided there."""
+        """Continue at a service without a subset; returns the number of parts that requests are split into there."""
         splitter = self.lookup("service-splitter", service) if self.routing else None
         if not isinstance(splitter, ServiceSplitterConfigEntry):
             self._resolve(_Target(service, "", self.datacenter))

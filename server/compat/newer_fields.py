@@ -1,7 +1,7 @@
 """The leader's check for fields that the servers of earlier releases drop from the log.
 
-While there is such a server, a row must not have them: it would be another row there, and also here after that
-server has led or sent its snapshot. `model.compat.log_formats` lists the fields.
+While there is such a server, a row must not have them: replicas would diverge, and the fields would be lost here too
+once that server had led or sent its snapshot. `model.compat.log_formats` lists the fields.
 """
 
 from typing import Any

@@ -1,9 +1,9 @@
 """Configuration entries that a secondary datacenter wrote itself, with servers of the first release.
 
-Those stored them locally; later ones forward them to the primary datacenter, and replicate its entries. Replication
-must not delete entries that exist only here, such as an intention that denies a call. So while a server of the first
-release is registered, the entries are recorded as the datacenter's own. They stay in force until the same entry is
-written again, which happens in the primary datacenter then.
+Those servers stored them locally; later releases forward them to the primary datacenter, and replicate its entries.
+Replication must not delete entries that exist only here, such as an intention that denies a call. So while a server of
+the first release is registered, the entries are recorded as the datacenter's own. They stay in force until the same
+entry is written again, which then happens in the primary datacenter.
 """
 
 import json
@@ -17,8 +17,10 @@ from server.query.context import Context, propose
 from server.state.config_entries import content_hash, entry_name
 
 MARKER = "own-config-entries"
-"""The system metadata with the entries, and the index at which the primary datacenter had written its own of that name:
-0 where it had none, and `UNSEEN` until it was asked."""
+"""The system metadata key that lists the entries, each with the index of the primary's entry of that name.
+
+The index is 0 if the primary datacenter had none, and `UNSEEN` until it has been queried.
+"""
 UNSEEN = -1
 
 Owned = dict[str, int]
@@ -36,7 +38,7 @@ def load_owned(context: Context) -> Owned:
 
 
 async def record_existing(context: Context) -> None:
-    """Record the present entries while a server of the first release may have written them. Raises RaftError."""
+    """Record the current entries while a server of the first release may have written them. Raises RaftError."""
     store = context.fsm.store
     if context.primary_datacenter == context.datacenter or not store.catalog.has_first_release:
         return

@@ -43,7 +43,7 @@ async def create_builtins(context: Context) -> None:
     for builtin in BUILTIN_POLICIES.values():
         existing, _ = acl.policy(builtin.id)
         if existing is None or existing.rules != builtin.rules:
-            # Its name and description may have been changed; its rules are the version's.
+            # Its name and description may have been changed; its rules are set by this version.
             policy = builtin if existing is None else msgspec.structs.replace(existing, rules=builtin.rules)
             outdated.append(msgspec.structs.replace(policy, hash=policy_hash(policy)))
     if outdated:

@@ -39,10 +39,10 @@ from server.raft.errors import RaftError
 log = logging.getLogger("lictor.leader")
 
 BLOCKING_WAIT = 60.0
-"""Seconds of one blocking query for a list."""
+"""Wait time of one blocking query for a list, in seconds."""
 MIN_PAUSE = 1.0
 MAX_PAUSE = 60.0
-"""Seconds between two rounds: at least, and at most after failures."""
+"""Seconds between rounds: the minimum, and the maximum after failures."""
 BATCH_SIZE = 128
 """Rows that are fetched or written at a time."""
 
@@ -178,13 +178,13 @@ class AclReplication:
             await propose(self._context, kind.delete, kind.delete_request(batch))
 
     async def _copy(self, kind: ReplicatedKind, identifiers: Iterable[str]) -> None:
-        """Replicate rows after those that they link to, so that a token is never here without its rights."""
+        """Replicate rows after those that they link to, so that a token never arrives without its permissions."""
         for batch in _split_batches(list(identifiers)):
             rows = await self._fetch(kind, batch)
             for linked, name in ((POLICIES, "policies"), (ROLES, "roles")):
                 links = {link.id for row in rows for link in getattr(row, name, None) or ()}
                 await self._copy(linked, links - self._local_hashes(linked).keys())
-            if rows:  # What is linked to may be gone there, too.
+            if rows:  # The linked rows may be gone there too.
                 await propose(self._context, kind.put, kind.put_request(rows))
 
     def _local_hashes(self, kind: ReplicatedKind) -> dict[str, bytes]:

@@ -23,7 +23,7 @@ INITIAL_DELAY = 0.5
 PERIOD = 2.0
 CHANGE_TIMEOUT = 10.0
 RELEASE_TAG = "lictor-version"
-"""As `UpgradeVersionTag`, it stands for the version that a server runs, and needs no metadata."""
+"""As `UpgradeVersionTag`, this selects the version that a server runs, without needing node metadata."""
 
 
 class AutopilotLoop:
@@ -51,7 +51,7 @@ class AutopilotLoop:
             await asyncio.sleep(PERIOD)
 
     async def observe(self) -> None:
-        """Ask every server for its health."""
+        """Poll every server for its health."""
         context = self._context
         leader = context.raft.leader
         if leader is None:
@@ -71,7 +71,7 @@ class AutopilotLoop:
         return Member(row.name, row.status, row.version, row.read_replica, zone, version)
 
     async def apply_decisions(self) -> None:
-        """Restart servers that lost their disks as non-voters, give and take votes, and remove dead servers.
+        """Restart servers that lost their disks as non-voters, promote and demote voters, and remove dead servers.
 
         Raises RaftError, RpcError.
         """
@@ -87,7 +87,7 @@ class AutopilotLoop:
                 )
             await raft.add_server(server, timeout=CHANGE_TIMEOUT)
         if await self._change_voters(raft.leader.id):
-            return  # Who may be removed depends on who votes.
+            return  # Removals depend on the set of voters.
         clock = asyncio.get_running_loop().time()
         for dead in find_removable(context.autopilot.observations, config, raft.leader.id, clock):
             alive = {member.id for member in context.server_members() if member.status == "alive"}
@@ -106,7 +106,7 @@ class AutopilotLoop:
         if {(server.id, server.voter) for server in raft.servers} != {
             (observation.server.id, observation.server.voter) for observation in observations
         }:
-            return True  # The plan is for other members.
+            return True  # The plan was made for a different membership.
         changes = [row.server for row in order_changes(observations, planned, leader_id)]
         for server in changes:
             if server.id == leader_id:

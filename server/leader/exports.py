@@ -1,6 +1,6 @@
-"""The data of an exported service that a peer receives: where it is and whether it is healthy, and nothing else.
+"""What a peer receives about an exported service: its location and health, and nothing else.
 
-Nodes have only name and address, and checks are reduced to one with the worst status. A service of the mesh is
+Nodes have only a name and an address, and checks are reduced to one with the worst status. A service in the mesh is
 reached through our mesh gateways, which the peer treats as the service's proxies.
 """
 
@@ -38,10 +38,9 @@ _BY_SEVERITY = ("critical", "warning", "passing")
 def exported_service(
     store: Store, name: str, peer: str, datacenter: str, trust_domain: str, watch: Watch, default_allow: bool = True
 ) -> dict[str, list[CheckServiceNode]]:
-    """Return what `peer`, as we call it, may know of a service: its instances and, under a name of their own,
-    gateways.
+    """Return what `peer` (our name for it) may see of a service: its instances and, under a separate name, gateways.
 
-    `default_allow` decides who may call it where no intention does.
+    `default_allow` applies to callers that match no intention.
     """
     catalog = store.catalog
     instances, _ = catalog.service_instances(name, watch)
@@ -75,7 +74,7 @@ def exported_service(
 
 
 def _decide_callers(store: Store, name: str, peer: str, default_allow: bool, watch: Watch) -> PeeredDecisions:
-    """Return what intentions decide about a peer's services that call ours."""
+    """Return the intention decisions for a peer's services that call ours."""
     entries = [store.config_entries.get(INTENTIONS, item, watch)[0] for item in (name, WILDCARD)]
     intentions = intentions_of(item for item in entries if isinstance(item, ServiceIntentionsConfigEntry))
     decisions = PeeredDecisions(allowed=[], by_request=[], denied=[])
@@ -89,15 +88,13 @@ def _decide_callers(store: Store, name: str, peer: str, default_allow: bool, wat
 
 
 def _allowed_callers(decisions: PeeredDecisions) -> PeeredCallers | None:
-    """Return the services that may call ours, if only for some requests; None if all may that no intention denies."""
+    """Return the services that may call ours, even if only for some requests; None if all may, unless denied."""
     callers = [*(decisions.allowed or ()), *(decisions.by_request or ())]
     return None if WILDCARD in callers else PeeredCallers(names=sorted(callers))
 
 
 def _named_ports(proxies: Sequence[CheckServiceNode], settings: Settings) -> list[PeeredPort]:
-    """Return the named ports that all working proxies have: our gateways lead calls to any of them, whatever the
-    port.
-    """
+    """Return the named ports common to all working proxies: our gateways pick any proxy, whatever the port."""
     healthy = [row for row in proxies if _worst_status(row.checks or ()) != _BY_SEVERITY[0]] or proxies
     services = [row.service for row in healthy if row.service is not None]
     if any(service.kind != CONNECT_PROXY for service in services):

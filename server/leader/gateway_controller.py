@@ -21,7 +21,7 @@ PERIOD = 600.0
 RETRY = 1.0
 
 _ENTRY_COST = 20
-"""Of the event loop's budget, for each gateway, route and certificate."""
+"""The cost, in the event loop's budget, of each gateway, route and certificate."""
 
 
 class GatewayController:
@@ -61,7 +61,7 @@ class GatewayController:
         concurrent_changes = ChangesDuringRead(store.watches)
         concurrent_changes.begin()
         try:
-            # There may be thousands of routes, and each write of one comes by here.
+            # There may be thousands of routes, and every write of one passes through here.
             changes, topics = await run_or_offload(compute_changes)
         finally:
             concurrent_changes.end()

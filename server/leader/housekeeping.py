@@ -1,6 +1,6 @@
 """The leader's periodic work: it expires sessions and keys, writes coordinates, reaps tombstones, and sets markers.
 
-`Housekeeping` only decides and proposes; it starts anew with every leadership, because timers are not replicated.
+`Housekeeping` only decides and proposes; it restarts with every leadership, because timers are not replicated.
 """
 
 import asyncio
@@ -28,7 +28,7 @@ _INVALIDATED = METRICS.sample("session_ttl.invalidate")
 
 SESSION_PERIOD = 0.5
 EXPIRY_BATCH, MAX_EXPIRY_BATCHES = 500, 20
-"""Keys that one command deletes, and such commands before sessions have their turn again."""
+"""Keys deleted per command, and how many such commands run before sessions are checked again."""
 COORDINATE_PERIOD = 5.0
 COORDINATE_BATCH = 128
 TOMBSTONE_AGE = 15 * 60.0
@@ -90,7 +90,7 @@ class Housekeeping:
                 await propose(context, CommandType.SYSTEM_METADATA, SystemMetadataRequest(op="upsert", entry=entry))
 
     async def expire_sessions(self) -> None:
-        """Destroy the sessions whose TTL is over."""
+        """Destroy the sessions whose TTL has expired."""
         context = self._context
         for session_id in context.session_timers.find_expired():
             exists, started = session_id in context.fsm.store.sessions.rows, time.perf_counter()
@@ -100,7 +100,7 @@ class Housekeeping:
                 log.info("session TTL expired: %s", session_id)
 
     async def expire_keys(self) -> None:
-        """Delete the keys whose TTL is over."""
+        """Delete the keys whose TTL has expired."""
         context = self._context
         now = GoTime.from_unix_nanoseconds(context.now_nanoseconds())
         for _ in range(MAX_EXPIRY_BATCHES):

@@ -19,25 +19,25 @@ from server.state.catalog import Catalog
 from server.state.catalog_tables import CONNECT_PROXY, CatalogTables
 
 MAX_INSTANCES = 10_000
-"""Instances of one service."""
+"""Maximum instances of one service."""
 MAX_SERVICES = 10_000
-"""Services that a peer may export to us."""
+"""Maximum services that a peer may export to us."""
 CHUNK_SIZE = 500
-"""Instances that are compared in one turn of the event loop."""
+"""Instances compared per loop iteration."""
 MAX_PORT = MAX_WEIGHT = 65535
 MAX_SERVER_NAME = 255
 Change = tuple[CommandType, RegisterRequest | DeregisterRequest]
 
 
 class InvalidExport(Exception):
-    """A peer's export is invalid; the text says why."""
+    """A peer's export is invalid; the message gives the reason."""
 
 
 def diff_service(catalog: Catalog, peer: str, name: str, rows: Sequence[CheckServiceNode]) -> Iterator[Change | None]:
     """Yield the changes that make a peer's catalog match its export of one service, or of the proxies in front
     of it.
 
-    It yields None from time to time, so that other tasks get their turn while nothing changes. Raises Senseless.
+    It yields None from time to time, so that other tasks can run even if nothing changes. Raises Senseless.
     """
     if len(rows) > MAX_INSTANCES:
         raise InvalidExport(f"{name} has more than {MAX_INSTANCES} instances")
@@ -86,7 +86,7 @@ def _registration(peer: str, name: str, row: CheckServiceNode) -> RegisterReques
         is_proxy and service.proxy.destination_service_name != name.removesuffix(PROXY_SUFFIX)
     ):
         raise InvalidExport(f"the peer says that {name} is a {service.kind}")
-    # These go to our proxies unchanged, and an Envoy rejects all instances for one that is invalid.
+    # These go to our proxies unchanged, and an Envoy rejects all instances if one is invalid.
     tagged = (service.tagged_addresses or {}).values()
     if not all(0 <= port <= MAX_PORT for port in (service.port, *(item.port for item in tagged))):
         raise InvalidExport(f"the peer says that {name} has a port that does not exist")

@@ -73,7 +73,7 @@ class LeaderLoop:
         self._events: asyncio.Queue[Member] = asyncio.Queue()
         self._established = asyncio.Event()
         self._attempted = asyncio.Event()
-        """Set once this leader has reconciled the members, and once it has tried to."""
+        """Set once this leader has reconciled the members, and once it has attempted to, respectively."""
 
     async def restart(self, seconds: float = 30.0) -> None:
         """Restart the leader's tasks, because the state was replaced; returns once the members are in it.
@@ -86,7 +86,7 @@ class LeaderLoop:
                 await self._established.wait()
 
     async def wait_until_reconciled(self, seconds: float) -> None:
-        """Wait until this leader has tried to reconcile the members, for at most so many seconds."""
+        """Wait up to `seconds` until this leader has tried to reconcile the members."""
         if self._task is not None:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(seconds):
@@ -156,7 +156,7 @@ class LeaderLoop:
                 await asyncio.sleep(RETRY)
 
     async def _process_events(self, reconciler: Reconciler, seconds: float) -> None:
-        """Reconcile the members that change, for so many seconds or until that fails."""
+        """Reconcile the members that change, for `seconds` or until that fails."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + seconds
         while (remaining := deadline - loop.time()) > 0:

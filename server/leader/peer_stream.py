@@ -1,7 +1,7 @@
 """The replication stream between two peers, whichever of them has dialled: both send what they export.
 
-Each resource is acknowledged once it is in our catalog. Peers of Consul send all that they have without waiting for
-that, so reading pauses while enough messages are queued, and neither side can fill the other's memory.
+Each resource is acknowledged once it is in our catalog. Consul peers send everything without waiting for
+acknowledgements, so reading pauses while enough messages are queued, and neither side can fill the other's memory.
 """
 
 import asyncio
@@ -69,24 +69,24 @@ log = logging.getLogger("lictor.peering")
 
 HEARTBEAT = 15.0
 SILENCE_TIMEOUT = 120.0
-"""Seconds between two heartbeats, and without a message after which a peer counts as dead."""
+"""Seconds between heartbeats, and seconds of silence after which a peer counts as dead."""
 MAX_UNACKNOWLEDGED = 32
-"""Resources that are sent before the peer acknowledges one."""
+"""Maximum resources that are sent without an acknowledgement."""
 MAX_QUEUED = 8
-"""Queued messages from which on reading pauses."""
+"""Reading pauses once this many messages are queued."""
 DEBOUNCE = 0.05
 """Seconds between two exports of a service: frequent changes are sent together."""
 MAX_WATCH = 600.0
 BATCH_SIZE = 64
 MAX_ROOTS = 32
 MAX_RESOURCE = MAX_MESSAGE - 4096
-"""Bytes of a resource that the peer accepts: a longer one would end the stream for all other resources, too."""
+"""Maximum size in bytes that the peer accepts: a larger resource would end the stream for all others too."""
 MAX_IMPORTED_BYTES = 64 << 20
-"""Bytes of all imported services of a peer together: they are in every server's memory."""
+"""Maximum total bytes of the services imported from a peer: they are in every server's memory."""
 SERVICE_OVERHEAD = 200
-"""Bytes that a service counts for in addition to its resources."""
+"""Bytes charged per service in addition to its resources."""
 THREAD_THRESHOLD = 16 << 10
-"""Bytes from which on a resource is decoded by a thread: a service may have thousands of instances."""
+"""From this many bytes, a resource is decoded in a thread: a service may have thousands of instances."""
 _TRUST_DOMAIN = re.compile(r"[A-Za-z0-9._-]{1,255}", re.ASCII)
 
 
@@ -96,7 +96,7 @@ async def change_peering(context: Context, row: Peering, **changed: Any) -> None
 
 
 def exported_roots(roots: Iterable[CARoot]) -> list[str]:
-    """Return the root certificates that a peer receives: a limited number, with those that sign now."""
+    """Return the root certificates that a peer receives: a limited number, including the active ones."""
     newest = sorted(roots, key=lambda root: (root.active, root.create_index))[-MAX_ROOTS:]
     return sorted(root.root_cert for root in newest)
 
@@ -201,8 +201,8 @@ class PeerStream:
             self._subscribed[request.resource_url].set()
 
     async def run(self) -> None:
-        """Export and import until an error. Raises CallError, Terminated and what ends a leadership."""
-        # The side that dials has to know the addresses of the other.
+        """Export and import until an error. Raises CallError, Terminated and the errors of lost leadership."""
+        # The dialling side needs the other side's addresses.
         for url in (SERVICE, SERVICES, BUNDLE, *((ADDRESSES,) if self._peering.peer_id else ())):
             self.send(PeerMessage(request=Request(peer_id=self._peering.peer_id, resource_url=url)))
         try:
@@ -237,7 +237,7 @@ class PeerStream:
         await self._send_slots.acquire()
         try:
             await self._call.drain()
-        except BaseException:  # Also when the service is exported no longer.
+        except BaseException:  # Also when the service is no longer exported.
             self._send_slots.release()
             raise
         if len(value) > MAX_RESOURCE:
@@ -414,16 +414,17 @@ class PeerStream:
         await apply_changes(self._context, remove_empty_nodes(catalog, peer))
 
     async def _import_roots(self, bundle: PeeringTrustBundle) -> None:
-        """Trust a peer's authorities for its own trust domain. Where that is also ours or another peer's, the
-        peering shows services, but none of the peer's certificates is trusted: they could name any service of
-        the other.
+        """Trust a peer's CAs for its own trust domain.
+
+        If that domain is also ours or another peer's, the peering shows services, but none of the peer's certificates
+        is trusted: they could impersonate any service of the other cluster.
         """
         if len(bundle.root_pems or ()) > MAX_ROOTS:
             raise InvalidExport(f"a peer has more than {MAX_ROOTS} roots")
         if not _TRUST_DOMAIN.fullmatch(bundle.trust_domain):
             raise InvalidExport(f"{bundle.trust_domain[:256]!r} is not a trust domain")
         try:
-            # Envoys refuse a listener for one root that they cannot read, so they get what was read here.
+            # Envoy rejects a listener if one root is unreadable, so it only gets the roots that were parsed here.
             roots = [certificates.to_pem(certificates.load_certificate(pem)) for pem in bundle.root_pems or ()]
         except CertificateError as error:
             raise InvalidExport(f"a root cannot be read: {error}") from None
@@ -480,7 +481,7 @@ async def _decode_resource(cls: type[W], content: bytes) -> W:
 
 
 async def apply_changes(context: Context, pending: Iterable[Change | None]) -> None:
-    """Write changes of a peer's catalog, many at the same time. Raises RpcError and RaftError."""
+    """Write changes of a peer's catalog, many concurrently. Raises RpcError and RaftError."""
     batch: list[Change] = []
     for change in pending:
         if change is None:

@@ -41,9 +41,9 @@ log = logging.getLogger("lictor.peering")
 
 MIN_PAUSE, MAX_PAUSE = 0.5, 30.0
 MAX_MISROUTED = 10
-"""Attempts in a row without longer pauses while servers only respond that they are not the leader."""
+"""Consecutive attempts without backoff while servers only respond that they are not the leader."""
 MAX_REMOTE_INFO = 512
-"""Characters of a peer's datacenter and partition."""
+"""Maximum length of a peer's datacenter and partition."""
 OPEN_TIMEOUT = 10.0
 """Seconds for a peer's first message."""
 CLOSE_TIMEOUT = 5.0
@@ -56,7 +56,7 @@ class PeerStreams:
     def __init__(self, context: Context) -> None:
         self._context = context
         self._dial_tasks: dict[str, tuple[object, asyncio.Task[None]]] = {}
-        """By the ID of the peering, with the secrets that it had at their start."""
+        """By peering ID, with the secrets that the peering had when the task started."""
         self._deleting: set[str] = set()
         self._accepted: dict[str, _InboundStream] = {}
         self._ending = Tasks(log)
@@ -101,7 +101,7 @@ class PeerStreams:
             await watch.wait(store.watches, 60.0)
 
     async def _delete_imports(self, row: Peering) -> None:
-        """Remove a peer's imports piece by piece, then the peering, if it is to be deleted."""
+        """Remove a peer's imports in batches, then the peering, if it is to be deleted."""
         while True:
             try:
                 await self._delete_catalog(row)
@@ -153,7 +153,7 @@ class PeerStreams:
                     is_misrouted = is_misrouted or (
                         isinstance(error, CallError) and error.code is Code.FAILED_PRECONDITION
                     )
-                except Exception as error:  # Else the streams of all other peers would end, too.
+                except Exception as error:  # Otherwise the streams of all other peers would end, too.
                     log.exception("the stream with a peer failed: peer=%s", row.name)
                     problems.append(f"{address}: {type(error).__name__}")
                 finally:
@@ -168,7 +168,7 @@ class PeerStreams:
             await asyncio.sleep(pause * random.uniform(0.5, 1.0))
 
     async def _run_stream(self, row: Peering, address: str) -> None:
-        """Run one stream, from its opening to its end. Raises what ended it."""
+        """Run one stream, from its opening to its end. Raises the error that ended it."""
         context = self._context
         secrets = context.fsm.store.peerings.secrets.get(row.id)
         tls = dialling_context(trusted_roots(context.fsm.store.peerings, row))
@@ -333,7 +333,7 @@ class _InboundStream:
     def terminate(self) -> None:
         """Notify the peer that the peering was deleted, and let it end the stream.
 
-        A Consul that is just sending does not read the last message before the end, and then goes on dialling.
+        Otherwise a Consul peer that is busy sending misses the last message, and keeps dialling.
         """
         if self.stream is None:
             self.call.finish(Code.NOT_FOUND, "the peering was deleted")
@@ -356,7 +356,7 @@ class _InboundStream:
 
 
 def trusted_roots(peerings: Peerings, row: Peering) -> list[str]:
-    """Return the authorities that sign for a peer's servers: those in its token, and those that it has sent
+    """Return the CAs that sign for a peer's servers: those in its token, and those that it has sent
     since.
     """
     bundle = peerings.bundles.get(row.name)

@@ -1,7 +1,7 @@
 """Removes dead nodes, and dead services of nodes without an agent, after the times that the operator has set.
 
-Agents remove their own services (`agent.services.registrations`): they would register them again. The times are not
-replicated, so a new leader begins anew, and nothing is removed early.
+Agents remove their own services (`agent.services.registrations`), as they would otherwise register them again. The
+timers are not replicated, so a new leader restarts them, and nothing is removed early.
 """
 
 import asyncio
@@ -27,7 +27,7 @@ _CHECKS_PER_TURN = 1000
 
 
 def find_timeout(catalog: Catalog, check: HealthCheck, settings: Retention) -> int:
-    """Return for how many nanoseconds a check may be critical before its service or node is removed; 0: for ever."""
+    """Return the nanoseconds a check may be critical before its service or node is removed; 0 means forever."""
     node = check.node
     if catalog.check(node, "_node_maintenance") is not None or catalog.instance(node, SERVERS) is not None:
         return 0
@@ -57,7 +57,7 @@ def _is_critical(check: HealthCheck) -> bool:
 
 
 class Reaper:
-    """Looks for the dead periodically, during one leadership."""
+    """Periodically removes dead nodes and services, during one leadership."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -74,7 +74,7 @@ class Reaper:
                 log.warning("failed to remove dead nodes and services, will retry: error=%s", error)
 
     async def sweep(self, now: float) -> None:
-        """Remove what has been dead at each sweep for long enough; `now` is in seconds of a clock that never jumps."""
+        """Remove what has been dead at each sweep for long enough; `now` is in seconds of a monotonic clock."""
         store = self._context.fsm.store
         settings = store.metadata.retention()
         is_enabled = settings.dead_node_timeout or settings.dead_service_timeout

@@ -42,8 +42,10 @@ ADD_PAUSE = 0.25
 BATCH_SIZE = 64
 """Members that are reconciled together, so that their commands share flushes of the log."""
 ABSENCE_TIMEOUT = 45.0
-"""Seconds for which a node is unknown to the gossip pool before the catalog forgets it: a server that has just started
-again does not know everybody yet."""
+"""Seconds for which a node must be unknown to the gossip pool before it is removed from the catalog.
+
+A server that has just restarted has not seen all members yet.
+"""
 
 
 def serf_check(node: str, alive: bool) -> HealthCheck:
@@ -109,7 +111,7 @@ def missing_registration(store: Store, member: Member, datacenter: str) -> Regis
         address=member.address,
         service=service,
         check=new_check,
-        # A node that is missing now may register itself, meta data and all, before this is applied: do not undo that.
+        # A node that is missing now may register itself, with its metadata, before this is applied: do not undo that.
         skip_node_update=node is None or same_node or not alive,
         node_meta={
             **((node.meta if node is not None else None) or {}),
@@ -137,7 +139,7 @@ class Reconciler:
     def __init__(self, context: Context, raft: RaftNode, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
         self._absent: dict[str, float] = {}
-        """The nodes of the catalog that gossip does not know, and since when that is so."""
+        """The catalog's nodes that are missing from gossip, and since when."""
         self._context = context
         self._raft = raft
         self._ids: dict[str, str] = {}
@@ -145,7 +147,7 @@ class Reconciler:
         self._last_attempts: dict[str, float] = {}
         self._excluded: set[str] = set()
         self._removals: dict[str, tuple[float, Member]] = {}
-        """When to remove the nodes of agents that have left while their proxies go on, the earliest first."""
+        """When to remove the nodes of agents that have left while their proxies keep running, the earliest first."""
 
     @property
     def seconds_until_removal(self) -> float:
@@ -159,7 +161,7 @@ class Reconciler:
         return [replace(self._removals.pop(member.name)[1], status=Status.NONE) for member in due]
 
     async def reconcile_member(self, member: Member) -> None:
-        """Reconcile the catalog and Raft with one member, of no status if it was reaped. Raises RaftError, RpcError."""
+        """Reconcile the catalog and Raft with one member (without a status if reaped). Raises RaftError, RpcError."""
         if member.status in (Status.ALIVE, Status.FAILED):
             self._removals.pop(member.name, None)
             if member.status is Status.ALIVE:
@@ -216,9 +218,9 @@ class Reconciler:
             log.info("cannot add a server to Raft yet: name=%s error=%s", server.name, error)
 
     async def _deregister_predecessor(self, member: Member) -> None:
-        """Remove the node of an agent that came back without its data, and so with another ID.
+        """Remove the node of an agent that came back without its data, and so with a new ID.
 
-        A pool has one living member of a name, so the agent with the old ID is gone, and with it what it had
+        A pool has one live member per name, so the agent with the old ID is gone, and with it what it had
         registered. Where only the state has an old ID, it was restored, and what belongs to the node is still needed.
         """
         key, node_id = member.name.lower(), member.tags.get("id", "").lower()
@@ -243,9 +245,10 @@ class Reconciler:
         return isinstance(stats, RaftStats) and not stats.disk
 
     async def _exclude(self, server: ServerInfo, is_member: bool) -> None:
-        """Exclude a Consul server, which cannot follow this one. One that has led so far can forward its
-        clients' requests until it is stopped; any other may belong to a cluster of its own, and is left
-        alone.
+        """Exclude a Consul server, which cannot follow this one.
+
+        The former leader can forward its clients' requests until it is stopped; any other may belong to a cluster of
+        its own, and is left alone.
         """
         if server.id not in self._excluded:
             self._excluded.add(server.id)
@@ -259,7 +262,7 @@ class Reconciler:
             await self._raft.remove_server(server.id, timeout=10.0)
 
     async def _add(self, server: Server) -> None:
-        """Add a server; waits a moment for another membership change to be over. Raises ConfigurationError, …"""
+        """Add a server; waits briefly for another membership change to finish. Raises ConfigurationError, …"""
         for _ in range(ADD_ATTEMPTS):
             with contextlib.suppress(ConfigurationError):
                 await self._raft.add_server(server, timeout=10.0)
@@ -313,7 +316,7 @@ class Reconciler:
         return True
 
     async def reconcile_all(self, members: list[Member]) -> None:
-        """Reconcile all members, and remove nodes whose members are forgotten. Raises RaftError, RpcError."""
+        """Reconcile all members, and remove nodes that are no longer in the pool. Raises RaftError, RpcError."""
         await self.reconcile(members)
         member_names = {member.name.lower() for member in members}
         self._ids = {name: node_id for name, node_id in self._ids.items() if name in member_names}

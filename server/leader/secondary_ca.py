@@ -42,7 +42,7 @@ class SecondaryCa:
         )
 
     async def _update_roots(self, reply: IndexedCARoots) -> str:
-        """Adopt the roots. Called for every reply, so at least once in `PACE.wait`, which renews the certificate
+        """Adopt the roots. Called for every reply, so at least once per `PACE.wait`, which renews the certificate
         in time.
         """
         try:

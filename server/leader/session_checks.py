@@ -1,6 +1,6 @@
 """Keeps checks of the type `session` up to date: each passes while its node has a session with a certain name.
 
-consul-esm is monitored by them where it has no agent beside it.
+They monitor consul-esm when it runs without a local agent.
 """
 
 import logging

@@ -1,4 +1,4 @@
-"""The interface by which endpoints check the rights of a token."""
+"""The interface by which endpoints check the permissions of a token."""
 
 from typing import TYPE_CHECKING
 
@@ -11,7 +11,7 @@ __all__ = ["Authorizer", "authorizer"]
 
 
 def authorizer(context: "Context", token: str) -> Authorizer:
-    """Return the rights of a token. Every endpoint starts here.
+    """Return the permissions of a token. Every endpoint starts here.
 
     Raises RpcError when access control is enabled and no token has this secret.
     """

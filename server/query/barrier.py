@@ -1,6 +1,6 @@
-"""One proof that the state is current for all reads that wait, which are then answered from the cache of replies.
+"""One read barrier shared by all waiting reads, which are then answered from the reply cache.
 
-A read joins only a round that begins after it has come: an earlier one says nothing of what was committed meanwhile.
+A read only joins a round that begins after it arrived: an earlier round does not cover what was committed since.
 """
 
 import asyncio
@@ -9,7 +9,7 @@ import time
 from collections.abc import Awaitable, Callable
 
 SLICE = 0.001
-"""Seconds of waking after which others get a turn."""
+"""Seconds spent waking readers before yielding to other tasks."""
 
 
 class _Waiter:
@@ -37,7 +37,7 @@ class SharedReadBarrier:
         """Call `wake(True)` once a round that begins from now on has succeeded; else `wake(False)`."""
         self._waiters.append(waiter := _Waiter(wake))
         if self._task is None:
-            # The rounds are nobody's request.
+            # The rounds are not charged to any request.
             self._task = asyncio.create_task(self._run_rounds(), context=contextvars.Context())
         return waiter
 

@@ -56,7 +56,7 @@ class Limits(NamedTuple):
 
 
 class ServerMember(NamedTuple):
-    """A server of this datacenter as the gossip pool knows it.
+    """A server of this datacenter as seen in the gossip pool.
 
     `status` is the member's state in the pool: "alive", "failed", "left" …; `address` its `ip:port` for RPC.
     """
@@ -71,7 +71,7 @@ class ServerMember(NamedTuple):
     grpc_tls: str = ""
     """`ip:port` of its gRPC with TLS, if it has that."""
     log_format: int = LOG_FORMAT
-    """The newest format of the log that it knows; see `gossip.consul`."""
+    """The newest format of the log that it supports; see `gossip.consul`."""
     release: str = ""
     """Its version of lictor; "" for Consul."""
 
@@ -94,7 +94,7 @@ class PeerPort:
 
     @property
     def handlers(self) -> dict[str, Method]:
-        """The methods of the port; each is forwarded to its present handler."""
+        """The methods of the port; each is forwarded to its current handler."""
         return {name: self._handler(name) for name in (EXCHANGE, STREAM)}
 
     def _handler(self, name: str) -> Method:
@@ -116,10 +116,9 @@ class AutoEncryptOffer(NamedTuple):
 
 
 class AutoConfigOffer(NamedTuple):
-    """The configuration of client agents in exchange for a JWT: its verification, its required claims, and the
-    settings.
+    """The configuration offered to client agents for a JWT: how it is verified, its required claims, and the settings.
 
-    `roots` (PEM) sign for servers. `settings` returns those that are the same for all agents.
+    `roots` (PEM) sign for servers. `settings` returns the settings that are the same for all agents.
     """
 
     method: ACLAuthMethod
@@ -197,7 +196,7 @@ class Raft(Protocol):
 
     @property
     def last_contact(self) -> float:
-        """Seconds since the last message of the leader; 0 on the leader."""
+        """Seconds since the last message from the leader; 0 on the leader."""
 
     @property
     def staleness(self) -> float:
@@ -212,7 +211,7 @@ class Context(Protocol):
 
     @property
     def fsm(self) -> Fsm:
-        """The owner of the state; `fsm.store` is another object after a snapshot was restored."""
+        """The owner of the state; `fsm.store` is replaced when a snapshot is restored."""
 
     @property
     def raft(self) -> Raft:
@@ -258,7 +257,7 @@ class Context(Protocol):
 
     @property
     def acl(self) -> Resolver:
-        """Resolves tokens to their rights."""
+        """Resolves tokens to their permissions."""
 
     @property
     def credentials(self) -> "Verifier":
@@ -270,7 +269,7 @@ class Context(Protocol):
 
     @property
     def document_edits(self) -> asyncio.Lock:
-        """Held while entries are compiled from documents: all of them together, so one change after the other."""
+        """Held while entries are compiled from documents: all are compiled together, so changes are serialized."""
 
     @property
     def entry_edits(self) -> asyncio.Lock:
@@ -313,10 +312,10 @@ class Context(Protocol):
         """Return a new random UUID."""
 
     def random(self) -> float:
-        """Return a number from 0 up to 1."""
+        """Return a random number in [0, 1)."""
 
     def now_nanoseconds(self) -> int:
-        """Return the time of day, in nanoseconds since the Unix epoch."""
+        """Return the wall-clock time, in nanoseconds since the Unix epoch."""
 
     def server_members(self) -> list[ServerMember]:
         """Return the servers of this datacenter in the gossip pool."""
@@ -353,7 +352,7 @@ class Context(Protocol):
         """Return all datacenters that are known, nearest first."""
 
     def wan_coordinates(self) -> list[tuple[str, str, CoordinateVector]]:
-        """Return datacenter, node and coordinate of the servers of all datacenters, as far as they are known."""
+        """Return datacenter, node and coordinate of the servers of all datacenters, where known."""
 
     def route(self, datacenter: str) -> list[str]:
         """Return `ip:port` of the servers of another datacenter, in the order in which to try them; empty
@@ -380,9 +379,9 @@ async def propose(context: Context, kind: CommandType, request: Wire) -> Any:
 
 
 async def confirm_leadership(context: Context) -> None:
-    """Wait until the state has all that was committed. Raises NotLeader, RpcError.
+    """Wait until the state includes everything that was committed. Raises NotLeader, RpcError.
 
-    A write needs that if it answers from the state and proposes nothing: there may be another leader already.
+    A write needs this if it answers from the state without proposing anything: there may be a new leader already.
     """
     try:
         await context.raft.read_barrier(context.limits.hold_timeout)
@@ -394,7 +393,7 @@ C = TypeVar("C", bound=Callable[..., Awaitable[Any]])
 
 
 def find_older_servers(context: Context, log_format: int) -> list[str]:
-    """Return the names of the servers that do not know `log_format`."""
+    """Return the names of the servers that do not support `log_format`."""
     return [
         member.name
         for member in context.server_members()
@@ -403,14 +402,15 @@ def find_older_servers(context: Context, log_format: int) -> list[str]:
 
 
 def require_current_servers(context: Context, what: str, log_format: int) -> None:
-    """Raise RpcError while a server does not know `log_format`: it would drop `what` from the log, or stop there."""
+    """Raise RpcError while a server lacks `log_format`: it would drop `what` from the log, or stop at it."""
     if older := find_older_servers(context, log_format):
         raise RpcError(f"{what} need newer servers: upgrade {', '.join(sorted(older))} first")
 
 
 def one_at_a_time(function: C) -> C:
-    """Serialize a write that is validated against rows which must not change before it is applied, and whose
-    command cannot check that itself. So what was just deleted does not come back.
+    """Serialize a write whose validation depends on rows that must not change before it is applied.
+
+    For commands that cannot check this themselves. It keeps a row that was just deleted from coming back.
     """
 
     @functools.wraps(function)

@@ -46,19 +46,19 @@ _WRITE_TIMES = {
 }
 """How long the leader takes for these, by method."""
 MAX_DATACENTERS = 2
-"""How often a call is passed on to another datacenter: to the one asked for, and from there to the primary one."""
+"""Maximum forwards between datacenters: to the requested one, and from there to the primary."""
 _MESH_PREFIXES = ("ConnectCA.", "Intention.", "DiscoveryChain.")
-"""Endpoints that refuse while `connect.enabled` is false."""
+"""Endpoints that reject calls while `connect.enabled` is false."""
 
 
 def dispatch(
     context: Context, method: str, args: Wire, *, passed: ForwardingInfo = NOT_FORWARDED, finish: Finish | None = None
 ) -> Coroutine[Any, Any, Any]:
-    """Carry out a call here or on the leader and return its reply, of the type that `model.methods` names.
+    """Run a call here or on the leader and return its reply, of the type that `model.methods` names.
 
-    `passed` is how another server forwarded the call, which prevents forwarding loops. With `finish` that is applied to
-    the reply, off the event loop if it takes long, and its result is returned.
-    Raises RpcError with the text for the caller.
+    `passed` is how another server forwarded the call, which prevents forwarding loops. If given, `finish` is applied to
+    the reply, off the event loop if it is expensive, and its result is returned. Raises RpcError with the text for the
+    caller.
     """
     if finish is None:
         return _dispatch(context, method, args, passed, None)
@@ -75,7 +75,7 @@ async def _dispatch_and_finish(
 
 
 async def _dispatch(context: Context, method: str, args: Wire, passed: ForwardingInfo, finish: Finish | None) -> Any:
-    """Return the reply, or a Finished where this server read its state."""
+    """Return the reply, or a Finished if this server read its own state."""
     usage = USAGE.get()
     if usage is not None and not usage.is_settled:
         token = getattr(args, "token", "")
@@ -109,7 +109,7 @@ async def _dispatch(context: Context, method: str, args: Wire, passed: Forwardin
             raise RpcError(f"rpc: {method} takes the options of a query")
         raft = context.raft
         is_stale = args.allow_stale and not args.require_consistent
-        # Also without a leader: stale reads outlive the quorum.
+        # Even without a leader: stale reads still work after the quorum is lost.
         if can_serve_reads(context) or (is_stale and await _is_current(context)):
             try:
                 return await _execute_read(context, method, args, finish)
@@ -139,7 +139,7 @@ _PRIMARY_CONFIG_METHODS = frozenset(
         "Intention.Apply",
     )
 )
-"""What only the primary datacenter carries out, or knows; `server.leader.configuration_replication` brings it back."""
+"""Methods that only the primary datacenter serves; `server.leader.configuration_replication` copies the results."""
 _PRIMARY_ACL_METHODS = frozenset(
     ("ACL.BootstrapTokens", "ACL.PolicySet", "ACL.PolicyDelete", "ACL.RoleSet", "ACL.RoleDelete")
 )
@@ -191,9 +191,9 @@ def _unknown_method_error(method: str) -> str:
 
 
 async def _is_current(context: Context) -> bool:
-    """Return whether this server may answer stale reads: not with its state from before a restart, if others know more.
+    """Return whether this server may answer stale reads: not from pre-restart state if other servers are ahead.
 
-    Waits for a moment at most to find out whether there is a leader.
+    Waits briefly to find out whether there is a leader.
     """
     raft = context.raft
     while not raft.has_caught_up:
@@ -221,7 +221,7 @@ async def _forward_stale_read(
 async def _run_on_leader(
     context: Context, method: str, args: Wire, passed: ForwardingInfo, finish: Finish | None = None
 ) -> Any:
-    """Carry out a call on the leader, wherever it is; wait for a new one for a while when there is none."""
+    """Run a call on the leader, wherever it is; wait for a new one for a while when there is none."""
     deadline = time.monotonic() + context.limits.hold_timeout
     while True:
         raft = context.raft

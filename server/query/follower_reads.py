@@ -1,9 +1,9 @@
-"""Blocking reads in the default mode wait at the follower that gets them, so that watchers are no load on the leader.
+"""Blocking reads in the default mode wait at the follower that receives them, so that watchers do not load the leader.
 
-Such a read waits on the follower's own state. Before it is answered, the follower compares that with the leader's, once
-for all reads that are ready, so that a reply is from between two states of the leader:
+Such a read waits on the follower's own state. Before it is answered, the follower compares its state with the leader's,
+once for all reads that are ready, so that the reply lies between two states of the leader:
 
-- It is no older than what the leader had applied after the request came.
+- It is no older than what the leader had applied after the request arrived.
 - It is no newer than what the leader has applied when it is sent: the client's next read may be answered there.
 
 Whenever that cannot be shown, the leader answers.
@@ -35,9 +35,9 @@ if TYPE_CHECKING:
 MAX_LAG = 3.0
 """Seconds by which a follower may be behind before it leaves its waiting reads to the leader."""
 RECHECK = 1.0
-"""Seconds between two looks at that, and at whether the leader can be asked."""
+"""Seconds between checks of the lag, and of whether the leader is reachable."""
 _SERVICES = ("Catalog.", "Health.", "KVS.")
-"""Endpoints whose reads need nothing that only a leader knows."""
+"""Endpoints whose reads need no leader-only state."""
 
 
 class FollowerReads:
@@ -119,14 +119,14 @@ class FollowerReads:
     def serve(
         self, query: CachedQuery, encoder: Encoder[T], index: int, max_query_time: int, done: Callable[[T | None], None]
     ) -> Waiter | None:
-        """Begin a blocking read; None: make the call. Raises RpcError, WouldBlock."""
+        """Start a blocking read; returns None if the caller has to make the call. Raises RpcError, WouldBlock."""
         own = cast("StateQuery", query)
         if not self._can_serve(own.method) or not own.is_cacheable or not self._has_reached(index):
             return None
         return _EncodedRead(self, own, encoder, done).begin(index, max_query_time)
 
     async def wait(self, method: str, args: Query) -> bool:
-        """Wait until a blocking read is to return; False: it does not wait here, and is the leader's."""
+        """Wait until a blocking read should return; False if it cannot wait here and must go to the leader."""
         index = args.min_query_index
         if index <= 0 or args.allow_stale or args.require_consistent or not self._can_serve(method):
             return False
@@ -137,11 +137,11 @@ class FollowerReads:
         try:
             await self._cache.wait(method, args, index_is_foreign=False, on_hold=self.supervise)
         except RpcError:
-            return False  # Its token may be on the way here.
+            return False  # Its token may not have been replicated here yet.
         return True
 
     async def read(self, method: str, args: Query, finish: Finish | None) -> Any:
-        """Return the reply to a read that has waited, as `run_read` does; None: the leader has to answer."""
+        """Return the reply to a read that has waited, as `run_read` does; None if the leader has to answer."""
         if not await self._pass_barrier():
             return None
         QUERIES.add()
@@ -152,7 +152,7 @@ class FollowerReads:
 
 
 class _EncodedRead(Generic[T]):
-    """The steps of `FollowerReads.wait` and `read` without a task: thousands take them at once."""
+    """The steps of `FollowerReads.wait` and `read` without a task: thousands run them at once."""
 
     __slots__ = ("_done", "_encoded", "_encoder", "_query", "_reads", "_waiter")
 
@@ -185,7 +185,7 @@ class _EncodedRead(Generic[T]):
 
     def _read(self, is_confirmed: bool) -> None:
         if is_confirmed:
-            with contextlib.suppress(Exception):  # The call meets the same error, or takes the time.
+            with contextlib.suppress(Exception):  # The fallback call will hit the same error, or do the slow work.
                 self._encoded = self._query.encode(self._encoder, as_leader=True)
         if self._encoded is not None and self._reads.is_ahead:
             self._waiter = self._reads.barrier.wait(self._finish)

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 _SECOND = 1_000_000_000
 SETTLING = 10.0
-"""Seconds after a restore in which clients may bring an index from before it: they pause between two questions."""
+"""Seconds after a restore during which clients may still send an older index, as they pause between queries."""
 _CONSISTENT_READ_TIMES = METRICS.sample("rpc.consistentRead")
 
 
@@ -43,7 +43,7 @@ class Finished(NamedTuple):
 
 
 class Deposed(Exception):
-    """Another server has become the leader while a read waited here: that one has the reply."""
+    """Another server became the leader while a read was waiting here; the new leader must answer it."""
 
 
 T = TypeVar("T")
@@ -54,8 +54,8 @@ async def run_read(context: Context, method: str, args: Query, finish: Finish | 
 
     Returns the reply, or with `finish` a Finished. Raises Deposed.
 
-    A blocking read (`min_query_index` above 0) returns when its index has passed that, or after its time with the
-    present reply; up to a sixteenth of the time is added at random, so that watchers do not return in step.
+    A blocking read (`min_query_index` above 0) returns when its index has passed that, or with the current reply when
+    its wait ends; up to a sixteenth of the wait is added as jitter, so that watchers do not return in step.
     """
     QUERIES.add()
     await checkpoint()  # An agent with many proxies starts its queries all at once.
@@ -79,7 +79,7 @@ def make_reply(
     finish: Finish | None,
     as_leader: bool = False,
 ) -> Awaitable[Any]:
-    """Return the present reply to a read, which may be `cached`; with `finish` a Finished. Raises RpcError."""
+    """Return the current reply to a read, which may be `cached`; with `finish` a Finished. Raises RpcError."""
 
     def compute_reply() -> Any:
         if cached is not None and cached.is_current:
@@ -99,15 +99,15 @@ async def run_read_barrier(context: Context) -> None:
 
 
 def was_restored_lately(context: Context) -> bool:
-    """Return whether clients may still bring an index from before a restore."""
+    """Return whether clients may still send an index from before a restore."""
     return context.fsm.store.clock() - context.fsm.replaced_at < SETTLING
 
 
 async def _may_be_foreign_index(context: Context, index: int) -> bool:
     """Return whether a client's index may be from before a restore, or from servers that lost their disks.
 
-    Such a client gets the present index, and waits from there. Without a restore only the leader knows, as others may
-    not know yet what was committed.
+    Such a client gets the current index, and waits from there. Without a restore only the leader can determine this, as
+    followers may lag behind the commit index.
     """
     raft, fsm = context.raft, context.fsm
     if was_restored_lately(context):
@@ -119,7 +119,7 @@ async def _may_be_foreign_index(context: Context, index: int) -> bool:
 
 
 def compute_now(question: Callable[[], T]) -> T:
-    """Return the result of a question about the state, in this turn of the event loop. Raises WouldBlock."""
+    """Run a query against the state in this loop iteration, and return its result. Raises WouldBlock."""
     try:
         return run_within_budget(question)
     except BudgetExceeded:
@@ -127,7 +127,7 @@ def compute_now(question: Callable[[], T]) -> T:
 
 
 async def compute(question: Callable[[], T]) -> T:
-    """Return the result of a question about the state. Raises RpcError, also when it takes too much time or memory."""
+    """Run a query against the state. Raises RpcError, including when it takes too much time or memory."""
     try:
         return await run_or_offload(question)
     except Unanswerable as error:
@@ -144,7 +144,7 @@ def can_serve_reads(context: Context) -> bool:
 
 
 def has_other_leader(context: Context) -> bool:
-    """Return whether this server knows that another one leads."""
+    """Return whether another server is known to be the leader."""
     return not context.raft.is_leader and context.raft.leader is not None
 
 
@@ -167,7 +167,7 @@ def with_meta(context: Context, args: Query, reply: Any, as_leader: bool = False
         return reply
     raft = context.raft
     if reply.results_filtered_by_acls and args.token in ("", ANONYMOUS_SECRET):
-        # Anonymous callers do not learn that there are hidden rows.
+        # Do not reveal to anonymous callers that there are hidden rows.
         reply = msgspec.structs.replace(reply, results_filtered_by_acls=False)
     if as_leader or (raft.is_leader and not raft.staleness):
         if reply.index > 0:

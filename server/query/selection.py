@@ -1,8 +1,8 @@
 """Selects the rows of a reply: those that the token may read, and of these the ones that were requested.
 
-A read that lists rows returns a `Selection`, and the query path builds the reply, always in this order: rights,
-criteria (tags, node metadata …), filter expression, distance. If any criterion were applied before the rights, then
-the reply's length, order, time or `X-Consul-Results-Filtered-By-ACLs` would reveal the contents of hidden rows.
+A read that lists rows returns a `Selection`, and the query path builds the reply, always in this order: permissions,
+criteria (tags, node metadata …), filter expression, distance. If any criterion were applied before the permissions,
+then the reply's length, order, timing or `X-Consul-Results-Filtered-By-ACLs` would reveal the contents of hidden rows.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -31,9 +31,9 @@ class Selection(NamedTuple):
 
     `can_read` returns whether the token may read a row, `is_requested` whether it meets the criteria; `convert` turns
     rows into those of the reply, to which `expression` applies (structs of the type `kind`). `reply` builds the reply
-    of the selected rows; it also gets whether the token may have hidden any. `hides_name` means that the token may
-    not read the requested name at all: then that is reported without a look at the rows, or names could be guessed.
-    With `near` rows are sorted by the distance of `node_of` each.
+    from the selected rows; it also gets whether the token may have hidden any. `hides_name` means that the token may
+    not read the requested name at all: this is reported without reading the rows, as names could otherwise be guessed.
+    With `near`, rows are sorted by the distance of the node that `node_of` returns for each.
     """
 
     authz: Authorizer
@@ -97,7 +97,7 @@ def matches_tags(tags: Iterable[str] | None, criteria: Sequence[str]) -> bool:
 
 
 def requested_tags(args: ServiceSpecificRequest) -> list[str]:
-    """Return the requested tags, in the form of new or of old clients."""
+    """Return the requested tags, whether sent by a new or an old client."""
     if not args.tag_filter:
         return []
     if args.service_tags:

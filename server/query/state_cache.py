@@ -1,15 +1,15 @@
-"""The server's cache of replies, and the waiting of all blocking reads.
+"""The server's reply cache, on which all blocking reads wait.
 
-A *query* is a method with its arguments. Its reply is cached with the watch of the read that made it, and dropped by
-that watch: every command that touches what was read fires it, before the command's effect is visible. Three rules, all
-of them here, ensure that a cached reply is never wrong:
+A *query* is a method with its arguments. Its reply is cached with the watch of the read that produced it, and is
+invalidated by that watch: every command that touches what was read fires it, before the command's effect is visible.
+Three rules, all implemented here, ensure that a cached reply is never wrong:
 
-- The watch has the rows that were read; the index values that were looked up are compared at each use.
-- It also has what can change the rights of the query's token. Replies to a token that expires are not cached.
+- The watch covers the rows that were read; the index values that were looked up are compared at each use.
+- It also covers whatever can change the permissions of the query's token. Replies for expiring tokens are not cached.
 - Every use checks whether this server may serve reads at that moment.
 
-A blocking read waits on the query: it is an object of a few words, without a task or a timer of its own, and all
-waiters of a query share one watch and one read.
+A blocking read waits on the query. It is a small object without a task or a timer of its own, and all waiters of a
+query share one watch and one read.
 """
 
 import asyncio
@@ -46,14 +46,13 @@ from server.query.waiters import Deadlines, ReadWaiter
 from server.raft.errors import RaftError
 
 MAX_BYTES = 96 << 20
-"""Bytes that all replies may take, about, with what was encoded of them."""
+"""Approximate limit in bytes for all replies, including their encoded forms."""
 FOREIGN_WAIT = 1_000_000_000
-"""Nanoseconds for which a read waits with an index that this cluster has not reached: its servers lost their disks."""
+"""Maximum wait in nanoseconds for an index that this cluster has not reached, as when its servers lost their disks."""
 SLICE = 0.001
-"""Seconds of waking after which others get a turn."""
+"""Seconds spent waking readers before yielding to other tasks."""
 RETRY = 30.0
-"""Seconds after which a read is tried on the event loop again that took too long twice: the first time caches may be
-cold."""
+"""Seconds until a read that was too slow twice is retried on the event loop; the first time, caches may be cold."""
 
 
 class StateReply(Watch):
@@ -72,21 +71,21 @@ class StateReply(Watch):
         self.value = _unwrap(reply)
         self.has_meta = isinstance(reply, Meta)
         self.has_value = True
-        """False: it was read by a child process, and only encoded forms are here."""
+        """False if it was read by a child process, so that only encoded forms are here."""
         self.index = index_of(reply, 1)
         self.track(*topics)
         self.blocks = bool(self.topics) and self.has_meta
-        """Whether the read looked at something that one can wait for."""
+        """Whether the read depends on anything that can be waited for."""
         self.track(RIGHTS_TOPIC, token_topic(query.args.token))
         self.encoded: dict[Any, Any] = {}
         self.looked_up: list[IndexRead] | None = None
-        """Index values that the read looked up; None: that is not known."""
+        """Index values that the read looked up; None if unknown."""
         self.verified = -1
-        """`Indexes.changes` when they were compared last and were still the same."""
+        """The value of `Indexes.changes` when `looked_up` was last verified."""
         self.is_valid = False
         """Whether the rows are still those that were read."""
         self.is_kept = False
-        """Whether the value, or what was encoded of it, is still here."""
+        """Whether the value, or an encoded form of it, is still cached."""
         self.size = 0
         self.used = False
 
@@ -97,7 +96,7 @@ class StateReply(Watch):
 
     @property
     def has_current_index(self) -> bool:
-        """Whether the index is still right, too: a key that does not exist has that of the whole table."""
+        """Whether the index is still correct too: a missing key has the index of the whole table."""
         looked_up = self.looked_up
         if not looked_up:
             return looked_up is not None
@@ -109,7 +108,7 @@ class StateReply(Watch):
         return True
 
     def with_meta(self, as_leader: bool = False) -> Any:
-        """Return the value with the present metadata."""
+        """Return the value with the current metadata."""
         query = self.query
         return with_meta(query.cache.context, query.args, self.value, as_leader) if self.has_meta else self.value
 
@@ -137,7 +136,7 @@ def _unwrap(reply: Any) -> Any:
 
 
 class StateQuery:
-    """A frequent read of the state, its last reply, and the waiters for another one."""
+    """A frequent read of the state, its last reply, and the waiters for the next one."""
 
     __slots__ = ("__weakref__", "args", "cache", "key", "method", "reply", "retry_at", "waiters")
 
@@ -148,7 +147,7 @@ class StateQuery:
         self.key = key
         self.reply: StateReply | None = None
         self.retry_at = 0.0
-        """When a reply that took too long is to be made on the event loop again; 0: none did."""
+        """When to retry on the event loop after a reply took too long; 0 if none did."""
         self.waiters: dict[ReadWaiter, None] = {}
 
     @property
@@ -158,7 +157,7 @@ class StateQuery:
 
     @property
     def is_cacheable(self) -> bool:
-        """Whether no call is needed: to count it, or because another datacenter has to resolve its token."""
+        """Whether it can skip the call, which is needed to count it or to resolve its token in another datacenter."""
         context, args = self.cache.context, self.args
         return not context.request_limits.must_count_read(self.method, args) and context.acl.is_local(args.token)
 
@@ -172,7 +171,7 @@ class StateQuery:
         self.retry_at = time.monotonic() + (RETRY if self.retry_at else 0.0)
 
     def read(self) -> StateReply:
-        """Return the present reply, read from this turn's state if it is not cached. Raises RpcError, WouldBlock."""
+        """Return the current reply, reading the state now if it is not cached. Raises RpcError, WouldBlock."""
         reply = self.reply
         if reply is not None and reply.is_current:
             reply.used = True
@@ -180,12 +179,12 @@ class StateQuery:
         return self.cache.renew(self)
 
     def encode(self, encoder: Encoder[T], as_leader: bool = False) -> T:
-        """Return the present reply as encoded by `encoder`, once for each encoder. Raises RpcError, WouldBlock."""
+        """Return the current reply as encoded by `encoder`, once for each encoder. Raises RpcError, WouldBlock."""
         encoded = self.find_encoded(encoder)
         return encoded if encoded is not None else self.cache.encode(self.read(), encoder, as_leader)
 
     def find_encoded(self, encoder: Encoder[T]) -> T | None:
-        """Return what is cached of the present reply as encoded by `encoder`."""
+        """Return the current reply as encoded by `encoder`, if that is cached."""
         reply = self.reply
         if reply is None or not reply.has_current_index:
             return None
@@ -193,7 +192,7 @@ class StateQuery:
         return reply.encoded.get(encoder)
 
     async def encode_long(self, encoder: Encoder[T]) -> T:
-        """Like `encode`, for what takes longer than a turn of the event loop. Raises RpcError."""
+        """Like `encode`, for replies that take longer than one loop iteration. Raises RpcError."""
         return await self.cache.encode_long(self, encoder)
 
     def wait(self, index: int, max_query_time: int, wake: Callable[[], None]) -> "ReadWaiter | None":
@@ -221,7 +220,7 @@ class StateCache:
         self.follower = FollowerReads(self)
         self.kept: ClockCache[StateReply] = ClockCache(max_bytes)
         self.reads = 0
-        """How often the state was read for a reply."""
+        """How many times the state was read for a reply."""
         self._queries: WeakValueDictionary[bytes, StateQuery] = WeakValueDictionary()
         self._encoding: dict[Encoder[Any], asyncio.Task[Any]] = {}
         """The replies that child processes are encoding."""
@@ -245,7 +244,7 @@ class StateCache:
     def query(self, method: str, args: Query) -> StateQuery | None:
         """Return the query of a call; None for one that has to be made each time.
 
-        The step after a read may make calls, and takes more than one turn of the event loop.
+        The step after a read may make calls, and takes more than one loop iteration.
         """
         local_datacenter = self.context.datacenter
         is_local = (
@@ -273,7 +272,7 @@ class StateCache:
         return (raft.has_caught_up and raft.staleness <= max_stale) or can_serve_reads(self.context)
 
     async def read(self, method: str, args: Query) -> StateReply | None:
-        """Return the reply to a frequent call, however long that takes; None: make the call. Raises RpcError."""
+        """Return the reply to a frequent call, however slow; None if the caller must make it. Raises RpcError."""
         acl, query = self.context.acl, self.query(method, args)
         if query is None:
             return None
@@ -290,7 +289,7 @@ class StateCache:
     async def wait(
         self, method: str, args: Query, index_is_foreign: bool, on_hold: Callable[[ReadWaiter], None] | None = None
     ) -> StateReply:
-        """Wait until a blocking read is to return, and return its last reply. Raises RpcError."""
+        """Wait until a blocking read should return, and return its last reply. Raises RpcError."""
         bare = bare_query(args)
         query, index = self._query(method, bare, key_of(method, bare)), args.min_query_index
         reply = await self._read(query)
@@ -308,7 +307,7 @@ class StateCache:
     # Reading
 
     def renew(self, query: StateQuery) -> StateReply:
-        """Read a reply from the state in this turn of the event loop. Raises RpcError, WouldBlock."""
+        """Read a reply from the state in this loop iteration. Raises RpcError, WouldBlock."""
         if query.is_put_off:
             raise WouldBlock
         try:
@@ -322,7 +321,7 @@ class StateCache:
         return reply
 
     async def _read(self, query: StateQuery, with_value: bool = False) -> StateReply:
-        """Return the present reply; a long one is read by a child process, and usually has no value."""
+        """Return the current reply; an expensive one is read by a child process, and usually has no value."""
         with contextlib.suppress(WouldBlock):
             return query.read()
         reply, value = await self._read_long(query, _unwrap if with_value else lambda _: None)
@@ -333,9 +332,9 @@ class StateCache:
         return reply
 
     async def _read_long(self, query: StateQuery, convert: Callable[[Any], T]) -> tuple[StateReply, T]:
-        """Return a reply without a value, and what `convert` makes of its value, both computed by a child process.
+        """Return a reply without a value, and the result of `convert` on the value, both computed by a child process.
 
-        If the reply is outdated already, one cannot wait for the next.
+        If the reply is already outdated, it cannot be used to wait for the next one.
         """
         store = self.context.fsm.store
 
@@ -360,7 +359,7 @@ class StateCache:
         return reply, converted
 
     def _read_state(self, query: StateQuery) -> tuple[Any, frozenset[Topic], list[IndexRead]]:
-        """Return the value of a reply, and on what in the state it depends."""
+        """Return the value of a reply, and the parts of the state that it depends on."""
         context, watch = self.context, Watch()
         journal = context.fsm.store.journal
         looked_up: list[IndexRead] = []
@@ -387,7 +386,10 @@ class StateCache:
             self._watch(reply.without_value())
 
     def encode(self, reply: StateReply, encoder: Encoder[T], as_leader: bool) -> T:
-        """Encode a reply, and cache the result with it. Raises WouldBlock, also for what waited at a former leader."""
+        """Encode a reply, and cache the result with it.
+
+        Raises WouldBlock, including for a read that waited at a former leader.
+        """
         if reply.query.is_put_off or (not as_leader and has_other_leader(self.context)):
             raise WouldBlock
         try:
@@ -400,7 +402,7 @@ class StateCache:
         return encoded
 
     async def encode_long(self, query: StateQuery, encoder: Encoder[T]) -> T:
-        """Encode the present reply in a child process, once for all who ask meanwhile. Raises RpcError."""
+        """Encode the current reply in a child process, once for all concurrent callers. Raises RpcError."""
         QUERIES.add()
         running = self._encoding.get(encoder)
         if running is not None:
@@ -408,7 +410,7 @@ class StateCache:
             encoded = query.find_encoded(encoder)
             if encoded is not None:
                 return encoded
-            running = self._encoding.get(encoder)  # Unlike the first, it sees all changes that this caller knows of.
+            running = self._encoding.get(encoder)  # Unlike the first, it sees all changes that this caller saw.
         if running is None:
             running = self._encoding[encoder] = asyncio.create_task(self._encode_long(query, encoder))
             running.add_done_callback(lambda _: self._encoding.pop(encoder))
@@ -431,7 +433,7 @@ class StateCache:
         return encoded
 
     def _store_encoded(self, reply: StateReply, encoder: Encoder[T], encoded: T, size: int) -> None:
-        """Cache an encoded reply, which must have the metadata of a leader's: no other stays right."""
+        """Cache an encoded reply, which must have a leader's metadata: no other metadata stays valid."""
         if reply.is_kept and self.kept.has_room_for(reply.query.key, size):
             reply.encoded[encoder] = encoded
             self.kept.grow(reply, size + OVERHEAD)
@@ -456,8 +458,8 @@ class StateCache:
             self._unwatch(query.reply)
 
     def invalidate(self, reply: StateReply) -> None:
-        """Drop a reply after a change of what was read, and wake its waiters."""
-        reply.is_valid = False  # The watches are being gone through, so it leaves them later.
+        """Drop a reply after a change to what was read, and wake its waiters."""
+        reply.is_valid = False  # The watches are being iterated over, so it is removed later.
         reply.query.reply = None
         if reply.is_kept:
             self.kept.drop(reply.query.key)
@@ -467,9 +469,9 @@ class StateCache:
     # Waiters
 
     def limit_wait(self, index: int, max_query_time: int) -> int:
-        """Return how long a read may wait that has a higher index than its reply, in nanoseconds.
+        """Return how long a read whose index is higher than its reply's may wait, in nanoseconds.
 
-        Raises WouldBlock for one that may be from before a restore: the call finds that out.
+        Raises WouldBlock if the index may be from before a restore: the full call checks that.
         """
         context = self.context
         if was_restored_lately(context):
@@ -479,7 +481,7 @@ class StateCache:
         return min(max_query_time or FOREIGN_WAIT, FOREIGN_WAIT)
 
     def hold(self, reply: StateReply, index: int, max_query_time: int, wake: Callable[[], None]) -> ReadWaiter:
-        """Call `wake` when there is another reply than this one, which was read or was valid in this turn."""
+        """Call `wake` when this reply, which was read or valid in this loop iteration, is superseded."""
         loop = self._loop
         if loop is None:
             loop = self._loop = asyncio.get_running_loop()  # Each `get_running_loop` is a system call.
@@ -523,7 +525,7 @@ class StateCache:
         self._set_timer(loop)
 
     def release_waiters(self) -> None:
-        """End the waits that are in the leader's place."""
+        """End the waits that are held here on the leader's behalf."""
         self._end_waits([waiter for waiter in self._deadlines if waiter.needs_leader])
 
     def _end_waits(self, waiters: list[ReadWaiter]) -> None:

@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from server.query.state_cache import StateQuery
 
 GRAIN = 0.025
-"""Seconds: no deadline is kept more exactly than that, and none is early."""
+"""Resolution of deadlines, in seconds; none fires early."""
 
 
 class ReadWaiter:
@@ -58,7 +58,7 @@ class Deadlines:
         """Remove a waiter."""
         waiters = self._by_tick.get(waiter.tick)
         if waiters is not None:
-            waiters.pop(waiter, None)  # The empty slot stays until its time, so that it is made only once.
+            waiters.pop(waiter, None)  # The empty slot stays until it is due, so it is created only once.
 
     def next(self) -> float | None:
         """Return the earliest deadline; None when there is none."""

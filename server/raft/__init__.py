@@ -3,14 +3,14 @@
 Contents
     core, entries, progress, quorum, confchange, messages   the protocol; no socket, disk, clock or randomness
     log, snapshot, initial_state                            the durable state
-    engine, log_writer, snapshot_exchange, transport        the core at work, with its disk and its peers
+    engine, log_writer, snapshot_exchange, transport        runs the core with its disk and its peers
     link, engine_host, process, peer_port                   the engine's host, and its messages with the server
     hashicorp                                               following a Consul leader, which speaks another protocol
     driver, applier, snapshot_scheduler, pending_proposals  `RaftNode`: a server's side, with the state machine
 
 Only `server/` (and tests and benchmarks) may call it, and nearly always through `server.raft.driver.RaftNode`.
-This package does not know what a command means: it replicates bytes and calls a `StateMachine`.
+Commands are opaque to this package: it replicates bytes and calls a `StateMachine`.
 
-The parts of the core have few tests of their own: seeded simulations judge how they work together, and
+The parts of the core have few tests of their own: seeded simulations check how they work together, and
 `tests/system/server/test_raft_mutants.py` shows that a broken rule in any of them is noticed.
 """

@@ -26,13 +26,13 @@ log = logging.getLogger("lictor.raft")
 _APPLY_TIMES = METRICS.sample("raft.fsm.apply")
 
 TIME_SLICE = 0.005
-"""Seconds of applying after which other tasks get a turn."""
+"""Seconds spent applying entries before yielding to other tasks."""
 LARGE_COMMAND = 1 << 16
-"""Bytes from which on a command is decoded by a thread: one with a thousand intentions takes 40 ms."""
+"""From this many bytes, a command is decoded in a thread: one with a thousand intentions takes 40 ms."""
 
 
 class Applier:
-    """Applies committed entries. `on_progress` is called after some of them, `on_failure` when it cannot go on."""
+    """Applies committed entries. `on_progress` is called after some of them, `on_failure` when it cannot continue."""
 
     def __init__(
         self,
@@ -50,10 +50,10 @@ class Applier:
         self._is_busy = False
         self._slow_task: asyncio.Task[None] | None = None
         self._thread = DiskThread("raft-apply")
-        """Runs slow steps. The event loop's own threads may all wait for something that is applied next."""
+        """Runs slow steps. The event loop's own threads may all be waiting for an entry that is yet to be applied."""
         self.index = 0
         self.term = 0
-        """Of the last entry that the state machine has seen."""
+        """The term of the last entry that the state machine has seen."""
         self.configuration = Configuration()
         self.configuration_index = 0
         """The members as of that entry."""
@@ -74,7 +74,7 @@ class Applier:
         self._queue.extend(entries)
 
     def apply_pending(self) -> None:
-        """Apply some of the queue; the rest follows by itself."""
+        """Apply part of the queue; the rest is scheduled automatically."""
         if self._is_busy:
             return
         clock = time.perf_counter
@@ -102,7 +102,7 @@ class Applier:
         self._on_progress()
 
     def _abort(self, entry: Entry | SnapshotMeta, proposal: Proposal | None, error: Exception) -> None:
-        """Apply nothing any more: what comes next would be applied to a state that the other servers do not have."""
+        """Stop applying: later entries would be applied to a state that the other servers do not have."""
         self._is_busy = True
         for _, pending in ((entry, proposal), *self._queue):
             if pending is not None:
@@ -142,10 +142,7 @@ class Applier:
         self._finish(entry, proposal, result, error)
 
     def _raise_if_unsupported(self, entry: Entry, error: RpcError | ProposalRejected) -> None:
-        """Raise UnknownEntry for what Consul's servers can carry out and this one cannot: its state would differ.
-
-        Raises UnknownEntry.
-        """
+        """Raise UnknownEntry for a command that Consul's servers can apply but this one cannot: it would diverge."""
         if not self.configuration.of_consul:
             return
         if isinstance(error, UnreadableCommand | ProposalRejected):
@@ -191,7 +188,7 @@ class Applier:
         self._finish(entry, proposal, result, failure)
 
     async def _load_snapshot(self, index: int) -> None:
-        """Replace the state by the newest snapshot; the log goes on after `index`.
+        """Replace the state by the newest snapshot; the log continues after `index`.
 
         Raises CorruptLog, OSError, and what the state machine raises.
         """

@@ -1,10 +1,10 @@
 """Raft chunking: a command that is too large for one log entry is split, and reassembled as the log is applied.
 
 Every server sees the same chunks in the same order, so all of them finish a command at the same index, or none does.
-Chunks of one command follow one another (other entries may lie between). A new leader's first entry discards what is
-unfinished: its sender can no longer end it. No clock, no I/O.
+Chunks of one command follow one another (other entries may lie between). A new leader's first entry discards unfinished
+commands, as their sender can no longer complete them. No clock, no I/O.
 
-A chunk in the log is: number of the command u64, number of the chunk u32, chunks in all u32 (big-endian), then bytes.
+A chunk in the log is: number of the command u64, number of the chunk u32, total chunks u32 (big-endian), then bytes.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ MAX_CHUNKS: Final = 1 << 12
 
 
 def split(command: bytes, number: int, size: int = CHUNK_BYTES) -> Iterator[bytes]:
-    """Split a command into chunks; `number` tells this command from the one before it.
+    """Split a command into chunks; `number` distinguishes this command from the previous one.
 
     Raises ProposalRejected when there would be too many.
     """
@@ -38,7 +38,7 @@ def encode_chunk(number: int, position: int, total: int, data: bytes) -> bytes:
 
 
 class ChunkReassembler:
-    """Reassembles commands, also several at a time: a Consul leader interleaves them."""
+    """Reassembles commands, even several at a time: a Consul leader interleaves them."""
 
     def __init__(self) -> None:
         self._chunks: dict[int, list[bytes]] = {}

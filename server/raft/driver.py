@@ -1,8 +1,8 @@
 """`RaftNode`, the server's interface to consensus: it proposes, confirms reads and applies what is committed.
 
 The log, its flushes, the clock and the peers belong to the engine (`server.raft.engine`), which runs beside this event
-loop: see `server.raft.engine_host`. So heartbeats and votes go on whatever blocks this loop; role, leader and members
-are as of the engine's last message.
+loop: see `server.raft.engine_host`. Heartbeats and votes thus continue even if this loop is blocked; role, leader and
+members are as of the engine's last message.
 """
 
 from __future__ import annotations
@@ -43,17 +43,21 @@ _BECAME_FOLLOWER = METRICS.counter("raft.state.follower")
 _BECAME_CANDIDATE = METRICS.counter("raft.state.candidate")
 
 MAX_ENTRY_BYTES = 4 << 20
-"""Bytes up to which a command is one entry; a larger one is split into chunks."""
+"""Maximum size in bytes of a single-entry command; a larger one is split into chunks."""
 LEADER_WAIT = 4.0
-"""Seconds after its start for which a server waits for a leader: on a busy machine, finding one takes a while."""
+"""Seconds that a server waits for a leader after starting: on a busy machine, finding one takes a while."""
 REPORT_BYTES = 512 << 10
-"""Bytes of applied commands after which progress is reported to the engine, at the latest."""
+"""Progress is reported to the engine at the latest after this many bytes of applied commands."""
 UNCONFIRMED = 2.0
-"""Seconds without an echo of a majority, of which a leader usually hears each second, after which it answers no reads:
-this machine may have stood still, and others may have elected another leader."""
+"""Seconds without an echo from a majority, normally reported every second, after which a leader stops serving reads.
+
+This machine may have been paused, and the others may have elected a new leader.
+"""
 UNKNOWN_AGE = 365 * 86400.0
-"""The staleness of a server that was never up to date since it started: more than any bound that a client sets, and
-less than the default of DNS, which outlives the quorum."""
+"""The staleness of a server that has not been up to date since it started.
+
+It exceeds any bound that a client sets, but not DNS's default, so that DNS keeps working without a quorum.
+"""
 _LEADER = "Leader"
 
 
@@ -76,10 +80,10 @@ class RaftNode:
         self._status = link.Status("Follower", 0, "", Configuration(), 0, True)
         self._engine_stats = link.EngineStats(0.0, 0, 0, 0, 0, 0, 0.0)
         self._stats_received_at = 0.0
-        """When the last statistics came."""
+        """When the last statistics arrived."""
         self._started_at = clock()
         self._current_at = 0.0
-        """When the state here was last known to be as new as the leader's; 0: not since the start."""
+        """When the state here was last known to be as new as the leader's; 0 if never since the start."""
         self._leading_since = 0.0
         self._reported_bytes = 0
         self._is_open = False
@@ -92,7 +96,7 @@ class RaftNode:
     # Lifecycle
 
     async def start(self, recover_with: Configuration | None = None) -> None:
-        """Read the disk and begin; with `recover_with`, with these members instead of those on disk.
+        """Read the disk and start; `recover_with`, if given, replaces the members on disk.
 
         Raises:
             CorruptLog: the log or the newest snapshot is damaged.
@@ -118,7 +122,7 @@ class RaftNode:
         await self._snapshotter.close()
 
     def _fail(self, error: BaseException) -> None:
-        """Take no further part after a broken invariant: going on could lose data."""
+        """Stop participating after a broken invariant: continuing could lose data."""
         if self._stopped:
             return
         if not self._is_open:
@@ -132,18 +136,18 @@ class RaftNode:
         self._pending.fail_all(Stopped())
 
     def accept(self, connection: socket.socket, data: bytes) -> None:
-        """Take over a connection for Raft from the server's port, with the bytes that were already read of it."""
+        """Take over a connection for Raft from the server's port, with the bytes that were already read from it."""
         self._engine_host.accept(connection, data)
 
     def update_pool(self, addresses: dict[str, str]) -> None:
-        """Update the servers that gossip knows: addresses by ID, "" for one that is unreachable."""
+        """Update the servers known from gossip: addresses by ID, "" for one that is unreachable."""
         if not self._stopped:
             self._send(link.PoolMembers(addresses))
 
     # Requests
 
     async def bootstrap(self, servers: list[Server]) -> None:
-        """Write the first configuration and stand for election; the other first servers get all else from this one.
+        """Write the first configuration and stand for election; the other initial servers get the rest from this one.
 
         Raises CannotBootstrap when this server already has state.
         """
@@ -158,7 +162,7 @@ class RaftNode:
         await done
 
     async def recover(self) -> None:
-        """Go on as the only member, for a quorum is lost for good. Raises ConfigurationError; see `Raft.recover`."""
+        """Continue as the only member after permanent quorum loss. Raises ConfigurationError; see `Raft.recover`."""
         ticket, done = self._pending.add(30.0)
         self._send(link.Recover(ticket))
         await done
@@ -173,7 +177,7 @@ class RaftNode:
         await done
 
     def announce(self, server_id: str, address: str) -> None:
-        """Tell a Consul server that this server leads, so that it forwards its clients' requests."""
+        """Notify a Consul server that this server leads, so that it forwards its clients' requests."""
         self._send(link.Announce(server_id, address))
 
     def propose(self, command: bytes, timeout: float = 30.0) -> Coroutine[Any, Any, Any]:
@@ -189,7 +193,7 @@ class RaftNode:
         return self._propose(command, m.COMMAND, timeout)
 
     async def _propose_in_chunks(self, command: bytes, timeout: float) -> Any:
-        """Commit chunk by chunk, so that other entries and heartbeats go on between; `timeout` is for each chunk."""
+        """Commit chunk by chunk, interleaved with other entries and heartbeats; `timeout` is per chunk."""
         async with self._chunked_proposal_lock:
             result: Any = None
             try:
@@ -246,7 +250,7 @@ class RaftNode:
             raise NotLeader(leader.id, leader.address) if leader else NotLeader()
 
     async def change_members(self, changes: list[MembershipChange], timeout: float = 30.0) -> None:
-        """Add, promote, demote or remove servers once earlier changes are over. Raises ConfigurationError, …"""
+        """Add, promote, demote or remove servers once earlier changes are done. Raises ConfigurationError, …"""
         self._require_leadership()
         ticket, done = self._pending.add(timeout)
         self._send(link.ChangeMembers(ticket, changes, timeout))
@@ -258,13 +262,13 @@ class RaftNode:
         await self.change_members([MembershipChange(op, server.id, server.address, server.disk)], timeout)
 
     async def remove_server(self, server_id: str, timeout: float = 30.0) -> None:
-        """Take a server out. Raises ConfigurationError when it is not a member."""
+        """Remove a server. Raises ConfigurationError when it is not a member."""
         if server_id not in self._status.configuration.members():
             raise ConfigurationError(f"{server_id} is not a member")
         await self.change_members([MembershipChange("remove", server_id)], timeout)
 
     async def transfer_leadership(self, target: str | None = None, timeout: float = 10.0) -> None:
-        """Hand leadership to `target`, or to the voter that is furthest. Raises NotLeader, ConfigurationError."""
+        """Hand leadership to `target`, or the voter with the longest log. Raises NotLeader, ConfigurationError."""
         self._require_leadership()
         ticket, done = self._pending.add(timeout + 1.0)
         self._send(link.Transfer(ticket, target or "", timeout))
@@ -275,18 +279,18 @@ class RaftNode:
         self._on_leadership.append(callback)
 
     def on_leader_change(self, callback: Callable[[Server | None], None]) -> None:
-        """Register a callback: called with the leader whenever another one, or none, is known."""
+        """Register a callback: called with the leader whenever it changes or is lost."""
         self._on_leader_change.append(callback)
 
     async def snapshot(self) -> None:
-        """Take a snapshot now and drop the log that it covers, but for the trailing entries."""
+        """Take a snapshot now and drop the log that it covers, except for the trailing entries."""
         await self._snapshotter.take_snapshot()
 
     # State
 
     @property
     def is_new(self) -> bool:
-        """True if this server knows of no cluster: its log is empty."""
+        """True if this server is not in a cluster yet: its log is empty."""
         return self._status.is_new
 
     @property
@@ -301,7 +305,7 @@ class RaftNode:
 
     @property
     def ready_for_reads(self) -> bool:
-        """True if this leader has applied everything that earlier leaders committed, and lately led for certain."""
+        """True if this leader has applied all that earlier leaders committed, and recently confirmed leadership."""
         return self._has_applied_own_term and self._unconfirmed < UNCONFIRMED
 
     @property
@@ -310,14 +314,14 @@ class RaftNode:
 
     @property
     def _unconfirmed(self) -> float:
-        """Seconds since this server led for certain."""
+        """Seconds since this server's leadership was last confirmed."""
         return clock() - max(self._leading_since, self._engine_stats.heard)
 
     @property
     def has_caught_up(self) -> bool:
         """True if the state here is at least as new as the cluster's was when this server started.
 
-        Also where no leader is found for a while: then no server knows better.
+        Also true if no leader is found for a while, as no server is then known to be more current.
         """
         has_no_leader = not self._status.leader_id and clock() - self._started_at > LEADER_WAIT
         return self._current_at > 0 or (has_no_leader and self._applier.index > 0)
@@ -344,14 +348,14 @@ class RaftNode:
     def last_contact(self) -> float:
         """Seconds since the last contact with a leader, as of the engine's last message; 0 on the leader.
 
-        Only when the engine's next message is overdue does the time since then count: a leader judges this server by
-        this value, and would otherwise take it for unhealthy between two messages.
+        The time since that message is added only if the next one is overdue: the leader derives this server's health
+        from this value, and would otherwise consider it unhealthy between messages.
         """
         return 0.0 if self.is_leader else self._age_of(self._engine_stats.heard)
 
     @property
     def staleness(self) -> float:
-        """Seconds by which the state may be older than the leader's; 0 on a leader that lately led for certain.
+        """Seconds by which the state may be older than the leader's; 0 on a leader with recently confirmed leadership.
 
         That is more than `last_contact` while this server catches up, as after a pause.
         """
@@ -365,7 +369,7 @@ class RaftNode:
 
     @property
     def configuration_index(self) -> int:
-        """The index of the log at which the members changed last."""
+        """The log index of the last membership change."""
         return self._status.configuration_index
 
     @property
@@ -384,7 +388,7 @@ class RaftNode:
         return max(self._engine_stats.last_index, self._applier.index)
 
     def stats(self) -> dict[str, str]:
-        """Return figures in the format of `consul info`'s raft section."""
+        """Return statistics in the format of `consul info`'s raft section."""
         status, engine, applied = self._status, self._engine_stats, self._applier
         contact = "0" if self.is_leader else f"{self.last_contact * 1000:.6f}ms"
         if not self.is_leader and not status.leader_id:
@@ -406,7 +410,7 @@ class RaftNode:
             "term": str(status.term),
         }
 
-    # Events of the engine
+    # Events from the engine
 
     def _on_event(self, event: link.EngineEvent) -> None:
         if self._closed:
@@ -465,7 +469,7 @@ class RaftNode:
         if self._has_applied_own_term:
             self._current_at = max(self._leading_since, stats.heard)
         elif 0 < stats.leader_commit <= self._applier.index:
-            # Leaders of earlier releases do not tell when that was all.
+            # Leaders of earlier releases do not report when the commit index was current.
             self._current_at = max(self._current_at, stats.leader_commit_at or stats.heard)
 
     def _report_applied(self) -> None:

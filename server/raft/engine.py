@@ -1,10 +1,11 @@
 """`Engine`: the core bound to a log, a clock and its peers. It never waits for the state machine, nor for its disk.
 
-Everything happens in turns of an event loop. While the log is being written, proposals and messages pile up in the core
-and go into the next write: that is the whole of group commit. Heartbeats, votes and replication go on meanwhile.
-Committed entries go to the server (`server.raft.link`) as fast as it applies them; the rest waits in the log.
+Everything happens in iterations of an event loop. While the log is being written, proposals and messages pile up in the
+core and go into the next write: that is all there is to group commit. Heartbeats, votes and replication continue
+meanwhile. Committed entries go to the server (`server.raft.link`) as fast as it applies them; the rest waits in the
+log.
 
-A server that sends nothing for `SERVER_TIMEOUT` could answer no requests: it stands for no election and hands over
+A server that sends nothing for `SERVER_TIMEOUT` cannot serve requests, so it does not stand for election and hands over
 leadership.
 """
 
@@ -45,26 +46,26 @@ from server.raft.transport import Transport
 log = logging.getLogger("lictor.raft")
 
 SERVER_TIMEOUT: Final = 5.0
-"""Seconds without a message of the server after which it counts as hung."""
+"""Seconds without a message from the server after which it counts as hung."""
 PULSE: Final = 1.0
-"""Seconds between a leader's signs of life to its server."""
+"""Seconds between the keep-alives that a leader's engine sends to its server."""
 MAX_BYTES_IN_FLIGHT: Final = 4 << 20
-"""Limit of the bytes of committed entries that are on their way to the server, which may decode them in one turn."""
+"""Maximum bytes of committed entries in flight to the server, which may decode them in one loop iteration."""
 BATCH_BYTES: Final = 1 << 20
 BATCH_ENTRIES: Final = 2048
 COMMIT_DELAY: Final = 0.005
-"""Seconds by which news of committed entries is delayed at most, for followers and for their servers."""
+"""Maximum seconds by which commit notifications are delayed, for followers and for their servers."""
 ELECTION_POLL_INTERVAL: Final = 0.005
 """Seconds between checks whether an election is decided."""
 CHANGE_POLL_INTERVAL: Final = 0.02
-"""Seconds between checks whether an earlier membership change is over."""
+"""Seconds between checks whether an earlier membership change has finished."""
 _FROM_LEADER: Final = (m.AppendEntries, m.Heartbeat)
 
 
 class Engine:
     """One server's part in consensus, without the state machine. `emit` passes an event to the server.
 
-    With `server_timeout` (seconds) the server is watched; see the module's text.
+    With `server_timeout` (seconds) the server is watched; see the module docstring.
     """
 
     def __init__(
@@ -114,7 +115,7 @@ class Engine:
         """By index: ticket and term of what was proposed here and is not committed."""
         self._reads: list[int] = []
         self._pending_reads: set[int] = set()
-        """Tickets of reads that the core confirms at the moment; `_reads` are still to be submitted."""
+        """Tickets of reads that the core is confirming; `_reads` are yet to be submitted."""
         self._last_status: tuple[object, ...] = ()
         self._leader_term = 0
         self._sent_index = 0
@@ -125,7 +126,7 @@ class Engine:
     # Lifecycle
 
     async def start(self) -> None:
-        """Read the disk and begin.
+        """Read the disk and start.
 
         Raises:
             CorruptLog: the log or the newest snapshot is damaged.
@@ -153,7 +154,8 @@ class Engine:
             self._disk,
         )
         self.core.commit = max(self.core.commit, snapshot.index)
-        # Whatever a leader tells from now on is no older than this, even if it waited during a pause.
+        # Any commit index that a leader reports from now on is at least this recent, even if it was queued during a
+        # pause.
         self.core.now = self.core.leader_commit.told_at = clock()
         self._transport.find_address = self.find_address
         self._transport.accepts_peer = self.accepts_peer
@@ -170,7 +172,7 @@ class Engine:
         self.wake()
 
     async def stop(self) -> None:
-        """Stop without leaving the cluster; everything that is under way to the disk gets there."""
+        """Stop without leaving the cluster; pending disk writes are completed."""
         self._halt()
         for task in self._background:
             task.cancel()
@@ -185,7 +187,7 @@ class Engine:
             self._timer.cancel()
 
     def _fail(self, error: BaseException) -> None:
-        """Take no further part after a broken invariant: going on could lose data."""
+        """Stop participating after a broken invariant: continuing could lose data."""
         if self._stopped:
             return
         self._halt()
@@ -195,8 +197,8 @@ class Engine:
     def accepts_peer(self, peer: str) -> bool:
         """Return whether to accept a server's messages.
 
-        Also those of a server in the pool that the configuration lacks: its removal may never be committed, or it
-        may have been added again, and then no other server may be left to report that.
+        This includes a server that is in the pool but not in the configuration: its removal may never be committed, or
+        it may have been added again, and then no other server may be left to report that.
         """
         members = self.core.configuration.addresses
         return peer in members or not members or peer in self._pool
@@ -216,10 +218,10 @@ class Engine:
         self._background.add(task)
         task.add_done_callback(self._background.discard)
 
-    # Requests of the server
+    # Requests from the server
 
     def handle_request(self, request: link.EngineRequest) -> None:
-        """Handle a request of the server."""
+        """Handle a request from the server."""
         if self._stopped:
             return
         self._server_active = True
@@ -344,7 +346,7 @@ class Engine:
     def _schedule_tick(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        # Nobody waits for the heartbeats of a leader without followers.
+        # A leader without followers needs no heartbeats.
         pause = PULSE if self._is_alone else self.config.heartbeat / 2
         self._timer = self._loop.call_later(pause, self._tick)
 
@@ -354,7 +356,7 @@ class Engine:
         core.now = clock()
         self._check_server(core.now)
         core.tick()
-        # A follower's server has to know how long ago a leader was heard of.
+        # A follower's server needs the time since the last leader contact.
         if core.now >= self._next_pulse:
             self._next_pulse = core.now + (0.9 * PULSE if core.is_leader else 0.9 * self.config.heartbeat)
             if core.is_leader:
@@ -376,7 +378,7 @@ class Engine:
         self.wake()
 
     def _check_server(self, now: float) -> None:
-        """Hand over leadership when the server hangs; to another voter after each attempt that failed."""
+        """Hand over leadership when the server hangs, trying a different voter after each failed attempt."""
         core = self.core
         if self._server_active:
             self._server_active = False
@@ -395,17 +397,17 @@ class Engine:
                     core.transfer(sorted(others)[self._random(len(others))])
 
     def note_leader_contact(self) -> None:
-        """Note that a leader gave a sign of life."""
+        """Record contact with a leader."""
         self._leader_contact = clock()
 
     # The peers
 
     def _on_peer_message(self, message: Message) -> None:
-        if not isinstance(message, m.InstallSnapshot):  # Only its bytes (chunks) mean anything.
+        if not isinstance(message, m.InstallSnapshot):  # Only its bytes (chunks) matter.
             self._step(message)
 
     def receive(self, message: Message) -> None:
-        """Handle a message of another server; a snapshot is on disk by then."""
+        """Handle a message from another server; a snapshot is on disk by then."""
         self._step(message)
         self.wake()
 
@@ -441,13 +443,13 @@ class Engine:
     # Turns
 
     def wake(self) -> None:
-        """Schedule a turn, in which the core's work is done."""
+        """Schedule a call of `turn`."""
         if not self._turn_scheduled and not self._stopped:
             self._turn_scheduled = True
             self._loop.call_soon(self.turn)
 
     def turn(self) -> None:
-        """Do what the core has to do now."""
+        """Process the core's pending work."""
         self._turn_scheduled = False
         if self._stopped:
             return
@@ -507,7 +509,7 @@ class Engine:
         return m.HardState(core.term, core.vote, core.commit), snapshot.index, snapshot.term
 
     def _write(self, ready: Ready) -> None:
-        """Begin to write. This ends a turn: the disk's thread would otherwise wait for this one to give up the lock."""
+        """Start writing. This comes last in `turn`: the disk thread would otherwise wait for the GIL."""
         self._unwritten = None
         self._writer.write(self._log_reset(ready.snapshot), ready.hard_state, ready.entries, self._on_written, ready)
 
@@ -526,7 +528,7 @@ class Engine:
             self._send(message)
 
     def _on_disk_full(self, error: DiskFull, again: bool) -> None:
-        """Hand over leadership if another voter is there; otherwise fail the callers. `again`: it was full before."""
+        """Hand over leadership if there is another voter, or else fail the callers. `again`: it was already full."""
         if self.core.is_leader and not again:
             with contextlib.suppress(RaftError):
                 self.core.transfer(self._find_successor())
@@ -561,7 +563,7 @@ class Engine:
         self._emit(link.Status(role, core.term, core.leader_id, core.configuration, core.configuration_index, is_new))
 
     def _abandon_requests(self, error: RaftError) -> None:
-        """Fail the callers of entries and reads under way: their outcome will not be known here."""
+        """Fail the callers of pending entries and reads: their outcome will not be known here."""
         tickets = [ticket for ticket, _ in self._tickets.values()]
         self._tickets.clear()
         if isinstance(error, LeadershipLost):
@@ -570,7 +572,7 @@ class Engine:
         self._fail_requests(tickets, error)
 
     def _forward_committed(self) -> None:
-        """Forward committed entries to the server: at once on the leader, on others when no more are on their way."""
+        """Forward committed entries to the server: at once on the leader, on followers when no more are in flight."""
         core = self.core
         if core.is_leader or core.commit == core.log.last_index:
             self._send_committed()
@@ -582,14 +584,14 @@ class Engine:
         self._commit_timer = self._loop.call_later(delay, self._forward_delayed, self.core.commit)
 
     def _forward_delayed(self, commit: int) -> None:
-        """Tell followers and server that `commit` is committed; while writes go on, followers know that already."""
+        """Notify followers and the server that `commit` is committed; ongoing writes already notify followers."""
         self._commit_timer = None
         if self._stopped:
             return
         try:
             self.core.announce_commit(commit)
             self._send_committed()
-        except Exception as error:  # It would be the same again and again, and nothing be applied here any more.
+        except Exception as error:  # It would recur forever, and nothing more would be applied here.
             self._fail(error)
         if self.core.is_leader and self.core.commit > commit:
             self._forward_later()
@@ -597,7 +599,7 @@ class Engine:
             self.turn()
 
     def _send_committed(self) -> None:
-        """Send committed entries to the server, as far as it keeps up."""
+        """Send committed entries to the server, as fast as it can keep up."""
         core = self.core
         if core.has_pending_snapshot:
             return  # It waits for the disk, and the log already begins after it.
@@ -626,7 +628,7 @@ class Engine:
             self._bytes_in_flight -= self._in_flight.popleft()[1]
 
     def _compact(self, request: link.SnapshotTaken) -> None:
-        """Drop what a snapshot covers, but for entries that followers may still lack."""
+        """Drop what a snapshot covers, except for entries that followers may still lack."""
         log_ = self.core.log
         keep = log_.trailing(request.index, request.trailing_logs, max(self.config.trailing_bytes, request.size // 4))
         before = log_.base_index

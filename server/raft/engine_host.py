@@ -1,7 +1,7 @@
 """Hosts of a server's Raft engine: the server's own event loop, or a separate process.
 
-A separate process (`server.raft.process`) is for every server that keeps its data: nothing that happens in the server
-blocks it. Servers that keep nothing do not need that. See docs/decisions/raft-process.md.
+A separate process (`server.raft.process`) is used by every server that persists its data: nothing that happens in the
+server blocks it. In-memory servers do not need that. See docs/decisions/raft-process.md.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ class EngineHost(Protocol):
         """Start the engine; `on_event` gets its events. Return a function that sends it requests. Raises OSError."""
 
     def accept(self, connection: socket.socket, data: bytes) -> None:
-        """Pass a peer's connection to the engine, with the bytes that were read of it."""
+        """Pass a peer's connection to the engine, with the bytes that were read from it."""
 
     async def stop(self) -> None:
         """Stop the engine."""
@@ -81,7 +81,7 @@ class EmbeddedEngine:
         self, node_id: str, disk: str, config: RaftConfig, on_event: Callable[[link.EngineEvent], None]
     ) -> Callable[[link.EngineRequest], None]:
         """See `EngineHost`."""
-        # A server whose engine has a process of its own does not need all this.
+        # A server whose engine runs in its own process needs none of this.
         from server.raft.engine import Engine
         from server.raft.peer_port import PeerPort
         from server.raft.transport import Transport

@@ -17,7 +17,7 @@ class NotLeader(RaftError):
 
 
 class LeadershipLost(RaftError):
-    """Leadership ended while the command was under way: it may or may not take effect later."""
+    """Leadership ended while the command was in flight: it may or may not take effect later."""
 
     def __init__(self) -> None:
         super().__init__("leadership lost while committing log")
@@ -43,7 +43,7 @@ class ProposalRejected(RaftError):
 
 
 class DiskFull(RaftError):
-    """The log cannot be written for want of space: reads go on, writes fail until space returns."""
+    """The log cannot be written for lack of space: reads continue, writes fail until space is freed."""
 
     def __init__(self, path: str = "", outcome_unknown: bool = False) -> None:
         location = f" ({path})" if path else ""
@@ -54,7 +54,7 @@ class DiskFull(RaftError):
 
 
 class ConfigurationError(RaftError):
-    """A membership change that cannot be made now or at all; the text says which rule it would break."""
+    """A membership change that cannot be made now or at all; the message says which rule it would break."""
 
 
 class ChangeUnderWay(ConfigurationError):
@@ -81,7 +81,7 @@ class CorruptLog(RaftError):
 
 
 class UnknownEntry(RaftError):
-    """A Consul server's log holds what this version of lictor cannot carry out as Consul does; the text names it."""
+    """A Consul server's log has an entry that this version cannot apply as Consul does; the message names it."""
 
 
 class ForeignState(RaftError):
@@ -96,7 +96,7 @@ BEGIN_ANEW = "Move its data directory away and start it again: it gets the state
 
 
 class ForeignHistory(RaftError):
-    """A server acknowledges what this leader never had: its data is of another cluster, or from before a recovery."""
+    """A server acknowledges entries this leader never had: its data is from another cluster, or predates a recovery."""
 
     def __init__(self, server_id: str, index: int) -> None:
         super().__init__(

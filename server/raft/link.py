@@ -3,8 +3,8 @@
 The engine (`server.raft.engine`) has the log, the disk's flushes, the clock and the peers. The server proposes, reads
 and applies. Neither waits for the other: both only send. Messages arrive in the order in which they were sent.
 
-Callers are known by tickets, numbers that the server gives out in order. An entry that was proposed here comes back
-with its ticket.
+Callers are identified by tickets, sequential numbers that the server assigns. An entry that was proposed here comes
+back with its ticket.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ class _Message(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """Base of all messages."""
 
 
-# Requests of the server
+# Requests from the server
 
 
 class Propose(_Message, frozen=True, tag=1):
@@ -45,7 +45,7 @@ class ReadIndex(_Message, frozen=True, tag=2):
 
 
 class ChangeMembers(_Message, frozen=True, tag=3):
-    """Change the members once earlier changes are over, `seconds` from now at most."""
+    """Change the members once earlier changes are done, waiting at most `seconds`."""
 
     ticket: int
     changes: list[MembershipChange]
@@ -60,7 +60,7 @@ class Bootstrap(_Message, frozen=True, tag=4):
 
 
 class Recover(_Message, frozen=True, tag=9):
-    """Go on as the only member; answered by `RequestDone`."""
+    """Continue as the only member; answered by `RequestDone`."""
 
     ticket: int
 
@@ -76,7 +76,7 @@ class TakeOver(_Message, frozen=True, tag=10):
 
 
 class Announce(_Message, frozen=True, tag=11):
-    """Tell a Consul server that this server leads, for as long as both are there."""
+    """Notify a Consul server that this server leads, for as long as both keep running."""
 
     server_id: str
     address: str
@@ -97,7 +97,7 @@ class EntriesApplied(_Message, frozen=True, tag=6):
 
 
 class SnapshotTaken(_Message, frozen=True, tag=7):
-    """A snapshot up to `index`, of so many bytes, is on disk: the log before it may go, but for trailing entries."""
+    """A snapshot up to `index` is on disk, with its size in bytes: the log may go, except for trailing entries."""
 
     index: int
     size: int
@@ -105,12 +105,12 @@ class SnapshotTaken(_Message, frozen=True, tag=7):
 
 
 class PoolMembers(_Message, frozen=True, tag=8):
-    """The servers that gossip knows: addresses by ID, "" for an unreachable one."""
+    """The servers known from gossip: addresses by ID, "" for an unreachable one."""
 
     addresses: dict[str, str]
 
 
-# What a server says to an engine in a process of its own
+# Messages from a server to an engine in a separate process
 
 
 class StartEngine(_Message, frozen=True, tag=40):
@@ -134,7 +134,7 @@ class StopEngine(_Message, frozen=True, tag=42):
     """Finish writing to the disk, then exit."""
 
 
-# Events of the engine
+# Events from the engine
 
 
 class LogOpened(_Message, frozen=True, tag=20):
@@ -158,7 +158,7 @@ class Status(_Message, frozen=True, tag=21):
 
 
 class EngineStats(_Message, frozen=True, tag=22):
-    """Figures that change all the time; `heard`: the last contact with a leader, or a leader's with a majority."""
+    """Frequently changing statistics; `heard` is the last contact with a leader, or on a leader with a majority."""
 
     heard: float
     commit: int
@@ -205,7 +205,7 @@ class SnapshotInstalled(_Message, frozen=True, tag=27):
 
 
 class EngineFailed(_Message, frozen=True, tag=28):
-    """The engine has stopped for good."""
+    """The engine has stopped permanently."""
 
     error: str
     details: list[str | bool]
@@ -252,7 +252,7 @@ EngineEvent = (
 
 
 def encode_error(error: BaseException) -> tuple[str, list[str | bool]]:
-    """Encode an error as its name and details, from which `decode_error` makes it again."""
+    """Encode an error as its name and details, from which `decode_error` rebuilds it."""
     match error:
         case errors.NotLeader():
             return "NotLeader", [error.leader_id, error.leader_address]
@@ -284,7 +284,7 @@ _HIGH_WATER: Final = 64 << 20
 
 
 class LocalPipe:
-    """One end of a pipe within an event loop; messages arrive in a later turn."""
+    """One end of a pipe within an event loop; messages arrive in a later iteration."""
 
     def __init__(self) -> None:
         self.receive: Receive = lambda message: None
@@ -317,7 +317,7 @@ T = TypeVar("T")
 
 
 class SocketPipe(asyncio.Protocol):
-    """One end of a pipe between processes: a socket. The messages of one turn of the loop travel as one frame.
+    """One end of a pipe between processes: a socket. The messages of one loop iteration travel as one frame.
 
     A frame is its length (u32, big-endian) and a msgpack array of messages of the type `incoming`.
     """
@@ -346,7 +346,7 @@ class SocketPipe(asyncio.Protocol):
         self._on_close()
 
     def send(self, message: Any) -> None:
-        """Queue a message; it leaves at the end of this turn, or with all that answers what is being received."""
+        """Queue a message; it is sent at the end of this loop iteration, or with the replies to the current batch."""
         if not self._unsent and not self._receiving:
             self._loop.call_soon(self._flush)
         self._unsent.append(message)
@@ -373,7 +373,7 @@ class SocketPipe(asyncio.Protocol):
             self._flush()
 
     def _receive_all(self, data: bytes) -> bytes:
-        """Receive the messages of all whole frames; returns what is left."""
+        """Receive the messages of all complete frames; returns what is left."""
         start, available = 0, len(data)
         while available - start >= _LENGTH:
             end = start + _LENGTH + int.from_bytes(data[start : start + _LENGTH], "big")
@@ -385,7 +385,7 @@ class SocketPipe(asyncio.Protocol):
         return data[start:]
 
     def close(self) -> None:
-        """Send what is queued, then end."""
+        """Send what is queued, then close."""
         self._flush()
         if self._transport is not None:
             self._transport.close()

@@ -14,7 +14,7 @@ class StateMachine(Protocol):
     def apply(self, index: int, term: int, command: bytes) -> Any:
         """Apply a command; its result, or the RpcError that it raises, becomes the proposal's result.
 
-        It must be the same on every server. Any other exception is this server's alone, which then stops.
+        It must be the same on every server. Any other exception is local to this server, which then stops.
         """
 
     def is_slow(self, command: bytes) -> bool:
@@ -38,7 +38,7 @@ class StateMachine(Protocol):
 
 @dataclass(frozen=True)
 class Server:
-    """A member: its ID, `ip:port`, whether it votes, and on which disk its vote rests ("": not known yet)."""
+    """A member: its ID, `ip:port`, whether it votes, and the disk that its vote is tied to ("" if not known yet)."""
 
     id: str
     address: str
@@ -51,13 +51,13 @@ class RaftConfig:
     """Times in seconds, sizes in bytes.
 
     A snapshot is taken after `snapshot_threshold` entries, but not within `snapshot_interval` of the one before, unless
-    the log has grown by `snapshot_bytes`, or half of the last snapshot if that is more: what one costs depends on the
-    state, not on what has changed. `trailing_logs` entries stay for followers that are a little behind, but at most
-    `trailing_bytes`, or a quarter of the snapshot if that is more. So the log never outgrows the state for long.
+    the log has grown by `snapshot_bytes`, or half of the last snapshot if that is more: the cost of a snapshot depends
+    on the state, not on what has changed. `trailing_logs` entries stay for followers that are a little behind, but at
+    most `trailing_bytes`, or a quarter of the snapshot if that is more. So the log never outgrows the state for long.
 
-    A leader sends heartbeats every `heartbeat`; a follower waits for `election` to twice that before it stands. With
-    `lease_reads` a leader answers linearizable reads without asking for up to `lease` after a heartbeat that was
-    echoed: right where clocks run at the same speed within a fifth and a paused machine's clock goes on.
+    A leader sends heartbeats every `heartbeat`; a follower waits between `election` and twice that before it stands for
+    election. With `lease_reads` a leader answers linearizable reads without a round trip for up to `lease` after an
+    echoed heartbeat. This is safe if clock rates differ by at most a fifth, and a paused machine's clock keeps running.
     """
 
     heartbeat: float = 0.1
@@ -83,4 +83,4 @@ class RaftConfig:
 clock: Callable[[], float] = (
     (lambda: time.clock_gettime(time.CLOCK_BOOTTIME)) if hasattr(time, "CLOCK_BOOTTIME") else time.monotonic
 )
-"""Returns seconds on a clock that goes on while the machine sleeps and is never set."""
+"""Returns seconds on a clock that keeps running during suspend and is never set."""

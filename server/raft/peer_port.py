@@ -1,4 +1,4 @@
-"""Connections of peers: the server's port recognizes them by their first byte and hands them over unread."""
+"""Connections from peers: the server's port recognizes them by their first byte and hands them over unread."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from rpc.security import Security
 log = logging.getLogger("lictor.raft")
 
 MAX_CONNECTIONS = 512
-"""Limit of simultaneous connections. A cluster has a few for each server; more are not from its members."""
+"""Maximum simultaneous connections. A cluster needs a few per server; any more are not from its members."""
 
 MAX_PER_ADDRESS = 32
-"""Limit for one address, so that none can lock out the peers; several servers may be behind one address."""
+"""Maximum per address, so that no host can lock out the peers; several servers may share an address."""
 
 Accept = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 
@@ -45,13 +45,13 @@ class PeerPort:
         """How many connections each address has."""
 
     def accept(self, connection: socket.socket, data: bytes) -> None:
-        """Serve a connection of which `data` was read already; one on a Unix socket was checked by the server."""
+        """Serve a connection from which `data` was read already; one on a Unix socket was checked by the server."""
         if connection.family == socket.AF_UNIX:
             self._spawn(self._serve_relayed(connection))
             return
         try:
             client = str(connection.getpeername()[0])
-        except OSError:  # It has ended meanwhile.
+        except OSError:  # The connection has already ended.
             connection.close()
             return
         if self._connections[client] >= MAX_PER_ADDRESS or self._connections.total() >= MAX_CONNECTIONS:

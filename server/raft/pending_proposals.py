@@ -48,7 +48,7 @@ class PendingProposals:
         return self._callers.pop(ticket, None)
 
     def expire(self) -> None:
-        """Fail the callers whose time is up: one check now and then is cheaper than a timer for each."""
+        """Fail the callers whose time is up: a periodic check is cheaper than a timer for each."""
         now = time.monotonic()
         for proposal in self._callers.values():
             if proposal.deadline <= now and not proposal.future.done():

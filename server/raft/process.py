@@ -1,7 +1,7 @@
 """The process of a server's Raft engine: `python -m server.raft.process LINK HANDED`.
 
 Two sockets come from the server that starts it: one for messages (`server.raft.link`), and one on which
-peers' connections are handed over. It ends with the server: when the link does, whatever the reason.
+peers' connections are handed over. The process exits with the server: when the link closes, for whatever reason.
 """
 
 from __future__ import annotations
@@ -34,9 +34,9 @@ from server.raft.transport import Transport
 log = logging.getLogger("lictor.raft")
 
 MAX_EARLY_BYTES: Final = 256 << 10
-"""Limit of the bytes that were read of a connection before it is handed over."""
+"""Maximum bytes that may be read from a connection before it is handed over."""
 PARENT_CHECK: Final = 1.0
-"""Seconds between two looks whether the server is still there. As a rule the link's end tells at once."""
+"""Seconds between checks that the server is still running. Normally the closed link shows its exit at once."""
 LOCK_RETRY_INTERVAL: Final = 0.02
 LOCK_TIMEOUT: Final = 30.0
 """Seconds that the engine of a server that was just killed may take to exit."""
@@ -196,7 +196,7 @@ def main() -> None:
         asyncio.run(coroutine)
     else:
         uvloop.run(coroutine)
-    os._exit(0)  # A flush that hangs must not keep this process.
+    os._exit(0)  # A hung flush must not keep this process alive.
 
 
 if __name__ == "__main__":

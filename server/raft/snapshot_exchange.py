@@ -19,7 +19,7 @@ log = logging.getLogger("lictor.raft")
 
 
 class Host(Protocol):
-    """The engine, as the exchange needs it."""
+    """The part of the engine that the exchange uses."""
 
     id: str
     core: Raft
@@ -28,7 +28,7 @@ class Host(Protocol):
         """Note that the core may have something to do."""
 
     def note_leader_contact(self) -> None:
-        """Note that a leader gave a sign of life."""
+        """Record contact with a leader."""
 
     def spawn(self, coroutine: Coroutine[Any, Any, None]) -> None:
         """Run a coroutine until it is done or the engine stops."""
@@ -49,13 +49,13 @@ class SnapshotExchange:
         self._storing = False
 
     async def close(self) -> None:
-        """Wait until a snapshot that is being written is done: the directory may be opened anew afterwards."""
+        """Wait until a snapshot that is being written is done: the directory may be reopened afterwards."""
         await asyncio.get_running_loop().run_in_executor(None, self._threads.shutdown)
 
     # Sending
 
     def offer(self, peer: str, term: int) -> None:
-        """Send the newest snapshot to a peer, unless that is under way."""
+        """Send the newest snapshot to a peer, unless a transfer is in progress."""
         if peer not in self._sending:
             self._host.spawn(self._send_snapshot(peer, term))
 
@@ -87,7 +87,7 @@ class SnapshotExchange:
         core.step(m.Heartbeat(self._host.id, chunk.sender, chunk.term, 0, 0, 0))
         self._host.wake()
         if self._storing or self._installing:
-            return  # One at a time: the one before is being written or installed. The leader tries again.
+            return  # One at a time: the previous one is being written or installed. The leader tries again.
         ack = self._receiver.receive(chunk, core.term)
         if ack is not None:
             self._send(ack)
@@ -123,5 +123,5 @@ class SnapshotExchange:
         await asyncio.get_running_loop().run_in_executor(self._threads, self._snapshots.create, meta, write)
 
     def on_installed(self) -> None:
-        """Note that the log goes on after the received snapshot."""
+        """Record that the log now continues after the received snapshot."""
         self._installing = False

@@ -36,10 +36,10 @@ class SnapshotScheduler:
         self._last_size = 0
         self.index = 0
         self.term = 0
-        """Of the newest snapshot; 0 without one."""
+        """The term of the newest snapshot; 0 without one."""
 
     async def close(self) -> None:
-        """Wait until a snapshot that is being written is done: the directory may be opened anew afterwards."""
+        """Wait until a snapshot that is being written is done: the directory may be reopened afterwards."""
         if self._task is not None:
             self._task.cancel()
         await asyncio.get_running_loop().run_in_executor(None, self._threads.shutdown)

@@ -1,6 +1,6 @@
 """Transfers snapshots to followers that are behind the log, in chunks that are acknowledged one by one.
 
-An acknowledgement names how much has arrived without gaps, so an interrupted transfer resumes where it stopped. What
+An acknowledgement reports how much has arrived without gaps, so an interrupted transfer resumes where it stopped. What
 is received goes to a file until it is complete and its checksum is right.
 """
 
@@ -28,7 +28,7 @@ ACK_TIMEOUT: Final = 30.0
 REFUSAL_PAUSE: Final = 1.0
 """Seconds before the next attempt: a full disk stays full for a while."""
 MAX_SNAPSHOT_BYTES: Final = 16 << 30
-"""Bytes of the largest snapshot that is accepted."""
+"""Maximum size in bytes of an accepted snapshot."""
 
 
 class SnapshotSender:

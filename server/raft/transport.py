@@ -2,7 +2,7 @@
 
 A connection begins with the server port's protocol byte (01), then a hello: magic, version, the sender's and the
 receiver's ID. Frames follow: length u32, one message (`server.raft.protocol.messages`). A peer with an invalid hello,
-under an unknown name or for another server is disconnected without a reply, with one line in the log.
+under an unknown name or for another server is disconnected without a reply, and one line is logged.
 """
 
 from __future__ import annotations
@@ -33,9 +33,9 @@ DRAIN_TIMEOUT: Final = 30.0
 """Seconds that a full connection may take to drain."""
 QUEUE_LENGTH: Final = 4096
 MAX_LOGGED_REFUSALS: Final = 1000
-"""Limit of the refused peers that are logged."""
+"""Maximum refused peers that are logged."""
 UNACKNOWLEDGED_TIMEOUT: Final = 2.0
-"""Seconds after which a connection without TCP acknowledgements is closed and dialled anew."""
+"""Seconds after which a connection without TCP acknowledgements is closed and redialled."""
 _LENGTH = struct.Struct(">I")
 
 log = logging.getLogger("lictor.raft")
@@ -76,7 +76,7 @@ class Transport:
         self.accepts_peer: Callable[[str], bool] = lambda peer: True
         self.find_address = find_address
         self.serve_consul: ServeConsul = _refuse_consul
-        """Serves connections of Consul's servers, with the bytes that were read of them."""
+        """Serves connections from Consul's servers, given the bytes already read from them."""
         self._dial_timeout = dial_timeout
         self.dialer = dialer or Dialer()
         self._peers: dict[str, _Peer] = {}
@@ -267,8 +267,8 @@ class _Peer:
             if connection is not None:
                 delay = 0.05
                 reader, writer = connection
-                # The other side never sends on this connection: what can be read is its end, and waiting for it is
-                # how an idle sender learns of a restarted peer before it loses a message to it.
+                # The other side never sends on this connection, so a read only returns at its end. Waiting for that
+                # lets an idle sender detect a restarted peer before it loses a message to it.
                 watcher = asyncio.get_running_loop().create_task(_wait_for_end(reader, writer, self._wake))
                 try:
                     await self._write_until_closed(writer)
@@ -277,7 +277,7 @@ class _Peer:
                 finally:
                     watcher.cancel()
                     writer.close()
-            self._transport.on_unreachable(self.id)  # What was under way is lost.
+            self._transport.on_unreachable(self.id)  # Messages in flight are lost.
             self.queue.clear()
             self._wake.clear()
             await asyncio.sleep(delay)

@@ -1,7 +1,7 @@
 """The tables of the ACL system: tokens, policies, roles, auth methods and binding rules.
 
-Links are stored by ID; readers get them with current names, and none to deleted rows. Every change of a token's
-permissions touches `token_topic(secret)` or, when it can concern many tokens, `RIGHTS_TOPIC`.
+Links are stored by ID; readers get them with current names, and without links to deleted rows. Every change of a
+token's permissions touches `token_topic(secret)` or, when it can concern many tokens, `RIGHTS_TOPIC`.
 """
 
 from typing import Any, TypeVar
@@ -49,7 +49,7 @@ Named = TypeVar("Named", ACLPolicy, ACLRole)
 
 
 class Acl:
-    """The tables of the ACL system. `version` grows with every change, for caches of what follows from these rows."""
+    """The tables of the ACL system. `version` grows with every change, for caches derived from these rows."""
 
     def __init__(self, journal: Journal, indexes: Indexes) -> None:
         self._journal = journal
@@ -167,7 +167,7 @@ class Acl:
         self._mark_changed(index, TOKENS)
 
     def delete_tokens(self, index: int, request: ACLTokenBatchDeleteRequest) -> None:
-        """Delete those of the tokens that exist."""
+        """Delete tokens, ignoring those that do not exist."""
         for accessor in request.token_ids or ():
             self._delete_token(index, accessor)
 
@@ -236,7 +236,7 @@ class Acl:
             self._mark_changed(index, POLICIES)
 
     def delete_policies(self, index: int, request: ACLPolicyBatchDeleteRequest) -> None:
-        """Delete those of the policies that exist."""
+        """Delete policies, ignoring those that do not exist."""
         for policy_id in request.policy_ids or ():
             if self.policies.delete(policy_id) is not None:
                 self._journal.touch(RIGHTS_TOPIC)
@@ -275,7 +275,7 @@ class Acl:
             self._mark_changed(index, ROLES)
 
     def delete_roles(self, index: int, request: ACLRoleBatchDeleteRequest) -> None:
-        """Delete those of the roles that exist."""
+        """Delete roles, ignoring those that do not exist."""
         for role_id in request.role_ids or ():
             if self.roles.delete(role_id) is not None:
                 self._journal.touch(RIGHTS_TOPIC)
@@ -350,7 +350,7 @@ class Acl:
             self._mark_changed(index, RULES)
 
     def delete_rules(self, index: int, request: ACLBindingRuleBatchDeleteRequest) -> None:
-        """Delete those of the binding rules that exist."""
+        """Delete binding rules, ignoring those that do not exist."""
         for rule_id in request.binding_rule_ids or ():
             self._delete_rule(index, rule_id)
 
@@ -373,7 +373,7 @@ class Acl:
 
 
 def check_uuid(identifier: str, kind: str) -> None:
-    """Raise RpcError with the text of Consul's tables unless a string can be an ID."""
+    """Raise RpcError, with the message of Consul's state store, unless a string is a valid ID."""
     if len(identifier) != UUID_LENGTH:
         raise RpcError(f"failed acl {kind} lookup: index error: UUID must be {UUID_LENGTH} characters")
     if not UUID.fullmatch(identifier):

@@ -29,7 +29,7 @@ CRITICAL = "critical"
 
 
 class Catalog(CatalogTables):
-    """The catalog's write side. `virtual_ips_enabled` tells whether services in the mesh get addresses.
+    """The catalog's write side. `virtual_ips_enabled` returns whether services in the mesh get addresses.
 
     Imports from a `peer` are in a separate catalog within this one: names there may be the same as here.
     """
@@ -71,7 +71,7 @@ class Catalog(CatalogTables):
         ]
 
     def for_peer(self, peer: str) -> "Catalog":
-        """Return the catalog of a peer's imports; "" is this cluster itself. That of an unknown peer is empty."""
+        """Return the catalog of a peer's imports; "" is this cluster itself. An unknown peer's is empty."""
         if peer == self.peer:
             return self
         return self.imported.get(peer) or self._make_imported(peer)
@@ -89,7 +89,7 @@ class Catalog(CatalogTables):
             self._writable_catalog(peer).delete_node(index, node.node)
 
     def register(self, index: int, request: RegisterRequest) -> None:
-        """Write a node and, if they are there, a service and checks. Raises RpcError."""
+        """Write a node and, if given, a service and checks. Raises RpcError."""
         if request.peer_name != self.peer:
             self._writable_catalog(request.peer_name).register(index, request)
             return
@@ -145,7 +145,7 @@ class Catalog(CatalogTables):
         if old is not None:
             updated = msgspec.structs.replace(
                 node,
-                locality=node.locality or old.locality,  # Older agents do not know where they are.
+                locality=node.locality or old.locality,  # Older agents report no locality.
                 create_index=old.create_index,
                 modify_index=old.modify_index,
             )
@@ -173,7 +173,7 @@ class Catalog(CatalogTables):
         )
 
     def delete_node(self, index: int, node: str) -> None:
-        """Remove a node, if it is there, with its services, checks, sessions and coordinates."""
+        """Remove a node, if it exists, with its services, checks, sessions and coordinates."""
         key = node.lower()
         if key not in self.nodes:
             return
@@ -232,7 +232,7 @@ class Catalog(CatalogTables):
                 hook(index)
 
     def release(self) -> Release:
-        """Return the release whose rules apply to the log now: the first one's until a server is registered."""
+        """Return the release whose rules apply to the log now: the first release until a server is registered."""
         if self.peer:
             return Release.SECOND  # The first one had no peers.
         is_known = self.instances.exists_by("kind_name", ("", SERVERS))
@@ -272,7 +272,7 @@ class Catalog(CatalogTables):
         return is_registered or any(needs_address(service) for needs_address in self.needs_virtual_ip)
 
     def delete_service(self, index: int, node: str, service_id: str) -> None:
-        """Remove an instance, if it is there, with its checks."""
+        """Remove an instance, if it exists, with its checks."""
         key = (node.lower(), service_id)
         row = self.instances.get(key)
         if row is None:

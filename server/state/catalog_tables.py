@@ -1,6 +1,6 @@
-"""The catalog's tables, and the reads that the catalog and health endpoints are made of.
+"""The catalog's tables, and the reads that the catalog and health endpoints are built on.
 
-Names of nodes and services ignore case. Every read returns the index at which its result changed last,
+Names of nodes and services ignore case. Every read returns the index at which its result last changed,
 and notes on the watch what it has read:
 
     ("nodes",)  ("services",)  ("checks",)   any node, any service's names and tags, any check
@@ -77,7 +77,7 @@ class CatalogTables:
         self._journal = journal
         self._indexes = indexes
         self._connect_indexes = Indexes(journal)
-        """Like the index rows of services, for the instances that serve a name in the mesh; never in a snapshot."""
+        """Like the index rows of services, for the instances that serve a name in the mesh; not in snapshots."""
         self.connect_floor = 0
         """The lowest index of a result about the mesh: after a restore, older ones are unknown."""
         self._service_names: tuple[int, dict[str, list[str]]] | None = None
@@ -185,7 +185,7 @@ class CatalogTables:
         if watch is not None:
             watch.track(("node", key), ("node", node.lower()))
             if node.lower() not in (key, row.id.lower()):
-                watch.track(("nodes",))  # Another ID may come to begin like this one.
+                watch.track(("nodes",))  # Another ID with this prefix may appear.
         return row, [item.service for item in self.instances.find_by("node", key)], self.node_index(key)
 
     def node_checks(self, node: str, watch: Watch | None = None) -> tuple[list[HealthCheck], int]:
@@ -244,7 +244,7 @@ class CatalogTables:
 def id_prefix(text: str) -> str:
     """Return the hexadecimal digits of a possible prefix of an ID, an even number of them; "" for other strings.
 
-    An odd last character does not count; hyphens do for that, wherever they stand.
+    If the text has an odd length, counting hyphens at any position, its last character is ignored.
     """
     if not 2 <= len(text) <= 37 or text.count("-") > 4:
         return ""

@@ -24,7 +24,7 @@ from server.compat.releases import Release
 
 INDEX = "config-entries"
 MANY_INTENTIONS = 100
-"""Intentions of one service from which on a thread prepares changes to them: with 1,000 it takes 40 ms."""
+"""From this many intentions of one service, changes are prepared in a thread: with 1,000 it takes 40 ms."""
 
 
 def entry_name(entry: ConfigEntry) -> str:
@@ -48,7 +48,7 @@ def with_hash(entry: ConfigEntry) -> ConfigEntry:
 
 
 def _intention_keys(entry: Any) -> list[Hashable]:
-    """Return what intentions are found by: their destination in lower case, their IDs, and whether they are many."""
+    """Return the index keys of intentions: their destination in lower case, their IDs, and whether there are many."""
     if not isinstance(entry, ServiceIntentionsConfigEntry):
         return []
     sources = entry.sources or ()
@@ -134,7 +134,7 @@ class ConfigEntries:
         return self.rows.find_by("kind", kind) if kind else self.rows.rows(), self._indexes.get(INDEX)
 
     def intentions_to(self, names: Iterable[str], watch: Watch | None = None) -> list[ServiceIntentionsConfigEntry]:
-        """Return the entries with the intentions to some services, in any case of letters, and to all."""
+        """Return the entries with the intentions to some services, ignoring case, and to the wildcard."""
         folded = dict.fromkeys((WILDCARD, *(name.lower() for name in names)))
         if watch is not None:
             watch.track(*(("intentions", name) for name in folded))
@@ -145,7 +145,7 @@ class ConfigEntries:
         return self.rows.find_by("intention", identifier)
 
     def changed_by(self, change: IntentionMutation) -> list[ServiceIntentionsConfigEntry]:
-        """Return the entries that a change of an intention can be about, by name."""
+        """Return the entries that a change of an intention can affect, by name."""
         entries = (*self.intentions_with_id(change.id), self.rows.get((KIND, change.destination.name)))
         return sorted(filter(None, entries), key=entry_name)
 
@@ -174,7 +174,7 @@ class ConfigEntries:
     def change_intention(self, index: int, request: IntentionRequest) -> None:
         """Create, update, upsert or delete one intention. Raises RpcError as `apply` does."""
         if request.op == "delete-all":
-            return  # Consul's leader clears the table that Consuls before 1.9 kept intentions in.
+            return  # Consul's leader clears the table that held intentions before 1.9.
         prepared, self._prepared_change = self._prepared_change, None
         change = prepared[1] if prepared is not None and prepared[0] is request else self._updated_entry(request)
         if change is not None:
@@ -212,11 +212,11 @@ class ConfigEntries:
             self._prepared_hash = entry, content_hash(entry)
 
     def put(self, index: int, entry: Any) -> None:
-        """Write an entry; one that is there already with the same content changes nothing and wakes no watch."""
+        """Write an entry; an existing one with the same content changes nothing and wakes no watch."""
         old = self.rows.get((kind_of(entry), entry_name(entry)))
         created = old.create_index if old else index
         if old is not None:
-            # Servers that have the old entry from a snapshot of Consul's have another hash of it.
+            # Servers that got the old entry from a Consul snapshot have a different hash for it.
             hash_field = {} if isinstance(entry, BoundAPIGatewayConfigEntry) else {"hash": old.hash}
             if old == msgspec.structs.replace(
                 entry, create_index=old.create_index, modify_index=old.modify_index, **hash_field
@@ -230,7 +230,7 @@ class ConfigEntries:
         self._mark_changed(index, kind_of(entry), entry_name(entry))
 
     def delete(self, index: int, kind: str, name: str) -> None:
-        """Remove an entry, if it is there."""
+        """Remove an entry, if it exists."""
         if self.rows.delete((kind, name)) is not None:
             self._mark_changed(index, kind, name)
 

@@ -25,7 +25,7 @@ class ConnectCa:
         self.provider_states: Table[CAConsulProviderState] = Table(journal, lambda row: row.id)
 
     def commands(self) -> list[Command]:
-        """The commands that change the CA, and the one that notes an issued leaf."""
+        """The commands that change the CA, and the one that records an issued leaf."""
         return [
             Command(CommandType.CONNECT_CA, CARequest, self.apply),
             Command(CommandType.CA_LEAF, CALeafRequest, self.apply_leaf),

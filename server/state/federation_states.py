@@ -47,7 +47,7 @@ class FederationStates:
         return self.rows.rows(), self._indexes.get(INDEX)
 
     def apply(self, index: int, request: FederationStateRequest) -> bool:
-        """Apply a command. A row from the primary datacenter carries that one's index."""
+        """Apply a command. A row from the primary datacenter carries the primary's index."""
         state = request.state
         if state is None or not state.datacenter:
             raise RpcError("missing federation state datacenter")

@@ -52,7 +52,7 @@ class Gateways:
         return self.rows.find_by("service", name.lower())
 
     def rebuild(self) -> None:
-        """Derive all links anew after a restore; they get the indexes of their sources."""
+        """Rebuild all links after a restore; they get the indexes of their sources."""
         for kind in GATEWAY_KINDS:
             for entry in self._entries.list_kind(kind)[0]:
                 self._replace_links(entry.modify_index, entry.name, self._compute_links(entry))
@@ -85,7 +85,7 @@ class Gateways:
             self._mark_changed(index)
 
     def _compute_links(self, entry: Any) -> list[GatewayService]:
-        """Return the links of a gateway; those that a terminating one names explicitly have the kind at once."""
+        """Return the links of a gateway; those that a terminating gateway names explicitly get their kind at once."""
         destinations = self._external_destinations() if isinstance(entry, TerminatingGatewayConfigEntry) else set()
         rows = compose_links(entry, sorted(self._plain_services() | destinations), self._in_mesh)
         return [
@@ -163,7 +163,7 @@ class Gateways:
         is_destination = self._kind_of(name) == DESTINATION
         was_destination = any(row.service_kind == DESTINATION for row in self.rows.find_by("service", name.lower()))
         if self._is_registered(name) or not (is_destination or was_destination):
-            return False  # They cover services of the catalog as such.
+            return False  # Catalog services are linked as services.
         changed = False
         candidates = [name] if is_destination else []
         for entry in self._entries.list_kind("terminating-gateway")[0]:

@@ -1,4 +1,4 @@
-"""Peerings, trust bundles and secrets in the format of Consul's snapshots and log: messages of Protocol Buffers."""
+"""Peerings, trust bundles and secrets in the format of Consul's snapshots and log: Protocol Buffers messages."""
 
 from collections.abc import Callable
 from typing import Any

@@ -179,8 +179,11 @@ class Peerings:
                 self.delete(index, PeeringDelete(id=row.id))
 
     def _advance_secrets(self, message: Message) -> PeeringSecrets:
-        """Secrets after one step: a new token, its exchange for the secret of a stream, that one's first use, or what a
-        secret that the peer issued. Raises RpcError for a step that does not follow."""
+        """Return the secrets after one step. Raises RpcError for a step that is out of sequence.
+
+        A step is a new token, its exchange for a stream secret, the first use of that secret, or a secret that the peer
+        issued.
+        """
         current = self.secrets.get(message.text(1)) or PeeringSecrets(peering_id=message.text(1))
         generated, exchanged, promoted, established = (message.message(field) for field in (2, 3, 4, 5))
         if secret := generated.text(1):

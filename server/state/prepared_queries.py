@@ -70,7 +70,7 @@ class Queries:
         self._mark_changed(index, query.id)
 
     def delete(self, index: int, query_id: str) -> None:
-        """Remove a query, if it is there."""
+        """Remove a query, if it exists."""
         if self.rows.delete(query_id) is not None:
             self._mark_changed(index, query_id)
 

@@ -17,9 +17,9 @@ from model.structs.queries import PreparedQuery, ServiceQuery
 
 PREFIX_MATCH = "name_prefix_match"
 MAX_CACHED_LENGTH = 512
-"""Characters of a string up to which its parsed pieces are cached, which bounds the cache."""
+"""Parsed pieces are only cached for strings up to this length, which bounds the cache."""
 MAX_RENDERED_LENGTH = 64 << 10
-"""Limit of a string's length once its variables are replaced."""
+"""Maximum length of a string once its variables are replaced."""
 _VARIABLES = ("name.full", "name.prefix", "name.suffix", "agent.segment")
 
 
@@ -48,7 +48,7 @@ Piece = Callable[[TemplateVariables], str]
 
 
 def _parse(text: str, field: str) -> tuple[Piece, ...]:
-    """Parse a string into pieces, cached if it is short. Raises RpcError that names `field`."""
+    """Parse a string into pieces, cached if it is short. Raises RpcError naming `field`."""
     return _parse_cached(text, field) if len(text) <= MAX_CACHED_LENGTH else _parse_uncached(text, field)
 
 
@@ -118,7 +118,7 @@ def _join(pieces: tuple[Piece, ...], names: TemplateVariables, field: str) -> st
 
 
 def render(query: PreparedQuery, name: str, segment: str) -> PreparedQuery:
-    """Return the query that a template gives for a name. Raises RpcError."""
+    """Return the query that a template produces for a name. Raises RpcError."""
     groups: tuple[str, ...] = ()
     if query.template.regexp:
         groups = _compile_regexp(query.template.regexp).groups(name)

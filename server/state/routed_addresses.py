@@ -17,7 +17,7 @@ class RoutedAddresses:
     """Assigns the addresses as entries are written, and releases them when nothing needs them any more.
 
     `virtual_ips_enabled` returns whether there are virtual addresses. Servers of the first release give none to these
-    services, so all get theirs once the last of those servers has gone.
+    services, so they are all assigned once the last of those servers has gone.
     """
 
     def __init__(

@@ -88,7 +88,7 @@ def is_valid(row: Coordinate) -> bool:
 
 
 class Autopilot:
-    """Autopilot's configuration: one row, or none while the defaults hold."""
+    """Autopilot's configuration: one row, or none while the defaults apply."""
 
     def __init__(self, journal: Journal, indexes: Indexes) -> None:
         self._journal = journal

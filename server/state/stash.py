@@ -1,4 +1,4 @@
-"""Carries through Consul 1.16 what it cannot store, in system metadata, which it keeps without reading it.
+"""Preserves data that Consul 1.16 cannot store by stashing it in system metadata, which Consul keeps but ignores.
 
 An archive has the entries of kinds that Consul lacks only in this stash. Entries, tokens, roles and binding rules from
 which Consul drops fields are in both places, and get the fields back unless they have been changed in the meantime.
@@ -25,7 +25,7 @@ from server.state.config_entries import entry_name
 from server.state.store import Store
 
 PREFIX = "lictor/stash/"
-"""Of the keys, which go on with the kind of the row and its name or ID. A value is the row's record in base64."""
+"""The key prefix, followed by the row's kind and its name or ID. The value is the row's record in base64."""
 _ACL_KINDS: dict[str, type[ACLToken | ACLRole | ACLBindingRule]] = {
     "token": ACLToken,
     "role": ACLRole,
@@ -34,7 +34,7 @@ _ACL_KINDS: dict[str, type[ACLToken | ACLRole | ACLBindingRule]] = {
 
 
 class Recovery(NamedTuple):
-    """What becomes of a stashed row: `row` is to be written, if anything is.
+    """The outcome for a stashed row: `row` is the row to write, if any.
 
     `lost_fields` stay dropped, because the row has been changed since.
     """
@@ -44,7 +44,7 @@ class Recovery(NamedTuple):
 
 
 def archive_records(store: Store, records: dict[CommandType, Record]) -> dict[CommandType, Record]:
-    """Return the records of a store as an archive has them. Their rows are captured now, and read in a thread."""
+    """Return the records of a store in their archive form. Their rows are captured now, and read in a thread."""
     entries, metadata = store.config_entries.rows, store.metadata.rows
     captured = [table.snapshot() for table in (entries, store.acl.tokens, store.acl.roles, store.acl.rules)]
     stashed = (_encode(row) for rows in captured for row in rows if _needs_stash(row))
@@ -67,8 +67,9 @@ def _needs_stash(row: Any) -> bool:
 
 
 def _for_consul(entry: Any) -> Any:
-    """Return an entry without what Consul encodes otherwise: the keys of this map are structs there. Its leader
-    fills the map again.
+    """Return an entry without the map that Consul encodes differently, with structs as keys.
+
+    Consul's leader fills the map again.
     """
     if isinstance(entry, BoundAPIGatewayConfigEntry) and entry.services:
         return msgspec.structs.replace(entry, services=None)
@@ -109,7 +110,7 @@ def _locate(store: Store, row: Any) -> tuple[Table[Any], Any]:
 
 
 def plan_recovery(store: Store, stashed: SystemMetadataEntry) -> Recovery:
-    """Compare a stashed row with the present one. Raises WireError for one that this release cannot read."""
+    """Compare a stashed row with the current one. Raises WireError for one that this release cannot read."""
     row = _decode(stashed)
     table, key = _locate(store, row)
     present = table.get(key)
@@ -118,7 +119,7 @@ def plan_recovery(store: Store, stashed: SystemMetadataEntry) -> Recovery:
     if isinstance(row, ACLToken):
         row = msgspec.structs.replace(row, secret_id=present.secret_id)
     if getattr(present, "status", None) != getattr(row, "status", None):
-        # A new status of a gateway or a route is the work of a leader, and no change by a user.
+        # A new status of a gateway or a route comes from a leader, and is not a user's change.
         updated = msgspec.structs.replace(row, status=present.status, modify_index=present.modify_index, hash=0)
         if without_dropped(updated) == msgspec.structs.replace(present, hash=0):
             row = updated
@@ -128,7 +129,7 @@ def plan_recovery(store: Store, stashed: SystemMetadataEntry) -> Recovery:
 
 
 def unstash(store: Store) -> Iterator[tuple[str, Recovery]]:
-    """Empty the stash of a store that is not in use, into its tables; yield each key and what became of its row.
+    """Empty the stash of a store that is not in use, into its tables; yield each key and the outcome for its row.
 
     Rows that this release cannot read stay in the stash.
     """
@@ -145,6 +146,6 @@ def unstash(store: Store) -> Iterator[tuple[str, Recovery]]:
 
 
 def describe_loss(key: str, recovery: Recovery) -> str:
-    """Return the warning for a row whose fields do not come back."""
+    """Return the warning for a row whose fields cannot be restored."""
     fields = ", ".join(recovery.lost_fields)
     return f"{key.removeprefix(PREFIX)} has been changed since Consul dropped {fields}, which is not restored"

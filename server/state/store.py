@@ -23,11 +23,11 @@ from server.state.virtual_ips import VirtualIps
 
 
 class Store:
-    """The state of the cluster. Rows are immutable; reads within one turn of the event loop are consistent.
+    """The state of the cluster. Rows are immutable; reads within one loop iteration are consistent.
 
     Only `server.fsm.Fsm` changes it. A new part of the state is an attribute here and a member of `parts`: through
-    that its commands reach the log and its records the snapshots. `clock` gives seconds; it serves lock delays only,
-    which are not replicated.
+    that its commands reach the log and its records the snapshots. `clock` returns seconds; it is only used for lock
+    delays, which are not replicated.
     """
 
     def __init__(self, watches: WatchRegistry | None = None, clock: Callable[[], float] = time.monotonic) -> None:

@@ -20,7 +20,7 @@ PREFIX = f"{VIRTUAL_TAG}:"
 class TerminatingAddresses:
     """Assigns the addresses and writes them into the gateways' instances, as entries and instances change.
 
-    `links_of(gateway)` returns a gateway's links as they were before the present change of its entry.
+    `links_of(gateway)` returns a gateway's links as they were before the current change of its entry.
     """
 
     def __init__(

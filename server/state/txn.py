@@ -14,8 +14,8 @@ def apply_operations(
 ) -> tuple[list[TxnResult] | None, list[TxnError] | None]:
     """Apply operations; when any fails, all errors are returned and the caller rolls the store back.
 
-    An operation fails if it makes the results more than `max_rows`; writes of the log have no such limit, as all
-    servers must come to the same state.
+    An operation fails if it brings the results above `max_rows`; writes in the log have no such limit, as all
+    servers must reach the same state.
     """
     results: list[TxnResult] = []
     errors: list[TxnError] = []

@@ -87,20 +87,20 @@ class VirtualIps:
         return list(row.manual_ips or ()) if row is not None else []
 
     def services_with_manual_ips(self, watch: Watch | None) -> tuple[list[str], int]:
-        """Return the services with manual addresses, and the index at which addresses changed last."""
+        """Return the services with manual addresses, and the index at which addresses last changed."""
         if watch is not None:
             watch.track(_MANUAL_TOPIC)
         return [row.service.service_name.name for row in self.assigned if row.manual_ips], self.index
 
     def services_of_peers(self, watch: Watch | None) -> tuple[list[PeeredServiceName], int]:
-        """Return the services of peers that have addresses, and the index at which addresses changed last."""
+        """Return the services of peers that have addresses, and the index at which addresses last changed."""
         if watch is not None:
             watch.track(_PEER_TOPIC)
         return [row.service for row in self.assigned.iter_range(_FIRST_PEER_KEY)], self.index
 
     @property
     def index(self) -> int:
-        """The index at which addresses changed last."""
+        """The index at which addresses last changed."""
         return self._indexes.get(_TABLE)
 
     def assign(self, index: int, service: str, peer: str = "") -> str:

@@ -76,7 +76,7 @@ def _convert_value(value: Any, kind: Any) -> Any:
     """Convert a value to the shape of a type.
 
     HCL, and JSON converted from it, may wrap single blocks or values in lists at any depth. Values that do not fit are
-    kept, for the error that names them.
+    kept, so that the error can name them.
     """
     kind, _ = unwrap(kind, [])
     origin = typing.get_origin(kind)

@@ -32,7 +32,7 @@ PROXY_KINDS = ("connect-proxy", *GATEWAY_KINDS)
 
 
 class DefinitionError(ValueError):
-    """An invalid definition; `status` is that of the HTTP response."""
+    """An invalid definition; `status` is the HTTP status to respond with."""
 
     def __init__(self, text: str, status: int = 400) -> None:
         super().__init__(text)
@@ -86,19 +86,19 @@ def validate_meta(meta: dict[str, str] | None, kind: str = "") -> None:
 
 
 def validate_address(address: str) -> None:
-    """Raise DefinitionError for a service address that the API rejects, unlike files."""
+    """Raise DefinitionError for a service address that the API rejects but files allow."""
     if _is_unspecified(address):
         raise DefinitionError("Invalid service address")
 
 
 def validate_statuses(checks: Iterable[CheckType]) -> None:
-    """Raise DefinitionError for an initial status that the API rejects, unlike files."""
+    """Raise DefinitionError for an initial status that the API rejects but files allow."""
     if any(check.status and check.status not in STATUSES for check in checks):
         raise DefinitionError("Status for checks must 'passing', 'warning', 'critical'")
 
 
 def validate_weights(weights: Weights | None) -> None:
-    """Raise DefinitionError for weights outside the range of DNS."""
+    """Raise DefinitionError for weights outside the range that DNS supports."""
     if weights is None:
         return
     if weights.passing < 1:

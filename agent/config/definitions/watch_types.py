@@ -157,5 +157,5 @@ def create_query(kind: str, parameters: WatchParameters) -> WatchQuery:
 
 
 def next_index(previous: int, reply_index: int, resets: bool) -> int:
-    """Return the index to wait for next; 0 sends the query immediately, as the cluster's state was replaced."""
+    """Return the index to wait on next; 0, which does not block, if the cluster's state was replaced."""
     return 0 if resets and reply_index < previous else reply_index

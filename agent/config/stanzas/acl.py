@@ -28,7 +28,7 @@ def read_acl_config(stanza: SettingsReader, default_intention_policy: str = "") 
 
 
 def check_policies(config: AclConfig) -> None:
-    """Check what Consul checks only at the start, not when it validates files. Raises ConfigError."""
+    """Run the checks that Consul makes only at startup, not when validating files. Raises ConfigError."""
     for key, value, choices in (
         ("acl.default_policy", config.default_policy, DEFAULT_POLICIES),
         ("acl.down_policy", config.down_policy, DOWN_POLICIES),

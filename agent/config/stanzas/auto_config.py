@@ -30,7 +30,7 @@ _LEEWAYS = {
 
 
 def read_auto_config(read: SettingsReader, server: bool) -> AutoConfig:
-    """Read the stanza. Raises ConfigError that names the key."""
+    """Read the stanza. Raises ConfigError naming the key."""
     authorization = read.section("authorization")
     settings = AutoConfig(
         enabled=read.flag("enabled"),

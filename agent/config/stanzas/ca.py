@@ -58,7 +58,7 @@ def read_ca_config(connect: SettingsReader) -> dict[str, Any]:
 
 
 def hide_secrets(settings: dict[str, Any]) -> dict[str, Any]:
-    """Return the settings of the certificate authority as they may be shown."""
-    from server.certificate_authority.vault.secrets import redact  # Only who asks for the settings needs it.
+    """Return the CA's settings with secrets redacted."""
+    from server.certificate_authority.vault.secrets import redact  # Only needed when the settings are requested.
 
     return redact(settings)

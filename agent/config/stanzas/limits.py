@@ -9,7 +9,7 @@ from agent.config.settings_reader import SettingsReader
 
 
 def read_limits(read: SettingsReader) -> Limits:
-    """Read the limits of connections and handshakes. Raises ConfigError that names the key."""
+    """Read the limits of connections and handshakes. Raises ConfigError naming the key."""
     default = Limits()
     configured = Limits(
         http_max_conns_per_client=read.number("http_max_conns_per_client", default.http_max_conns_per_client),
@@ -29,7 +29,7 @@ def read_limits(read: SettingsReader) -> Limits:
 
 
 def read_unix_sockets(read: SettingsReader) -> UnixSockets:
-    """Read owner and mode of Unix sockets. Raises ConfigError that names the key."""
+    """Read owner and mode of Unix sockets. Raises ConfigError naming the key."""
     mode = read.string("mode")
     if mode and not re.fullmatch(r"0?[0-7]{1,4}", mode):
         raise ConfigError(f"unix_sockets.mode: {mode!r} is not an octal file mode such as 0700")

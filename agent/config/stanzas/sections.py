@@ -192,9 +192,10 @@ def check_log_store(read: SettingsReader) -> None:
 
 
 def check_grpc_ports(read: SettingsReader, tls: TlsSettings, https: bool) -> None:
-    """Refuse a gRPC port that would be plain where TLS was meant. Raises ConfigError.
+    """Reject a gRPC port that would be plaintext where TLS was intended. Raises ConfigError.
 
-    Up to Consul 1.13 `ports.grpc` spoke TLS once gRPC had a certificate, or all had one and there was a port for HTTPS.
+    Up to Consul 1.13, `ports.grpc` used TLS if gRPC had a certificate, or if all interfaces had one and an HTTPS port
+    was set.
     """
     ports, grpc_tls = read.section("ports"), read.section("tls").section("grpc")
     expects_tls = grpc_tls.string("cert_file") or grpc_tls.string("key_file") or (tls.grpc.cert_file and https)

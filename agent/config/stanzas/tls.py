@@ -31,7 +31,7 @@ _KNOWN = {
 
 
 def read_tls_settings(values: Mapping[str, Any]) -> TlsSettings:
-    """Read the TLS settings in the merged configuration. Raises ConfigError that names the key."""
+    """Read the TLS settings in the merged configuration. Raises ConfigError naming the key."""
     settings_reader = SettingsReader(values)
     stanza = {to_snake_case(key): value for key, value in settings_reader.mapping("tls").items()}
     for name in stanza:
@@ -51,7 +51,7 @@ def read_tls_settings(values: Mapping[str, Any]) -> TlsSettings:
 
 
 def read_auto_encrypt(read: SettingsReader, server: bool) -> AutoEncrypt:
-    """Read the `auto_encrypt` stanza. Raises ConfigError that names the key."""
+    """Read the `auto_encrypt` stanza. Raises ConfigError naming the key."""
     settings = AutoEncrypt(
         read.flag("tls"), read.flag("allow_tls"), read.nonempty_strings("dns_san"), read.nonempty_strings("ip_san")
     )
@@ -76,7 +76,7 @@ def _read_section(stanza: SettingsReader, name: str) -> dict[str, Any]:
 
 
 def to_current_version_name(value: Any) -> Any:
-    """Return the current name of a TLS version; an invalid value is kept, for the error that names it."""
+    """Return the current name of a TLS version; an invalid value is kept, so that the error can name it."""
     return next((new for new, old in VERSIONS.items() if value == old), value)
 
 

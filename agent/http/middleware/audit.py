@@ -1,7 +1,7 @@
 """Records each request of the HTTP API in the audit log, before and after it is handled, in Consul Enterprise's form.
 
 An event has the accessor ID of the caller's token, never the secret, and the path without parameters, as those may
-contain a token. A request whose first event an enforced sink lacks is refused.
+contain a token. A request is rejected if an enforced sink cannot record its first event.
 """
 
 import asyncio
@@ -30,9 +30,9 @@ log = logging.getLogger("lictor.agent.audit")
 LOOKUP_TIMEOUT = 1.0
 """Seconds that a request waits for its caller's accessor ID while no server answers."""
 MAX_CALLERS = 1024
-"""Tokens whose accessor IDs are cached."""
+"""Maximum number of tokens whose accessor IDs are cached."""
 MAX_PATH, MAX_HEADER = 8192, 512
-"""Characters that are recorded: longer requests must not fill the queue or the disk sooner."""
+"""Maximum characters recorded, so that long requests cannot fill the queue or the disk faster."""
 _CLIENT_GONE = "the client disconnected before the response"
 
 Caller = dict[str, str]
@@ -46,7 +46,7 @@ class Responder(Protocol):
         """Handle a request."""
 
     def with_common_headers(self, request: Incoming, answer: ApiResponse) -> Outgoing:
-        """Complete a response."""
+        """Add the headers that all responses have."""
 
 
 class Auditor:
@@ -66,7 +66,7 @@ class Auditor:
             return await self._server.respond(request)  # A page or a file of the UI.
         secret = self._find_token(request) or self._agent.tokens.default
         caller = await self._identify(secret)
-        # A made-up secret must not hide the words of a path.
+        # A made-up secret must not be able to hide parts of a path.
         is_secret = secret != ANONYMOUS_SECRET and (caller or UUID.fullmatch(secret))
         endpoint = hide_secrets(path, secret if is_secret else "", await self._find_accessor_id(path, secret))
         description = {
@@ -90,11 +90,11 @@ class Auditor:
             response = {"status": str(outgoing.answer.status)}
             return outgoing
         finally:
-            # The request has had its effect, so the client learns its result whatever becomes of this event.
+            # The request has already taken effect, so the client gets its result even if this event is lost.
             self._log.add(_create_event("OperationComplete", caller, description, response=response), is_admitted)
 
     async def _find_accessor_id(self, path: str, secret: str) -> str:
-        """Return the UUID by which a path names a token, if the caller can read that it is an accessor ID."""
+        """Return the token UUID in a path, if a read with the caller's token confirms that it is an accessor ID."""
         token_id = find_token_id(path)
         if not token_id or not self._agent.access.is_enabled:
             return ""
@@ -119,7 +119,7 @@ class Auditor:
         except (RpcError, TimeoutError) as error:
             log.debug("cannot identify the caller of a request: error=%s", error)
             return cached[1] if cached is not None else {}
-        if caller:  # Anybody can make up secrets, which must not evict others.
+        if caller:  # Made-up secrets must not evict real ones.
             if len(self._callers) >= MAX_CALLERS:
                 del self._callers[next(iter(self._callers))]
             self._callers[secret] = now + self._agent.config.acl.token_ttl, caller

@@ -12,9 +12,9 @@ _TOKEN_PATH = re.compile(r"/+v1/+acl/+token/+([^/]+)")
 _ABOUT_TOKENS = re.compile(r"/+v1/+(?:agent/+token|acl/+(?!/|policy|role|binding-rule|auth-method))", re.IGNORECASE)
 """Paths in which a UUID may be a secret."""
 _SECRET_REST = re.compile(r"/+v1/+(?:acl/+(?:info|clone|destroy)/|agent/+join/(?=[^=]*=))", re.IGNORECASE)
-"""Paths that continue with a token of Consul before 1.4, or with the settings of a cloud and its credentials."""
+"""Paths that continue with a pre-1.4 Consul token, or with cloud settings that include credentials."""
 _TOKEN_PARAMETER = re.compile(r"([?&;]token=)[^&;]+", re.IGNORECASE)
-"""A parameter that has become a part of the path, for its question mark was escaped or left out."""
+"""A token parameter that became part of the path because its question mark was escaped or omitted."""
 
 
 def find_token_id(path: str) -> str:
@@ -24,7 +24,7 @@ def find_token_id(path: str) -> str:
 
 
 def hide_secrets(path: str, secret: str, accessor_id: str = "") -> str:
-    """Return a path without `secret`, and without what may be another one. `accessor_id` is known to be none."""
+    """Return a path without `secret` or anything else that may be a secret. `accessor_id` is known not to be one."""
     if match := _SECRET_REST.match(path):
         return match[0] + HIDDEN
     if _ABOUT_TOKENS.match(path):

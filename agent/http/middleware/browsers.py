@@ -1,14 +1,14 @@
-"""Rejects requests that pages of other sites send through a user's browser.
+"""Rejects requests that other sites' pages send through a user's browser.
 
-Any page can have the browser that shows it send requests to an agent within the browser's reach. Two cases are
-recognized, and command lines, scripts and clients are neither:
+Any page can make the browser send requests to an agent that the browser can reach. Two cases are detected; neither
+matches command-line tools, scripts or API clients:
 
-- *Cross-origin requests*. Browsers mark them: `Sec-Fetch-Site` where the agent's address is local or secure, else
-  `Origin`.
-- *DNS rebinding*: the page's own host name suddenly resolves to the agent, so that for the browser both are one
-  origin. That takes a name that the attacker controls, and plain HTTP, as the agent has no certificate for it. Browsers
-  send no `Sec-Fetch-Site` there, but always `Accept-Language`, which no page can leave out; clients for programs do not
-  send it, except Node's `fetch`, which adds `Sec-Fetch-Mode`, as no page can.
+- *Cross-origin requests*. Browsers mark them with `Sec-Fetch-Site` if the agent's address is local or secure, and with
+  `Origin` otherwise.
+- *DNS rebinding*: the page's own host name starts resolving to the agent, so the browser treats both as one origin.
+  This needs a name that the attacker controls, and plain HTTP, as the agent has no certificate for that name. Browsers
+  send no `Sec-Fetch-Site` in this case, but always send `Accept-Language`, which a page cannot omit. Other HTTP clients
+  do not send it, except for Node's `fetch`, which also adds `Sec-Fetch-Mode`; a page cannot set that header.
 """
 
 import ipaddress
@@ -21,7 +21,7 @@ RESOLVER = Path("/etc/resolv.conf")
 
 
 def search_domains(text: str) -> list[str]:
-    """Return the domains in which a resolver's configuration searches short names."""
+    """Return the search domains in a resolver's configuration."""
     domains: list[str] = []
     for line in text.splitlines():
         word, *names = line.split()[:32] or [""]
@@ -41,7 +41,7 @@ def host_of(header: str) -> str:
 class OtherSites:
     """Detects requests from other sites. `domains` are the agent's own domains, `names` its other allowed names.
 
-    In `names`, one that begins with a dot stands for everything below it, and `*` for all names. `welcome` is the
+    In `names`, one that begins with a dot matches all its subdomains, and `*` matches all names. `welcome` is the
     `Access-Control-Allow-Origin` of responses: the origins that the operator allows.
     """
 
@@ -55,7 +55,7 @@ class OtherSites:
         self._allowed_origin = welcome.strip()
 
     def refusal(self, method: str, headers: Mapping[str, str]) -> str:
-        """Return why a request is refused, or "" if it is allowed."""
+        """Return why a request is rejected, or "" if it is allowed."""
         site, origin = headers.get("Sec-Fetch-Site"), headers.get("Origin")
         if site is None:
             if (origin is None and "Accept-Language" not in headers) or "Sec-Fetch-Mode" in headers:
@@ -81,9 +81,9 @@ class OtherSites:
 
     @staticmethod
     def _is_same_origin(method: str, origin: str, headers: Mapping[str, str]) -> bool:
-        """Return whether the agent's own page sent the request, maybe through a proxy that has another name.
+        """Return whether the agent's own page sent the request, possibly through a proxy with a different name.
 
-        For these methods, and for custom headers, a page elsewhere needs the agent's consent beforehand.
+        For these methods, and for custom headers, a cross-origin page would need a successful CORS preflight.
         """
         if method in ("PUT", "DELETE") or "X-Requested-With" in headers:
             return True
@@ -110,8 +110,8 @@ def other_sites(domains: Iterable[str], names: Iterable[str], response_headers: 
 
 
 def names_of_host(name: str, searched: Iterable[str]) -> list[str]:
-    """Return the names of a host, given the domains in which short names are searched.
+    """Return the names of a host, given its search domains.
 
-    Other names there are not the agent's: in a network's domain, anybody may have a host or a site.
+    Other names in these domains are not trusted: a network's domain may contain third-party hosts and sites.
     """
     return [name, *(f"{name.partition('.')[0]}.{domain}" for domain in searched)]

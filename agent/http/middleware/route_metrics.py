@@ -1,4 +1,4 @@
-"""Metrics of the HTTP API's routes: the durations, and for some the numbers of requests; bound once for each route."""
+"""Metrics of the HTTP API's routes: durations, and for some routes request counts; bound once per route."""
 
 from model.metrics import METRICS, Counter, Metrics
 
@@ -18,7 +18,7 @@ CATALOG_CALLS = {
 
 
 def shown_path(path: str) -> str:
-    """Return a route as the label of `api.http` shows it: `/v1/kv/` with a key behind it is `v1_kv__`."""
+    """Return a route's label in `api.http`: `/v1/kv/` followed by a key becomes `v1_kv__`."""
     parts = path.strip("/").split("/")
     return "_".join([*parts, "_"] if path.endswith("/") else parts)
 
@@ -30,7 +30,7 @@ class MeasuredRoute:
 
     def __init__(self, path: str, method: str, node_name: str, registry: Metrics) -> None:
         self.label = f"{method} {path}"
-        """As the watchdog of the event loop names it."""
+        """The name that the event loop's watchdog reports."""
         self._times = registry.sample("api.http", method=method, path=shown_path(path))
         self._requests: Counter | None = None
         if (name := CATALOG_CALLS.get(path)) is not None:
@@ -50,7 +50,7 @@ class MeasuredRoute:
             self._succeeded.add()
 
     def count_refusal(self) -> None:
-        """Count a request that the cluster refused."""
+        """Count a request that the cluster rejected."""
         if self._requests is not None:
             self._refused.add()
 

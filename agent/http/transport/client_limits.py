@@ -1,6 +1,6 @@
-"""Limits for each client: connections, time-outs, buffered bytes, and the responses to clients that exceed them.
+"""Per-client limits on connections, timeouts and buffered bytes, and the responses to clients that exceed them.
 
-Only numbers and strings; `fast_path` and `server` enforce them.
+This module does no I/O; `fast_path` and `server` enforce the limits.
 """
 
 from collections import Counter
@@ -12,11 +12,11 @@ MAX_CONNECTIONS_PER_CLIENT = 200
 
 
 class Times(NamedTuple):
-    """Time-outs of a client in seconds; a connection that exceeds one is closed.
+    """Client timeouts in seconds; a connection that exceeds one is closed.
 
-    `head` and `body` are for a whole head and body, `write` for a client that reads nothing of a response, `idle` for
-    the time between requests, `half_closed` for a read whose client will send no more (it may only have closed its
-    sending side, or be gone), `refused` for a refused client to close its connection.
+    `head` and `body` limit the time to receive a whole head or body. `write` applies to a client that reads none of its
+    response, `idle` to the time between requests, `half_closed` to a read whose client has stopped sending (it may have
+    closed only its sending side, or be gone), and `refused` to a rejected client that has yet to close its connection.
     """
 
     head: float = 10.0
@@ -28,7 +28,7 @@ class Times(NamedTuple):
 
 
 class ConnectionLimiter:
-    """The open connections of each client address. `limit` may change at any time; 0 is none."""
+    """The open connections of each client address. `limit` may change at any time; 0 means unlimited."""
 
     def __init__(self, limit: int = MAX_CONNECTIONS_PER_CLIENT) -> None:
         self.limit = limit
@@ -62,7 +62,7 @@ class ConnectionLimiter:
 
 
 class Bodies:
-    """Limits the bytes in memory for clients, such as request bodies: `one` for each client, `everybody` for all."""
+    """Limits the bytes held in memory for clients, such as request bodies: `one` per client, `everybody` in total."""
 
     def __init__(self, one: int = 64 << 20, everybody: int = 256 << 20) -> None:
         self.one = one
@@ -87,7 +87,7 @@ class Bodies:
 
 
 def refusal(status: int, text: str) -> bytes:
-    """Return a whole response that ends its connection."""
+    """Return a complete response that closes its connection."""
     body = text.encode()
     reason = HTTPStatus(status).phrase
     head = f"HTTP/1.1 {status} {reason}\r\nContent-Type: text/plain; charset=utf-8\r\nContent-Length: {len(body)}"

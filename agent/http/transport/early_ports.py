@@ -16,7 +16,7 @@ Ports = dict[tuple[str, int], socket.socket]
 
 
 def open_early(addresses: Iterable[str], port: int) -> Ports:
-    """Listen at the IP addresses among `addresses`. Errors are ignored: they are reported by the second attempt."""
+    """Listen at the IP addresses among `addresses`. Errors are ignored: the later attempt to listen reports them."""
     listeners: Ports = {}
     for address in addresses if port > 0 else ():
         try:

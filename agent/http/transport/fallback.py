@@ -1,4 +1,4 @@
-"""Requests that are not plain: aiohttp parses them, and the responses are like those of Consul's server.
+"""Handles requests that are not plain: aiohttp parses them, and the responses match those of Consul's server.
 
 aiohttp behaves differently by default: it names itself in a `Server` header, describes parse errors to clients in
 detail, and drops requests that it has parsed already if malformed data follows in the same chunk. This module undoes
@@ -24,13 +24,13 @@ from agent.http.transport.heads import escape_target, origin_form
 log = logging.getLogger("lictor.agent.http")
 
 READ_TIMEOUT = 30.0
-"""Seconds that a body may take, and that a client may let a piece of a streamed answer lie."""
+"""Timeout in seconds for receiving a body, and for a client to read each chunk of a streamed response."""
 SLOWEST = 64 << 10
-"""Bytes a second: for so many, a body gets a second more."""
+"""Minimum upload rate in bytes per second: the timeout grows by a second for each such amount of body."""
 MAX_LINE = 1 << 16
 MAX_HEADERS = 10_000
 MAX_PIECES = 64
-"""Heads of one read from the network that are handed on one by one."""
+"""Maximum number of heads from one network read that are passed to the parser individually."""
 
 
 class Request(web.BaseRequest):
@@ -43,7 +43,7 @@ class Request(web.BaseRequest):
 class Connection(web.RequestHandler):
     """aiohttp's protocol, but it keeps parsed requests if malformed data follows, and hides the details of errors.
 
-    It accepts targets beyond ASCII, which aiohttp refuses.
+    It accepts non-ASCII targets, which aiohttp rejects.
     `malformed`: the body that was being read cannot continue; aiohttp itself would leave its reader waiting.
     """
 
@@ -57,7 +57,7 @@ class Connection(web.RequestHandler):
 
     @property
     def is_idle(self) -> bool:
-        """Whether all responses are written, and it waits for the next request."""
+        """Whether all responses are written and the connection is waiting for the next request."""
         return self._waiter is not None and not self._waiter.done()
 
     def data_received(self, data: bytes) -> None:
@@ -107,8 +107,8 @@ class Connection(web.RequestHandler):
 class Fallback(web.Server):
     """aiohttp's server for some connections. `connection_of` returns the `HttpConnection` of a protocol.
 
-    `respond` handles any request; heads longer than `max_head` bytes are refused, and `bodies` limits the bytes
-    that are held of bodies.
+    `respond` handles any request; heads longer than `max_head` bytes are rejected, and `bodies` limits the memory
+    used by request bodies.
     """
 
     def __init__(
@@ -208,7 +208,7 @@ class Fallback(web.Server):
 async def _stream(request: web.BaseRequest, outgoing: Outgoing) -> web.StreamResponse:
     result = outgoing.answer
     response = web.StreamResponse(status=result.status, headers=outgoing.headers)
-    with contextlib.suppress(ConnectionError):  # `write` raises again, for the code that cleans up.
+    with contextlib.suppress(ConnectionError):  # `write` raises again, so that cleanup code runs.
         await response.prepare(request)
 
     async def write(data: bytes) -> None:

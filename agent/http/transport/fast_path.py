@@ -1,11 +1,11 @@
 """The fast path of the HTTP server: plain requests are handled here, all others go to aiohttp.
 
-Nearly every request of a client is plain: HTTP/1.1, a body of known length. One regular expression, which is stricter
-than HTTP, recognizes such a head; what it does not match is not judged here. The first request that is not plain hands
-the whole connection, from its first byte without a response, to aiohttp's protocol, for good. So this module needs no
-opinion on the rare corners of HTTP, and a plain request costs much less than in aiohttp.
+Nearly every request is plain: HTTP/1.1, with a body of known length. One regular expression, which is stricter than
+HTTP, recognizes such a head; anything it does not match is not validated here. At the first request that is not plain,
+the connection is handed to aiohttp's protocol permanently, starting at the first unanswered byte. So this module can
+ignore the rare corners of HTTP, and a plain request costs much less than in aiohttp.
 
-Heads are buffered until they are whole, and for both paths this module limits the time and memory of a client.
+Heads are buffered until they are complete. This module limits each client's time and memory on both paths.
 """
 
 from __future__ import annotations
@@ -39,20 +39,20 @@ log = logging.getLogger("lictor.agent.http")
 T = TypeVar("T")
 
 MAX_AHEAD = 256 << 10
-"""Bytes of later requests that are taken in while one is being answered."""
+"""Maximum bytes of pipelined requests that are buffered while one is being handled."""
 COUNTED = 16 << 10
-"""Bytes from which on a body counts among those that are held for a client."""
+"""Bodies larger than this many bytes count towards a client's memory limit."""
 GZIP_IN_THREAD = 64 << 10
 MAX_AT_ONCE = 16
-"""Requests of one connection that are answered without a task before others get a turn."""
+"""Requests of one connection that are answered without a task before yielding to the event loop."""
 JOIN = 64 << 10
-"""Bytes up to which it is cheaper to copy an answer into one piece than to write two."""
+"""Size in bytes up to which joining a response into one buffer is cheaper than two writes."""
 
 
 class Incoming(msgspec.Struct, frozen=True):
     """A request, independent of how it was read from the connection.
 
-    `target` is the one in the request's first line; see `ReadBody`.
+    `target` is the target in the request line; see `ReadBody`.
     """
 
     method: str
@@ -65,7 +65,7 @@ class Incoming(msgspec.Struct, frozen=True):
 
 
 class Outgoing(msgspec.Struct, frozen=True):
-    """A response with all its headers except those about its length and date; `gzip`: it is to be compressed."""
+    """A response with all headers except its length and date; `gzip`: whether to compress it."""
 
     answer: ApiResponse
     headers: dict[str, str]
@@ -73,7 +73,7 @@ class Outgoing(msgspec.Struct, frozen=True):
 
 
 class Work(Protocol):
-    """The work in progress for a connection: a task, or a read that waits."""
+    """The work in progress for a connection: a task, or a blocking read."""
 
     def cancel(self) -> object:
         """Cancel the work: the client is gone."""
@@ -87,8 +87,8 @@ class Connections:
     """All connections of a server: creates an `HttpConnection` for each, and closes them.
 
     `respond` handles a request, `within_limit(body, limit)` raises HttpError for a body that is too large, `fallback`
-    creates aiohttp's protocol. Heads longer than `max_head` bytes are refused. `clients` and `times` limit the
-    connections and the time of a client, `bodies` the bytes that are held of bodies.
+    creates aiohttp's protocol. Heads longer than `max_head` bytes are rejected. `clients` and `times` limit the
+    connections and the time of a client, `bodies` the memory used by request bodies.
     """
 
     def __init__(
@@ -111,18 +111,18 @@ class Connections:
         self.fallback = fallback
         self.open: set[HttpConnection] = set()
         self.respond_at_once: Callable[[HttpConnection, bytes], bool] | None = None
-        """Whoever answers requests that need no task, by their head; False from it: this one does."""
+        """Answers a request synchronously, given its head; returns False if it needs a task."""
         self.slow_addresses: Container[str] = frozenset()
         """Clients whose requests all need a task."""
         self.handed: dict[asyncio.BaseProtocol, HttpConnection] = {}
-        """Connections that are aiohttp's, by its protocol."""
+        """Connections handed over to aiohttp, keyed by its protocol object."""
 
     def __call__(self, counted: bool = False) -> HttpConnection:
-        """Return a protocol for a new connection; `counted`: it is counted for its client already."""
+        """Return a protocol for a new connection; `counted`: it already counts towards its client's limit."""
         return HttpConnection(self, counted)
 
     async def close(self, seconds: float) -> None:
-        """Close the connections; responses in progress get so many seconds."""
+        """Close the connections; responses in progress get `seconds` to finish."""
         tasks = [connection.task for connection in self.open if isinstance(connection.task, asyncio.Task)]
         for connection in list(self.open):
             connection.closing = True
@@ -138,7 +138,7 @@ class Connections:
 
 
 class HttpConnection(asyncio.Protocol):
-    """One connection. After aiohttp took it over, this forwards the transport's calls and checks the time-outs."""
+    """One connection. After a handover to aiohttp, this forwards the transport's calls and checks the timeouts."""
 
     __slots__ = (
         *("_body", "_buffer", "_connections", "_counted", "_deadline", "_ended", "_held", "_later", "_loop"),
@@ -149,7 +149,7 @@ class HttpConnection(asyncio.Protocol):
     def __init__(self, connections: Connections, counted: bool = False) -> None:
         self._connections = connections
         self._counted = counted
-        self._loop = asyncio.get_running_loop()  # Each call of that is a system call.
+        self._loop = asyncio.get_running_loop()  # Cached, as each call costs a system call.
         self._body = b""
         self._buffer = bytearray()
         self._searched = 0
@@ -157,7 +157,7 @@ class HttpConnection(asyncio.Protocol):
         self._transport: asyncio.Transport
         self._rest: asyncio.Protocol | None = None
         self.remote = ""
-        """The client's address; "" for one of a unix socket."""
+        """The client's address; "" on a Unix socket."""
         self.port = 0
         self._refused = False
         self._ended = False
@@ -221,7 +221,7 @@ class HttpConnection(asyncio.Protocol):
             self._transport.pause_reading()
 
     def eof_received(self) -> bool:
-        """Note that the client sends no more. It may be gone, or wait for its responses: those get a moment."""
+        """Handle the client's EOF. It may be gone or waiting for its responses, so these get a grace period."""
         self._ended = True
         if self._is_idle():
             return False
@@ -246,7 +246,7 @@ class HttpConnection(asyncio.Protocol):
         self._wake_writer()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Clean up after the client. A read that waits for a change is cancelled; a write goes on to its end."""
+        """Clean up after a disconnect. A blocking read is cancelled; a write runs to completion."""
         if not self._counted:
             self._connections.clients.release(self.remote)
         self._connections.open.discard(self)
@@ -285,7 +285,7 @@ class HttpConnection(asyncio.Protocol):
         self._timer = self._loop.call_later(self._connections.times.refused, self._transport.abort)
 
     def _process_buffer(self, tried: bool = False) -> None:
-        """Handle the next request if it is whole; `tried`: it needs a task."""
+        """Handle the next request if it is complete; `tried`: it is already known to need a task."""
         if not self._buffer or self._transport.is_closing():
             return
         request = self._request
@@ -313,7 +313,7 @@ class HttpConnection(asyncio.Protocol):
         self.task = self._loop.create_task(self._answer(request))
 
     def _try_without_task(self, head: bytes) -> bool:
-        """Handle the request of this head, or let it wait, without a task; return False if it needs one."""
+        """Answer or park the request with this head without a task; return False if it needs one."""
         connections = self._connections
         respond = connections.respond_at_once
         if respond is None or self._writable is not None or self.remote in connections.slow_addresses:
@@ -393,7 +393,7 @@ class HttpConnection(asyncio.Protocol):
             self._timer = None
 
     def _hand_over(self) -> None:
-        """Hand the connection to aiohttp, for good."""
+        """Hand the connection to aiohttp permanently."""
         self._connections.open.discard(self)
         self._rest = cast(asyncio.Protocol, self._connections.fallback())
         self._connections.handed[self._rest] = self
@@ -402,7 +402,7 @@ class HttpConnection(asyncio.Protocol):
         self._buffer.clear()
         self._rest.data_received(data)
 
-    # Time-outs: one timer for each connection, which checks the deadline now and then
+    # Timeouts: one timer per connection, which checks the deadline periodically
 
     def _set_deadline(self, seconds: float) -> None:
         self._deadline = time.monotonic() + seconds
@@ -418,7 +418,7 @@ class HttpConnection(asyncio.Protocol):
         if self._stalled:
             unsent = self._transport.get_write_buffer_size()
             if unsent < self._unsent:
-                self._stalled = now  # The client reads slowly, but it reads.
+                self._stalled = now  # The client is slow, but still reading.
             self._unsent = unsent
             if now - self._stalled >= times.write:
                 log.warning("closed a connection, client does not read: address=%s", self.remote or "a local client")
@@ -520,7 +520,7 @@ class HttpConnection(asyncio.Protocol):
 
     async def _stream(self, response: ApiResponse, headers: dict[str, str]) -> None:
         headers["Transfer-Encoding"] = "chunked"
-        with contextlib.suppress(ConnectionResetError):  # `write` raises again, for the code that cleans up.
+        with contextlib.suppress(ConnectionResetError):  # `write` raises again, so that cleanup code runs.
             self._send(head(response.status, headers))
 
         async def write(data: bytes) -> None:

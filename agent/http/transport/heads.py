@@ -12,17 +12,17 @@ from multidict import CIMultiDict, CIMultiDictProxy
 
 MAX_HEAD = 16 << 10
 MAX_BODY = 256 << 10
-"""Bytes up to which a request's head, and its body, can be plain."""
+"""Maximum sizes in bytes of the head and the body of a plain request."""
 
 HEAD_ENDS = re.compile(rb"\r?\n\r?\n")
-"""Where any head ends, also one whose lines end as they should not."""
+"""Matches the end of any head, even one with invalid line endings."""
 _PLAIN_HEAD = re.compile(
     rb"(GET|PUT|POST|DELETE) (/[!-~\x80-\xff]*) HTTP/1\.1\r\n((?:[A-Za-z0-9_-]+:[ -~\t]*\r\n)*)\r\n"
 )
 _NON_ASCII = re.compile(rb"[\x80-\xff]")
 _ABSOLUTE = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://([^/?]*)(.*)", re.DOTALL)
 _NOT_PLAIN = ("Transfer-Encoding", "Expect", "Connection", "Upgrade", "Content-Encoding")
-"""Headers that a plain request does not have (but for `Connection: keep-alive`)."""
+"""Headers that a plain request does not have (except for `Connection: keep-alive`)."""
 
 
 class Plain(msgspec.Struct, frozen=True, gc=False):
@@ -36,7 +36,7 @@ class Plain(msgspec.Struct, frozen=True, gc=False):
 
 
 def plain_head(buffer: bytes | bytearray, max_head: int = MAX_HEAD) -> Plain | None:
-    """Parse the plain request that `buffer` begins with; return None for all else, also for an unfinished head."""
+    """Parse the plain request at the start of `buffer`; return None otherwise, including for an incomplete head."""
     match = _PLAIN_HEAD.match(buffer, 0, max_head)
     if match is None:
         return None
@@ -72,7 +72,7 @@ def _parse_lines(lines: bytes) -> tuple[CIMultiDictProxy[str], int] | None:
 
 
 def escape_target(target: bytes) -> bytes:
-    """Escape a target's bytes beyond ASCII as `%XX`. Clients should do that; many do not, and Go accepts both."""
+    """Escape a target's non-ASCII bytes as `%XX`. Clients should do that; many do not, and Go accepts both."""
     return target if target.isascii() else _NON_ASCII.sub(lambda byte: b"%%%02X" % byte[0][0], target)
 
 
@@ -90,7 +90,7 @@ _openings: tuple[int, dict[int, bytes]] = (0, {})
 
 
 def opening(status: int) -> bytes:
-    """Return a response's first line and its date."""
+    """Return a response's status line and `Date` header."""
     global _openings
     now = int(time.time())
     if _openings[0] != now:

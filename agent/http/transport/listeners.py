@@ -19,7 +19,7 @@ UNIX = "unix://"
 
 
 class SecureConnection(TlsProtocol):
-    """A connection with TLS in front of the HTTP protocol. It counts from its beginning, handshake included."""
+    """A TLS connection in front of the HTTP protocol. It counts towards the limit from the start of the handshake."""
 
     def __init__(self, connections: Connections, context: ssl.SSLContext, handshake_timeout: float) -> None:
         super().__init__(context, connections(counted=True), True, "", handshake_timeout, self._release_client)
@@ -27,7 +27,7 @@ class SecureConnection(TlsProtocol):
         self._client = ""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Count the connection; too many get an error after the handshake, far too many are aborted."""
+        """Count the connection. Above the limit it gets an error after the handshake; far above it, it is aborted."""
         self._client = peer_host(transport.get_extra_info("peername"))
         self._clients.acquire(self._client)
         super().connection_made(transport)
@@ -39,7 +39,7 @@ class SecureConnection(TlsProtocol):
 
 
 class _RejectedConnection(asyncio.Protocol):
-    """A connection with TLS while there is no certificate for it."""
+    """A TLS connection that arrives while there is no certificate."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Close the connection."""
@@ -61,7 +61,7 @@ class Listening:
         self.handshake_timeout = 5.0
 
     async def listen(self, address: str, port: int, context: Callable[[], ssl.SSLContext | None] | None = None) -> None:
-        """Listen at an IP address, or at `unix://PATH`. Raises OSError when that is impossible."""
+        """Listen at an IP address, or at `unix://PATH`. Raises OSError on failure."""
         loop = asyncio.get_running_loop()
         accept: Callable[[], asyncio.Protocol] = self._connections
         if context is not None:
@@ -98,14 +98,14 @@ class Listening:
                 if path.stat().st_ino == inode:
                     path.unlink()
             except OSError:
-                pass  # It was removed before.
+                pass  # Already removed.
         self._files.clear()
 
 
 def bind_unix(path: Path, settings: UnixSockets) -> socket.socket:
     """Return a socket bound to a file with the owner and mode of the settings; a stale one is replaced.
 
-    Raises OSError, also if the file is something else or another process listens there.
+    Raises OSError, including if the file is not a socket or another process is listening on it.
     """
     _remove_stale(path)
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)

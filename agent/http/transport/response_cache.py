@@ -1,13 +1,13 @@
-"""The fast path of frequent reads: it uses the agent's cache of replies like all other code, only earlier.
+"""The fast path for frequent reads: it uses the agent's reply cache like all other code, only earlier.
 
-The meaning of a request's head is remembered: a query (`rpc.replies`), and how its reply becomes a response. The
-response is attached to the reply and freed with it. Only the cache knows whether a reply is valid, and who may use it
-now. Here it only matters that requests get the same response if they mean the same:
+Each request head is cached in parsed form: a query (`rpc.replies`), and how to turn its reply into a response. The
+response is attached to the reply and freed with it. The reply cache alone decides whether a reply is valid and which
+callers may use it. This module only ensures that requests share a response if they are equivalent:
 
-- What a response may depend on is in its key: path, parameters, and the headers that handlers see (`KEYED_HEADERS`,
-  the token among them; they see no others). `index` and `wait` are not, except for whether there is an index; the
-  handler does not see them either.
-- After a reload of the configuration, everything is parsed again.
+- Everything that a response may depend on is in its key: the path, the parameters, and the headers visible to handlers
+  (`KEYED_HEADERS`, including the token; handlers see no others). `index` and `wait` are excluded, apart from whether an
+  index is present; the handler does not see them either.
+- After a configuration reload, everything is parsed again.
 """
 
 import asyncio
@@ -42,23 +42,23 @@ KEYED_HEADERS = (
     *("Accept-Encoding", "Authorization", "Cache-Control", "X-Consul-Token"),
     *("X-Consul-Namespace", "X-Consul-Partition"),
 )
-"""The headers that may change a response which is used again."""
+"""The headers that a cached response may depend on."""
 MAX_HEADS = 16 << 20
 MAX_HEAD = 2048
-"""Bytes of the request heads whose meaning is remembered, with what belongs to them; and of one head."""
+"""Maximum bytes of all cached request heads, including their parsed form, and of a single head."""
 OVERHEAD = 1024
-"""Bytes that go with a head, about."""
+"""Approximate overhead per cached head, in bytes."""
 GZIP_COST = 0.01
-"""What a byte to compress costs of the budget of a turn of the event loop."""
+"""The cost of compressing one byte, charged to the budget of an event loop iteration."""
 GZIP_THOROUGHLY = 32 << 10
-"""Bytes up to which a response is compressed as well as can be; longer ones quickly."""
+"""Responses up to this many bytes get the best compression; larger ones get fast compression."""
 
 _INDEX = re.compile(rb"GET [^ ?]*\?(?:[^ ]*?&)??index=([0-9]{1,19})[& ]")
 _KEYED = frozenset(name.title() for name in KEYED_HEADERS)
 
 
 class Response(NamedTuple):
-    """A response; `rest` is all of it except the first line and date."""
+    """A response; `rest` is all of it except the status line and date."""
 
     status: int
     rest: bytes
@@ -86,7 +86,7 @@ class Responder(Protocol):
 
 
 class ResponseEncoder:
-    """Makes the response to all requests that mean the same from the reply to their query."""
+    """Builds the response shared by equivalent requests from the reply to their query."""
 
     __slots__ = ("__weakref__", "_incoming", "_read", "_responder", "measured", "query", "source")
 
@@ -115,27 +115,27 @@ class ResponseEncoder:
         )
 
     async def call(self, call: Callable[..., Any]) -> Response:
-        """Make the call of the query, and encode its reply without blocking the event loop."""
+        """Run the query, and encode its reply without blocking the event loop."""
         args = msgspec.structs.replace(self._read.args, min_query_index=0)
         response: Response = await call(self._read.method, args, lambda reply: encode_response(self._respond(reply)))
         return response
 
 
 class ParsedRequest(NamedTuple):
-    """The meaning of a request's head, and for how many nanoseconds the client would wait."""
+    """A parsed request head, and the client's wait time in nanoseconds."""
 
     encoder: ResponseEncoder
     max_query_time: int
     barrier: ReadBarrier | None = None
-    """What a consistent read has to wait for."""
+    """The barrier that a consistent read waits for."""
     follower: FollowerReads | None = None
-    """Where a blocking read in the default mode may wait while this server does not lead."""
+    """Where a blocking read in the default mode may wait while this server is not the leader."""
 
 
 _SEEN_ONCE = object()
-"""A head that was seen once: not yet worth more than that."""
+"""Marks a head that was seen only once, and is not yet worth parsing."""
 _UNCACHEABLE = object()
-"""A head that has to be answered by its handler each time."""
+"""Marks a head that must go to its handler every time."""
 
 
 class ResponseCache:
@@ -151,9 +151,9 @@ class ResponseCache:
         self._encoders: WeakValueDictionary[Any, ResponseEncoder] = WeakValueDictionary()
 
     def respond(self, connection: HttpConnection, head: bytes) -> bool:
-        """Respond to the request with this head, or let it wait; return False if it needs its handler.
+        """Respond to the request with this head, or park it; return False if it needs its handler.
 
-        `head` may be anything; what is not exactly the head of a plain GET request is ignored.
+        `head` may be anything; whatever is not exactly the head of a plain GET request is ignored.
         """
         try:
             return self._respond(connection, head)
@@ -213,14 +213,14 @@ class ResponseCache:
         return True
 
     def clear(self) -> None:
-        """Forget the meaning of all heads: the configuration or the agent's tokens have changed."""
+        """Drop all parsed heads, after a change of the configuration or the agent's tokens."""
         self._config = self._agent.config
         self._heads.clear()
         self._head_bytes = 0
         self._encoders.clear()
 
     def _parse(self, head: bytes, key: bytes, index: int) -> Any:
-        """Parse a head, and remember its meaning under `key`."""
+        """Parse a head, and cache the result under `key`."""
         if len(head) > MAX_HEAD:
             return None
         if not index and key not in self._heads and head.startswith(b"GET /v1/"):
@@ -285,7 +285,7 @@ class ResponseCache:
 
 
 class WaitingRequest:
-    """A request that gets its response when there is a new reply to its query, or a long one is encoded."""
+    """A request that is waiting for a new reply to its query, or for a large response to be encoded."""
 
     __slots__ = ("_agent", "_began", "_connection", "_encoder")
 
@@ -296,7 +296,7 @@ class WaitingRequest:
         self._began = began
 
     def confirm(self, is_confirmed: bool) -> None:
-        """Respond to a consistent read; from the cache only if this server has proved that it leads."""
+        """Respond to a consistent read; from the cache only if this server has confirmed its leadership."""
         if is_confirmed and self._encoder.query.is_answerable:
             QUERIES.add()
             self.wake()
@@ -304,7 +304,7 @@ class WaitingRequest:
             self.encode_long(may_use_cache=False)
 
     def finish(self, response: Response | None) -> None:
-        """Respond to a read that has waited at a follower; None: with the leader's reply."""
+        """Respond to a read that waited at a follower; if `response` is None, use the leader's reply."""
         if response is None:
             self.encode_long(may_use_cache=False)
             return
@@ -332,7 +332,7 @@ class WaitingRequest:
         self._encoder.source.add(self._connection.remote, started, seconds, len(response.rest))
 
     def encode_long(self, may_use_cache: bool = True) -> None:
-        """Respond when the response, which takes long, has been encoded."""
+        """Respond once a large response has been encoded."""
         self._connection.task = asyncio.get_running_loop().create_task(self._encode_long(may_use_cache))
 
     async def _encode_long(self, may_use_cache: bool) -> None:

@@ -54,7 +54,7 @@ class RuleReferences(NamedTuple):
 
 
 class _UnsupportedFilter(Exception):
-    """A filter has no counterpart. Without it requests would have another meaning, so they are refused."""
+    """A filter has no counterpart. Skipping it would change the meaning of requests, so they are rejected."""
 
 
 def read_gateway_rule(fields: Fields, is_grpc: bool, references: RuleReferences) -> HTTPRouteRule:

@@ -98,7 +98,7 @@ def _add_gateway_route(document: Document, draft: Draft, spec: Fields, gateways:
         backend = _read_backend(draft, reference)
         if backend is None:
             return None
-        # The protocol of foreign services is not ours to set, and a configured one of our own stays.
+        # We must not set the protocol of other namespaces' services, and our own keep a configured one.
         is_configured = is_foreign or (not is_grpc and draft.names.protocol(backend.service, backend.port))
         if backend.protocol == "tcp" and not backend.outside and is_configured:
             # A gateway would reject the whole route, with its other backends.
@@ -208,7 +208,7 @@ def _translate_listener_set(document: Document, draft: Draft) -> None:
 
 
 KINDS = {
-    # In this order, since later kinds need definitions of earlier ones.
+    # Order matters: later kinds need the definitions of earlier ones.
     (CORE, "Secret"): listeners.translate_secret,
     (CORE, "ConfigMap"): listeners.translate_config_map,
     (GROUP, "ReferenceGrant"): listeners.translate_reference_grant,

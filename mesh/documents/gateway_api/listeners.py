@@ -20,7 +20,7 @@ from model.structs.api_gateway import (
 CORE = ""
 """The group of Kubernetes' own kinds."""
 CA_KEY = "ca.crt"
-"""The key under which a ConfigMap has the certificates of authorities."""
+"""The ConfigMap key that holds CA certificates."""
 _PROTOCOLS = {"HTTP": "http", "HTTPS": "http", "TCP": "tcp", "TLS": "tls", "UDP": "udp"}
 
 
@@ -39,7 +39,7 @@ def translate_reference_grant(document: Document, draft: Draft) -> None:
 
 
 def read_namespace(draft: Draft, fields: Fields, kind: str, name: str) -> str:
-    """Read the namespace of a reference. Another one than the document's own must have granted it."""
+    """Read the namespace of a reference. A namespace other than the document's own must have granted access."""
     origin = fields.document.reference
     namespace = fields.string("namespace", origin.namespace)
     if not is_granted(draft, origin, kind, namespace, name):
@@ -97,7 +97,7 @@ def translate_gateway(document: Document, draft: Draft) -> None:
 
 
 def _read_validations(draft: Draft, frontend: Fields | None) -> dict[int, ClientValidation | None]:
-    """Read the validation of clients by port, and under 0 that for the other ports."""
+    """Read the client validation by port; key 0 holds the default for the other ports."""
     if frontend is None:
         return {}
     configs = {0: frontend.object("default")}
@@ -130,7 +130,7 @@ def read_authorities(draft: Draft, fields: Fields) -> str:
 
 
 def translate_config_map(document: Document, draft: Draft) -> None:
-    """Record the authorities in a ConfigMap."""
+    """Record the CA certificates in a ConfigMap."""
     text = document.fields.mapping("data").get(CA_KEY)
     document.fields.ignore()
     if text is None:

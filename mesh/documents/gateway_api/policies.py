@@ -57,7 +57,7 @@ def _read_requirement(fields: Fields) -> IntentionJWTRequirement | None:
             for claim in item.objects("verifyClaims")
         ]
         providers.append(IntentionJWTProvider(item.required("name"), claims or None))
-        if item.names():  # Without a misspelled condition, more tokens would pass.
+        if item.names():  # Ignoring a misspelled condition would let more tokens pass.
             raise item.refuse(item.names()[0], "has no counterpart, and without it more would be allowed")
     requirement = IntentionJWTRequirement(providers)
     if problem := requirement_problem(requirement):
@@ -66,7 +66,7 @@ def _read_requirement(fields: Fields) -> IntentionJWTRequirement | None:
 
 
 def translate_gateway_policy(document: Document, draft: Draft) -> None:
-    """Add required tokens to the listeners of a Gateway; a policy for one listener wins over that for all."""
+    """Add required tokens to the listeners of a Gateway; a policy for one listener overrides one for all."""
     spec, namespace = document.spec(), document.reference.namespace
     target = spec.object("targetRef")
     if target is None:

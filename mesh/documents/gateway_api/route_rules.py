@@ -29,7 +29,7 @@ BackendReader = Callable[[Fields], Place]
 
 
 class _UnsupportedFilter(Exception):
-    """A filter has no counterpart. Without it requests would have another meaning, so they are refused."""
+    """A filter has no counterpart. Skipping it would change the meaning of requests, so they are rejected."""
 
 
 class _Filters(NamedTuple):
@@ -87,7 +87,7 @@ def _simplify_matches(matches: list[ServiceRouteHTTPMatch]) -> tuple[ServiceRout
 
 
 def _read_backend(fields: Fields, service_of: BackendReader) -> Backend:
-    """Read a backend with its share. Raises _UnsupportedFilter."""
+    """Read a backend with its weight. Raises _UnsupportedFilter."""
     weight, filters = fields.integer("weight"), _read_filters(fields, service_of)
     how = filters.how
     plain = ServiceRouteDestination(request_headers=how.request_headers, response_headers=how.response_headers)
@@ -147,7 +147,7 @@ def filter_field(kind: str) -> str:
 
 
 def read_path_rewrite(fields: Fields) -> tuple[str, bool]:
-    """Read the replacement of a path, and whether it replaces the whole one; "" without a replacement."""
+    """Read a path replacement ("" if there is none), and whether it replaces the whole path."""
     path = fields.object("path")
     if path is None:
         return "", False
@@ -216,7 +216,7 @@ def read_attempts(fields: Fields, how: ServiceRouteDestination = _NO_SETTINGS) -
 
 
 def read_persistence(rule: Fields) -> SessionPersistence | None:
-    """Read the session persistence of a rule. Without a name each rule gets its own, as they must share no session."""
+    """Read a rule's session persistence. Unnamed ones get a name per rule, as rules must not share sessions."""
     fields = rule.object("sessionPersistence")
     if fields is None:
         return None
@@ -232,9 +232,9 @@ def read_persistence(rule: Fields) -> SessionPersistence | None:
 
 
 def _read_http_conditions(fields: Fields, prefix: str) -> Iterator[tuple[ServiceRouteHTTPMatch, str]]:
-    """Yield the conditions of a match, each with the replacement of its prefix, for which `prefix` stands.
+    """Yield the conditions of a match, each with its prefix replacement, derived from `prefix`.
 
-    /a as a prefix matches everything below it, and /a itself.
+    The prefix /a matches everything below it, and /a itself.
     """
     path = fields.object("path") or Fields({}, fields.path_of("path"), fields.document)
     kind, value = path.string("type", "PathPrefix"), path.string("value", ROOT)

@@ -1,7 +1,8 @@
 """Translates an HTTPRoute or a GRPCRoute whose parents are Services.
 
-A producer's route, in the namespace of its Service, applies to all callers. A consumer's, in another one, applies to
-the services of that namespace: it becomes a router of their own, and leaves the entries of the Service alone.
+A producer's route, in the namespace of its Service, applies to all callers. A consumer's route, in another namespace,
+applies to the services of that namespace: it becomes a router of their own, and leaves the entries of the Service
+alone.
 """
 
 from collections.abc import Sequence
@@ -31,7 +32,7 @@ def read_service_parent(draft: Draft, reference: Fields, namespace: str, name: s
         number, section = reference.integer("port"), reference.string("sectionName")
         try:
             port = draft.names.port(namespace, name, wanted) if (wanted := section or number) else None
-        except Unresolved as error:  # Else it would take the calls to the default port.
+        except Unresolved as error:  # Otherwise it would capture calls to the default port.
             raise reference.refuse("sectionName" if section else "port", str(error)) from None
     is_foreign = namespace != reference.document.reference.namespace
     if is_foreign and not draft.names.in_kubernetes:
@@ -46,7 +47,7 @@ def add_service_routes(document: Document, draft: Draft, spec: Fields, parents: 
     own_ports = {(item.service, item.port.name if item.port else "") for item in parents if not item.is_foreign}
     foreign = set[str]()
     named = {item.service: item.port.named for item in parents if item.port is not None and not item.port.name}
-    """By service whose default port is meant, its other ports."""
+    """The named ports of each service whose default port is the parent."""
     parent_port = next((item.port.name for item in parents if item.port is not None), "")
 
     def resolve_backend(reference: Fields) -> Place:
@@ -54,7 +55,7 @@ def add_service_routes(document: Document, draft: Draft, spec: Fields, parents: 
         kind, name = reference.string("kind", "Service"), reference.required("name")
         if kind != "Service":
             raise reference.refuse("kind", f"{kind} has no counterpart")
-        if all(item.is_foreign for item in parents):  # Its callers could call there anyway, as intentions allow.
+        if all(item.is_foreign for item in parents):  # Its callers could call it anyway, subject to intentions.
             namespace = reference.string("namespace", own_namespace)
         else:
             namespace = read_namespace(draft, reference, "Service", name)
@@ -63,7 +64,7 @@ def add_service_routes(document: Document, draft: Draft, spec: Fields, parents: 
         except Unresolved as error:  # It has no backend.
             raise reference.refuse("", str(error)) from None
         service = draft.names.service(namespace, name)
-        if namespace != own_namespace:  # The protocol of foreign services is not ours to set.
+        if namespace != own_namespace:  # We must not set the protocol of other namespaces' services.
             foreign.add(service)
         port = draft.read_port(reference, (namespace, name), service)
         if port is not None and not port.name:

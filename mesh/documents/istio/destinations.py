@@ -80,7 +80,7 @@ class _Policy:
         }
 
     def locality_policy(self) -> PrioritizeByLocality | None:
-        """Return whether callers prefer near instances, which is a setting of the whole service."""
+        """Return whether callers prefer nearby instances, which is a setting of the whole service."""
         setting = self.balancer.object("localityLbSetting") if self.balancer is not None else None
         if setting is None:
             return None
@@ -131,7 +131,7 @@ def _read_balancer(fields: Fields) -> LoadBalancer | None:
     hashed = fields.object("consistentHash")
     if hashed is None:
         if not simple:
-            return None  # It has other settings of the load balancer.
+            return None  # It only has other load balancer settings.
         if simple not in _BALANCING:
             fields.document.note(fields.path_of("simple"), f"has no counterpart for {simple}")
             return None

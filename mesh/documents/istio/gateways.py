@@ -115,7 +115,7 @@ def add_gateway_routes(
 def _parents(
     document: Document, draft: Draft, key: tuple[str, str], hosts: Sequence[str]
 ) -> Iterator[ResourceReference]:
-    """Yield a gateway, or those of its listeners that take the routes of a document."""
+    """Yield a gateway, or those of its listeners that accept the routes of a document."""
     name = draft.names.istio_gateway(*key) or draft.names.resource(*key)
     listeners = draft.definitions.istio_gateways.get(key)
     if listeners is None:  # It may have been written as an entry, unless its document was refused.
@@ -149,5 +149,5 @@ def _with_services(draft: Draft, read: ReadRoute) -> ReadRoute:
             draft.require_protocol(read.fields.document, [place.service], place.protocol)
         return backend._replace(service=place.service, port=place.port, outside=place.outside)
 
-    has_subsets = any(backend.subset for backend in read.route.backends)  # Only the mesh knows them.
+    has_subsets = any(backend.subset for backend in read.route.backends)  # Subsets exist only in the mesh.
     return read._replace(route=read.route._replace(backends=tuple(map(resolve, read.route.backends, read.origins))))

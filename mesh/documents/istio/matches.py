@@ -15,7 +15,7 @@ _LEFT_OUT = "has no counterpart, so this match is left out"
 
 
 class Condition(NamedTuple):
-    """One match of a route, and its gateways as the document names them; without any it applies at all of them."""
+    """One match of a route, and its gateways as the document names them; none means all gateways."""
 
     match: ServiceRouteHTTPMatch
     gateways: tuple[str, ...]
@@ -56,7 +56,7 @@ def _read_path(fields: Fields) -> dict[str, Any]:
     if uri is None:
         return {}
     match = _read_string_match(uri)
-    if not ignores_case or "regex" in match:  # In Istio it has no effect on an expression.
+    if not ignores_case or "regex" in match:  # In Istio it has no effect on a regex.
         return {f"path_{kind}": text for kind, text in match.items() if kind != "present"}
     ((kind, text),) = match.items()
     pattern = re.escape(str(text)) + (".*" if kind == "prefix" else "")
@@ -64,7 +64,7 @@ def _read_path(fields: Fields) -> dict[str, Any]:
 
 
 def _read_string_match(fields: Fields) -> dict[str, Any]:
-    """Read the one of exact, prefix and regex that is set."""
+    """Read whichever of exact, prefix and regex is set."""
     for kind in ("exact", "prefix", "regex"):
         if kind in fields:
             return {kind: fields.string(kind)}

@@ -1,4 +1,4 @@
-"""Reads a rule of an AuthorizationPolicy as lists of conditions: it matches a request that meets all of one list."""
+"""Reads a rule of an AuthorizationPolicy as lists of conditions: a request matches if it meets all in any one list."""
 
 import re
 from collections.abc import Iterator
@@ -32,7 +32,7 @@ _CLAIM = re.compile(r"request\.auth\.claims((?:\[[^\[\]]+\])+)")
 
 
 class Condition(NamedTuple):
-    """An `attribute` of a request matches one of the `values`, or, unless it `holds`, none of them.
+    """The condition that a request's `attribute` matches one of `values`, or none of them if `holds` is false.
 
     The attribute is "" for a `field` without a counterpart. `key` is the name of a header, or the path of a claim.
     """
@@ -101,7 +101,7 @@ def _read_unknown(fields: Fields) -> list[Condition]:
 
 
 def _reject(fields: Fields, name: str, reason: str) -> list[Condition]:
-    """Reject an invalid field. In an applied policy it is a condition instead, so that the other rules hold."""
+    """Reject an invalid field. In an applied policy it becomes a condition instead, so the other rules apply."""
     if fields.document.is_applied:
         return [Condition(fields.path_of(name), reason=reason)]
     fields.document.reject(fields.path_of(name), reason)

@@ -12,7 +12,7 @@ _ESCAPED = re.compile(r'\{\*\*?\}|([ "<>^`{|}]|[^\x00-\x7e])')
 
 
 def normalized_forms(value: str) -> list[str]:
-    """Return the other patterns that requests for a pattern match once they are normalized; mostly none."""
+    """Return the other patterns that requests for a pattern match once they are normalized; usually none."""
     # A prefix may end within an escape sequence.
     whole = re.sub(r"%[2-7]?\*$", "*", value) if parse_pattern(value).kind == "prefix" else value
     plain = _resolve_segments(re.sub("%[0-9A-Fa-f]{2}", _unescape, whole).replace("\\", "/"))
@@ -26,7 +26,7 @@ def _unescape(match: re.Match[str]) -> str:
 
 
 def _resolve_segments(path: str) -> str:
-    """Resolve dot segments, and then merge slashes, in the order of Envoy."""
+    """Resolve dot segments, and then merge slashes, in the same order as Envoy."""
     first, *segments = path.split("/")
     kept: list[str] = []
     for segment in segments:

@@ -37,17 +37,17 @@ _REQUEST_ATTRIBUTES = ("path", "method", "host", "header", *_TOKEN_ATTRIBUTES)
 
 
 class Destination(NamedTuple):
-    """What a rule's translation depends on in a service.
+    """The properties of a service that a rule's translation depends on.
 
-    Tokens of its `issuers` may be valid there, and those of the `trusted` ones are at all Pods that the policy is for.
-    `ports` has at least the numbers of all its ports, or is None.
+    Tokens from its `issuers` may be valid there; those from the `trusted` ones are valid at all Pods that the policy
+    covers. `ports` includes at least all its port numbers, or is None.
     """
 
     issuers: tuple[Issuer, ...] = ()
     trusted: tuple[Issuer, ...] = ()
     ports: tuple[int, ...] | None = None
     has_requests: bool = False
-    """Whether its protocol is one with requests."""
+    """Whether its protocol is request-based."""
 
 
 class _Unsupported(Exception):
@@ -55,7 +55,7 @@ class _Unsupported(Exception):
 
 
 class _Match(NamedTuple):
-    """The parts of a permission: `http` has its fields but for the `headers`."""
+    """The parts of a permission: `http` has its fields except the `headers`."""
 
     http: tuple[tuple[str, Any], ...] = ()
     headers: tuple[IntentionHTTPHeaderPermission, ...] = ()
@@ -151,7 +151,7 @@ class _RuleBuilder:
         return condition.holds != self._allows
 
     def _translate(self, condition: Condition) -> list[_Match]:
-        """Return the matches of which a request must meet one."""
+        """Return the matches, one of which a request must meet."""
         if condition.attribute in _TOKEN_ATTRIBUTES:
             return self._translate_tokens(condition)
         if condition.attribute == "destination.port":
@@ -211,9 +211,9 @@ class _RuleBuilder:
         return list(callers.possible if self._is_wide(condition) else callers.certain)
 
     def _report_other_namespaces(self, condition: Condition, patterns: Sequence[str]) -> None:
-        """Report callers of other namespaces where services have none.
+        """Report callers of other namespaces when services have no namespaces.
 
-        Policies in `default` may just lack their namespace, and those in Istio's root are for any.
+        Policies in `default` may just lack their namespace, and those in Istio's root apply to any.
         """
         own = self._document.reference.namespace
         if self._document.names.in_kubernetes or own in ("default", ISTIO_ROOT):
@@ -257,8 +257,8 @@ class _RuleBuilder:
         return [match for claim in claims for match in self._claim_matches(claim)]
 
     def _claim_matches(self, claim: Claim) -> Iterator[_Match]:
-        """Yield the matches for a claim: plain verifications where possible, which proxies of every release know."""
-        if claim.path == ("sub",) and WILDCARD in claim.values:  # To earlier releases, any valid token has one.
+        """Yield the matches for a claim: plain verifications where possible, which every proxy release supports."""
+        if claim.path == ("sub",) and WILDCARD in claim.values:  # Earlier releases assume every valid token has one.
             yield _Match(headers=(compose_header(Computed(claim, True), assumed=True),), provider=claim.provider)
             return
         exact = [value for value in claim.values if parse_pattern(value).kind == "exact"]
@@ -324,14 +324,14 @@ def _subjects(start: str, principal: str) -> Iterator[str]:
 
 
 def _expression(value: str, anything: str = ".") -> str:
-    """Return a pattern as a regular expression, in which `anything` is a character that the asterisk stands for."""
+    """Convert a pattern to a regular expression; `anything` matches one character of the wildcard."""
     kind, text = parse_pattern(value)
     text = re.escape(text)
     return {"any": f"{anything}+", "suffix": f"{anything}*{text}", "prefix": f"{text}{anything}*"}.get(kind, text)
 
 
 def _path_expression(value: str, anything: str = ".") -> str:
-    """Return the same for a path, which may be a template: {*} is a segment, {**} any number of them."""
+    """Like `_expression`, for a path, which may be a template: {*} is one segment, {**} any number of them."""
     parts = re.split(r"(\{\*\*?\})", value)
     if len(parts) == 1:
         return _expression(value, anything)
@@ -341,7 +341,7 @@ def _path_expression(value: str, anything: str = ".") -> str:
 
 def _translate_paths(condition: Condition) -> list[_Match]:
     if not condition.holds:
-        # The header has the query, too.
+        # The header includes the query string.
         paths = "|".join(_path_expression(value, "[^?]") for value in condition.values)
         header = IntentionHTTPHeaderPermission(name=":path", regex=rf"(?:{paths})(?:\?.*)?", invert=True)
         return [_Match(headers=(header,))]
@@ -359,7 +359,7 @@ def _translate_paths(condition: Condition) -> list[_Match]:
 
 
 def _header_matches(name: str, condition: Condition, is_wide: bool) -> Iterator[IntentionHTTPHeaderPermission]:
-    """Yield the matches for a header's values. Prefixes and suffixes are no expressions, which need valid UTF-8."""
+    """Yield the matches for a header's values. Prefixes and suffixes avoid regexes, which need valid UTF-8."""
     patterns = list(map(parse_pattern, dict.fromkeys(condition.values)))
     exact = [pattern.text for pattern in patterns if pattern.kind == "exact"]
     fields: list[dict[str, Any]] = [{kind: text} for kind, text in patterns if kind in ("prefix", "suffix")]

@@ -14,8 +14,8 @@ _GATEWAY_LABELS = {"Gateway": GATEWAY_LABEL, "GatewayClass": GATEWAY_CLASS_LABEL
 class PolicyScope(NamedTuple):
     """What a policy applies to; `services` is None when that is unknown, and has `*` for the whole mesh.
 
-    It is for only some Pods of the services in `partial`. It `selects` them by `labels` or by name; else it is for a
-    whole namespace.
+    It covers only some Pods of the services in `partial`. It `selects` them by `labels` or by name; otherwise it covers
+    a whole namespace.
     """
 
     services: Sequence[str] | None

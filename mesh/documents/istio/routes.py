@@ -206,7 +206,7 @@ def _read_fault(fields: Fields | None) -> HTTPFault | None:
 
 
 def add_cors(document: Document, draft: Draft, fields: Fields, route: Route, earlier_services: Set[str]) -> None:
-    """Add CORS as an extension of a route's services, where these get no other requests.
+    """Add CORS as an extension of a route's services, if they receive no other requests.
 
     `earlier_services` are the services of the routes before it; nothing gets past a route without conditions.
     """

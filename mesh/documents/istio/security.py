@@ -1,7 +1,7 @@
 """Translates Istio's access rules: AuthorizationPolicy, PeerAuthentication, RequestAuthentication.
 
-A restriction is never dropped. It is translated exactly, or it denies more and says so, or its document is refused. A
-document that is applied already cannot be refused: it closes its services instead.
+A restriction is never dropped. It is translated exactly, or it denies more and that is reported, or its document is
+rejected. A document that is already applied cannot be rejected: it closes its services instead.
 """
 
 import base64
@@ -112,13 +112,13 @@ def _read_action(document: Document, spec: Fields) -> bool:
 def _add_policy(
     document: Document, draft: Draft, scope: PolicyScope, allows: bool, alternatives: Sequence[Sequence[Condition]]
 ) -> None:
-    """Add the rules of a policy. Raises DocumentRefused, and has added nothing then."""
+    """Add the rules of a policy. Raises DocumentRefused, in which case nothing is added."""
     allows_all = allows and not all(alternatives)
     if scope.gateways and not (document.is_applied or allows_all):
         raise document.refuse("spec.selector", _NO_GATEWAYS)
     services = list(require_services(document, scope))
     common: list[Sequence[Condition]] = []
-    if WILDCARD in services:  # Intentions for all services know only callers; the rest needs those of each service.
+    if WILDCARD in services:  # Wildcard intentions match only callers; the rest needs per-service ones.
         is_common = [not document.is_applied or all(map(_is_about_callers, item)) for item in alternatives]
         common = list(itertools.compress(alternatives, is_common))
         alternatives = [item for item, is_done in zip(alternatives, is_common, strict=True) if not is_done]
@@ -162,7 +162,7 @@ def _translate_rules(
 
 
 def _describe(document: Document, draft: Draft, scope: PolicyScope, service: str, needs_ports: bool) -> Destination:
-    """Return what the rules of a policy depend on in one of its services."""
+    """Return the properties of one of a policy's services that its rules depend on."""
     main, namespaces = draft.main_service(service), (document.reference.namespace, ISTIO_ROOT)
     applying = [
         item
@@ -223,7 +223,7 @@ def _translate_peer_authentication(document: Document, draft: Draft) -> None:
 
 
 def _read_mode(document: Document, spec: Fields) -> str:
-    """Read the mode for all ports: STRICT if it is that for any of them."""
+    """Read the mode for all ports: STRICT if any port is STRICT."""
     mtls = spec.object("mtls") or Fields({}, "spec.mtls", document)
     mode = mtls.string("mode", "UNSET")
     if mode not in ("STRICT", "PERMISSIVE", "UNSET", "DISABLE"):
@@ -303,7 +303,7 @@ def _read_provider(rule: Fields, name: str) -> JWTProviderConfigEntry:
     if forwards and not locations:
         locations = [JWTLocation(header=JWTLocationHeader(name="Authorization", value_prefix="Bearer ", forward=True))]
     payload = rule.string("outputPayloadToHeader")
-    if payload and not forwards:  # Proxies verify twice; the second time removes the header, and finds no token.
+    if payload and not forwards:  # Proxies verify twice; the second pass removes the header and finds no token.
         rule.document.note(rule.path_of("outputPayloadToHeader"), "is set only with forwardOriginalToken")
     if rule.raw("outputClaimToHeaders"):
         rule.document.reject(rule.path_of("outputClaimToHeaders"), "has no counterpart, and callers could forge them")

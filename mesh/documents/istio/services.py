@@ -58,7 +58,7 @@ def _translate_virtual_service(document: Document, draft: Draft) -> None:
 
 
 def _add_tcp_redirects(document: Document, draft: Draft, services: Sequence[str], tcp: Sequence[Fields]) -> None:
-    """Add redirects for TCP: connections cannot be told apart, but all can go to one subset or another service."""
+    """Add redirects for TCP: connections cannot be distinguished, but all can go to one subset or another service."""
     if len(tcp) != 1 or "match" in tcp[0] or len(backends := read_backends(document, draft, tcp[0])) != 1:
         raise document.refuse("spec.tcp", "has no counterpart unless it leads all connections to one destination")
     target, subset = backends[0][0][:2]

@@ -1,6 +1,6 @@
 """The bootstrap configuration of an Envoy: its agent, the tags of its metrics, and its few static listeners.
 
-The names of tags, clusters and listeners are the ones that Consul's dashboards and scripts know. Needs no protobuf.
+The names of tags, clusters and listeners are the ones that Consul's dashboards and scripts expect. Needs no protobuf.
 """
 
 import ipaddress
@@ -26,7 +26,7 @@ WHOLE_HOST = "whole_host"
 ADMIN_ADDRESS = "admin_address"
 """The key in `node.metadata` with `HOST:PORT` of the admin interface, for `mesh.envoy.admin_guard`."""
 PROXY_SEPARATOR = "~"
-"""Separates the name of a proxy from those of its resources, where one Envoy is several proxies."""
+"""Separates the name of a proxy from those of its resources, when one Envoy hosts several proxies."""
 
 
 class BootstrapError(ValueError):
@@ -34,7 +34,7 @@ class BootstrapError(ValueError):
 
 
 def name_prefix(proxy_id: str) -> str:
-    """Return the prefix of a proxy's names, from which metrics can tell the rest."""
+    """Return the prefix of a proxy's names, in a form that metric tags can separate from the rest."""
     return re.sub(r"[.~:]", "_", proxy_id)
 
 
@@ -61,7 +61,7 @@ class Address(NamedTuple):
 
 
 DEFAULT_ADMIN = Address("127.0.0.1", 19000)
-"""The admin interface of an Envoy that names no other, as with Consul's launchers."""
+"""The default admin address, as in Consul's launchers."""
 
 
 def parse_admin_address(text: str) -> Address:
@@ -82,7 +82,7 @@ class Bootstrap(NamedTuple):
     settings: Mapping[str, Any] = {}
     token: str = ""
     source: str = ""
-    """The service's name in metrics; "" is `service`."""
+    """The service's name in metrics; "" means `service`."""
     more_agents: tuple[Address, ...] = ()
     """Other agents that can serve the proxy."""
     node: str = ""
@@ -90,14 +90,14 @@ class Bootstrap(NamedTuple):
     whole_host: bool = False
     """Whether it is the proxy of all services of this host."""
     holds_keys: bool = False
-    """Whether it is a gateway with the keys of others."""
+    """Whether it is a gateway that holds other services' keys."""
     agent_ca: str | None = None
-    """Authorities (PEM) of an agent with TLS; None without TLS."""
+    """The agent's CA certificates (PEM); None if it does not use TLS."""
     admin_log: str = "/dev/null"
-    """The log of requests to the admin interface, unless `access_logs`, those of the proxy, are enabled."""
+    """The log of requests to the admin interface, unless the proxy's `access_logs` are enabled."""
     access_logs: Mapping[str, Any] = {}
     ready: Address | None = None
-    """The listener of /ready for load balancers."""
+    """The address of the /ready listener for load balancers."""
     old_tags: bool = True
     for_others: bool = False
     """Whether the document is for other tools rather than for the Envoy that is started with it."""
@@ -182,7 +182,7 @@ def _admin_logs(options: Bootstrap) -> list[dict[str, Any]]:
 def _admin_log_settings(options: Bootstrap) -> dict[str, Any]:
     if logs := _admin_logs(options):
         return {"access_log": logs}
-    if options.for_others:  # They may look for it; Envoy warns of it.
+    if options.for_others:  # Other tools may expect this field; Envoy warns about it.
         return {"access_log_path": options.admin_log}
     return {"access_log": [file_log(options.admin_log)]} if options.admin_log != os.devnull else {}
 
@@ -201,7 +201,7 @@ def _compose_default(bootstrap: Bootstrap) -> dict[str, Any]:
         clusters.append(_cluster("service_metrics", bootstrap.service_metrics, "5s", **_http_options(bootstrap, 1)))
     listeners += _parse_objects(settings, "envoy_extra_static_listeners_json")
     sinks = _stats_sinks(settings)
-    # The proxies of a whole host have a way to the collector each, and their common Envoy has none.
+    # In whole-host mode each proxy has its own path to the collector, and the shared Envoy has none.
     directory = "" if bootstrap.whole_host else str(settings.get(telemetry_socket.SETTING) or "")
     if directory:
         endpoint = {"address": Address(telemetry_socket.socket_path(directory, bootstrap.proxy_id), 0).to_message()}
@@ -298,7 +298,7 @@ def _agent_cluster(options: Bootstrap) -> dict[str, Any]:
 
 
 def _metrics_listeners(options: Bootstrap) -> list[dict[str, Any]]:
-    """Return the listeners for Envoy's metrics and state: each opens one path of its admin interface."""
+    """Return the listeners for Envoy's metrics and state: each exposes one path of its admin interface."""
     listeners = []
     for key, name, match, target in (
         ("envoy_prometheus_bind_addr", "envoy_prometheus_metrics", {"path": options.metrics_path}, "/stats/prometheus"),
@@ -359,7 +359,7 @@ MAX_METRICS_BYTES = 64 << 20
 
 
 def _append_service_metrics(listener: dict[str, Any], path: str) -> None:
-    """Append the service's metrics to the listener's responses: Prometheus scrapes a Pod at one place only."""
+    """Append the service's metrics to the listener's responses: Prometheus scrapes only one endpoint per Pod."""
     code = _APPEND_SCRIPT.replace("PATH", json.dumps(path))
     lua = {
         "@type": f"{_TYPE}extensions.filters.http.lua.v3.Lua",
@@ -381,7 +381,7 @@ def _metrics_tls(ca_file: str, ca_path: str, certificate: str, key: str) -> dict
 
 
 def bind_address(key: str, text: str) -> Address:
-    """Parse an `address:port` to listen at. Raises BootstrapError that names the key."""
+    """Parse an `address:port` to listen on. Raises BootstrapError that names the key."""
     host, _, port = text.rpartition(":")
     host = host.strip("[]")
     if not host or not port.isdigit() or not 0 < int(port) < 65536:

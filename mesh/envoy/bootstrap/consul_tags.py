@@ -1,12 +1,12 @@
 """The expressions by which Consul's bootstrap extracts tags from Envoy's metrics, for documents for other tools.
 
 `metric_tags` finds the same tags for a third of the CPU time. But users who have lictor print a bootstrap compare it,
-patch it or ship it, and know these.
+patch it or ship it, and expect these expressions.
 """
 
 _PART = r"[^.]+"
 _LEVELS = (
-    # Of a cluster's name: what each level is called, and what stands around it where it may be missing.
+    # For each level of a cluster name: its tag, and its pattern without and with capture; some are optional.
     ("custom_hash", f"(?:{_PART}~)?", f"(?:({_PART})~)?"),
     ("service_subset", rf"(?:{_PART}\.)?", rf"(?:({_PART})\.)?"),
     ("service", rf"{_PART}\.", rf"({_PART})\."),
@@ -19,7 +19,7 @@ _LEVELS = (
 
 
 def cluster_tags(prefix: str = "") -> dict[str, str]:
-    """Return the same as `metric_tags.cluster_tags`: Envoy removes the outer group from the metric's name."""
+    """Like `metric_tags.cluster_tags`; Envoy removes the outer group from the metric's name."""
     start = rf"^cluster\.{prefix}"
     plain = [level[1] for level in _LEVELS]
     expressions = {}

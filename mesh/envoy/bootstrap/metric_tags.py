@@ -11,7 +11,7 @@ rarely there (`??`), and read no further than their tag needs.
 """
 
 OWNER = "[^.~]+~"
-"""The prefix of a proxy's names in an Envoy that is several proxies."""
+"""The prefix of a proxy's names in an Envoy that hosts several proxies."""
 SOURCE = r"^(?:cluster|tcp|http)\.(([^.~]+?)(?:-sidecar-proxy)?~)"
 """The service of such a proxy."""
 
@@ -20,7 +20,7 @@ _SUBSET = r"(?:[^.~]+\.)??"
 _SERVICE = "[^.~]+"
 _END = r"\.(?:in|ex)ternal\."
 _TRUST_DOMAIN = "(?:[^.]{36}|[^.]+)"
-"""It is a UUID in most clusters, and a count costs nothing."""
+"""Usually a UUID, and matching a fixed length is cheap."""
 _PART = "[^.]+"
 
 
@@ -34,7 +34,7 @@ def cluster_tags(owner: str = "", prefix: str = "") -> dict[str, str]:
         "service_subset": rf"{start}{_VARIANT}((?:({_SERVICE})\.)??{_SERVICE}\.default)\.{_PART}{_END}",
         "service": rf"{start}{_VARIANT}{_SUBSET}(({_SERVICE})\.default)\.{_PART}{_END}",
         "namespace": rf"{service}\.(default)\.{_PART}{_END}",
-        "partition": rf"{service}\.(default())\.{_PART}\.internal\.",  # It is there, and empty.
+        "partition": rf"{service}\.(default())\.{_PART}\.internal\.",  # Present but empty.
         "datacenter": rf"{service}\.default\.({_PART})\.internal\.",
         "peer": rf"{start}{_PART}\.default\.({_PART})\.external\.",
         "routing_type": rf"{service}\.default\.{_PART}\.((?:in|ex)ternal)\.",
@@ -45,7 +45,7 @@ def cluster_tags(owner: str = "", prefix: str = "") -> dict[str, str]:
 
 
 def upstream_tags(owner: str = "") -> dict[str, str]:
-    """Return the same for listeners of upstreams.
+    """Like `cluster_tags`, for upstream listeners.
 
     Their metrics are `http.upstream.SERVICE.default.default.DATACENTER.METRIC`. They have to be searched in all
     metrics: Envoy sorts expressions by a first word, and here there are two.

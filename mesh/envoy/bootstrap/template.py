@@ -1,4 +1,4 @@
-"""A custom bootstrap configuration (`envoy_bootstrap_json_tpl`): a template in Go's language.
+"""A custom bootstrap configuration (`envoy_bootstrap_json_tpl`): a Go template.
 
 Only the parts of the language that such configurations use are supported: fields, conditions and loops over lists.
 Everything else between double braces is an error that names it.
@@ -25,7 +25,7 @@ Scope = Mapping[str, Any]
 
 
 class _Block(NamedTuple):
-    """A condition or loop: `branches` are tried one after the other, the last of which may have no condition."""
+    """A condition or loop: `branches` are tried in order, and the last may have no condition."""
 
     loop: bool
     branches: list[tuple[list[str], "list[_Node]"]]

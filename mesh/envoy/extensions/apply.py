@@ -1,7 +1,7 @@
 """Applies the extensions of a proxy to its resources.
 
 The type of an extension's arguments selects a function that changes the finished message of a cluster, a listener or a
-route table. The part from which the message was translated tells whether it is concerned.
+route table. The part from which the message was translated determines whether the extension applies.
 """
 
 import json
@@ -79,8 +79,8 @@ def select_by_version(extensions: Sequence[Extension], envoy_version: str) -> tu
 def apply_extensions(message: Message, part: Part, extensions: Sequence[Extension]) -> None:
     """Apply extensions to the message of a part.
 
-    One that cannot be applied is left out; if it is required, CustomError tells that the part must not be used
-    without.
+    One that cannot be applied is left out; if it is required, CustomError is raised, as the part must not be used
+    without it.
     """
     for extension in extensions:
         try:
@@ -290,7 +290,7 @@ def _apply_cors(message: Message, part: Part, arguments: own.Cors, extension: Ex
 def _effect_on(kind: type[Part], change: Callable[[Message, Any, Extension], None]) -> Effect:
     """Return an effect on parts of one kind, for calls to a service.
 
-    They are those of its own proxy or, if the extension is about callers, of theirs.
+    The parts belong to the service's own proxy or, for an upstream extension, to its callers' proxies.
     """
 
     def effect(message: Message, part: Part, arguments: Arguments, extension: Extension) -> None:

@@ -52,7 +52,7 @@ def change_http_managers(listener: Message, change: Callable[[Message], None]) -
 
 
 def change_proxies(listener: Message, change: Callable[[Message], None]) -> None:
-    """Change what ends every chain: an HTTP connection manager or a TCP proxy."""
+    """Change the terminal filter of every chain: an HTTP connection manager or a TCP proxy."""
     _change_filters(listener, _HTTP, change)
     _change_filters(listener, tcp_proxy_pb2.TcpProxy, change)
 

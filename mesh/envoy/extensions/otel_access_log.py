@@ -54,14 +54,14 @@ def _key_values(values: Mapping[str, Any] | None, as_text: bool = False) -> dict
 
 
 def _any_value(value: Any, as_text: bool = False) -> dict[str, Any]:
-    """Return a value of OpenTelemetry. Where Envoy inserts its variables it takes no numbers, but `as_text`."""
+    """Convert a value for OpenTelemetry. Use `as_text` where Envoy expands variables, as it takes no numbers there."""
     if isinstance(value, dict):
         return {"kvlist_value": _key_values(value, as_text)}
     if isinstance(value, list):
         return {"array_value": {"values": [_any_value(item, as_text) for item in value]}}
     if isinstance(value, bool):
         return {"string_value": str(value).lower()} if as_text else {"bool_value": value}
-    if isinstance(value, float) and value.is_integer():  # As configuration entries keep whole numbers.
+    if isinstance(value, float) and value.is_integer():  # Entries store whole numbers as floats.
         value = int(value)
     if isinstance(value, int | float) and not as_text:
         return {"int_value": value} if isinstance(value, int) else {"double_value": value}

@@ -27,7 +27,7 @@ _SCALAR_MESSAGES = {
         *("StringValue", "UInt32Value", "UInt64Value"),
     )
 }
-"""Messages that are a string or a number in JSON. Patches may name their fields all the same."""
+"""Messages that are a string or a number in JSON. Patches may still name their fields."""
 
 
 def patch_problems(patches: Sequence[Patch]) -> Iterator[str]:
@@ -81,7 +81,7 @@ def _format_scalar(value: Any) -> str:
 
 
 def _to_json(value: Any, descriptor: Any) -> Any:
-    """Convert a value for a message, with the JSON form of nested messages that have no object there."""
+    """Convert a value for a message, with the JSON form of nested messages that are not JSON objects."""
     if not isinstance(value, Mapping) or descriptor is None:
         return value
     if descriptor.full_name in _SCALAR_MESSAGES:

@@ -20,7 +20,7 @@ def _add_http_filter(listener: Message, name: str, config: Message) -> None:
 
 
 def add_fault(listener: Message, arguments: own.Fault) -> None:
-    """Delay or refuse requests."""
+    """Delay or abort requests."""
     config = fault_config(Fault(arguments.delay / SECOND, arguments.percent, arguments.status, arguments.percent))
     if arguments.header is not None:
         condition: dict[str, Any] = {"present_match": True}
@@ -31,7 +31,7 @@ def add_fault(listener: Message, arguments: own.Fault) -> None:
 
 
 def add_rate_limit(listener: Message, arguments: own.RateLimit) -> None:
-    """Refuse requests above a rate."""
+    """Reject requests above a rate."""
     always = {"default_value": {"numerator": 100}}
     config = local_rate_limit_pb2.LocalRateLimit(
         stat_prefix="rate_limit",
@@ -47,7 +47,7 @@ def add_rate_limit(listener: Message, arguments: own.RateLimit) -> None:
 
 
 def add_stickiness(listener: Message, arguments: own.Sticky) -> None:
-    """Keep clients at their instances."""
+    """Pin clients to their instances."""
     config = session_config(Persistence(arguments.cookie, lifetime=arguments.lifetime / SECOND))
     _add_http_filter(listener, SESSION, config)
 
@@ -129,7 +129,7 @@ def set_retry_budget(cluster: Message, arguments: own.RetryBudget) -> None:
 
 
 def set_slow_start(cluster: Message, arguments: own.SlowStart) -> None:
-    """Raise the share of new endpoints over time; not possible with balancing by hashes."""
+    """Raise the share of new endpoints over time; not possible with hash-based balancing."""
     policy = cluster.lb_policy
     if policy == cluster.LEAST_REQUEST:
         config = cluster.least_request_lb_config

@@ -1,7 +1,7 @@
-"""The header by which a proxy tells its caller that a request has not reached the service, so that it may be repeated.
+"""The header with which a proxy signals that a request did not reach the service, so that the caller may retry it.
 
-Its value names the service. A program that passes on the response of another service thus passes on nothing that its
-own callers act on, also where the proxies around it do not remove the header.
+Its value names the service. So if a program forwards another service's response, its own callers ignore the header,
+even if the proxies around it do not remove it.
 """
 
 from typing import Any
@@ -22,5 +22,5 @@ def match_undelivered(service: str) -> dict[str, Any]:
 
 
 def _encode(service: str) -> str:
-    """Return a name as a header may have it, and without the sign that begins Envoy's variables."""
+    """Encode a name for use in a header, without the character that starts Envoy's variables."""
     return quote(service, safe="").replace("%", "=")

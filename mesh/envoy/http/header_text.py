@@ -20,7 +20,7 @@ _PERCENT = re.compile(rf"%%|%({_OF_CONNECTIONS}|{_OF_REQUESTS})%|%", re.ASCII)
 def escape_header_value(value: str) -> str:
     """Escape the percent signs of a value that do not belong to a variable.
 
-    An Envoy refuses all routes of a listener for a value like "100%". Its variable ENVIRONMENT is escaped, too: else
+    Envoy rejects all routes of a listener for a value like "100%". Its variable ENVIRONMENT is escaped too; otherwise
     the author of a service's routes could read the tokens that its callers' proxies were started with.
     """
     return _PERCENT.sub(lambda match: "%%" if match[0] == "%" else match[0], value) if "%" in value else value

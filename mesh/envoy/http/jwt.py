@@ -4,7 +4,7 @@ The filter lets every request pass and stores the claims of verified tokens, whi
 missing or invalid token matters only where an intention requires one.
 
 It is in every chain with access control, and its configuration is a separate resource. If that were part of the
-listener, the first intention that requires tokens would apply to open connections without the filter, and refuse
+listener, the first intention that requires tokens would apply to open connections without the filter, and reject
 callers with a valid token.
 """
 
@@ -29,7 +29,7 @@ from model.structs.jwt import JSONWebKeySet, JWKSTLSCertTrustedCA, JWTProviderCo
 
 FILTER = "envoy.filters.http.jwt_authn"
 REQUIREMENT = "tokens"
-"""The name by which routes of gateways have tokens verified; on their other routes tokens stay untouched."""
+"""The requirement name with which gateway routes request token verification; other routes leave tokens untouched."""
 _WORDS = {"exact": "{}", "prefix": "{}[^ ]*", "suffix": "[^ ]*{}", "any": "[^ ]+"}
 """Expressions for a word that matches a pattern, by its kind."""
 
@@ -50,7 +50,7 @@ def jwt_filter() -> dict[str, Any]:
 
 
 def jwt_authentication(providers: Sequence[JwtProvider], by_route: bool = False, validates: bool = False) -> Message:
-    """Compose the configuration of the filter: for all requests, or `by_route` for those whose route asks for it.
+    """Compose the configuration of the filter: for all requests, or `by_route` for those whose route requests it.
 
     If it `validates`, a request with a token that no provider accepts gets 401.
     """
@@ -77,7 +77,7 @@ def verifying_route() -> Message:
 
 
 def _has_keys(entry: JWTProviderConfigEntry) -> bool:
-    """Return whether any token can be valid. With invalid inline keys, Envoy would refuse the whole listener."""
+    """Return whether any token can be valid. With invalid inline keys, Envoy would reject the whole listener."""
     keys = entry.json_web_key_set.local if entry.json_web_key_set is not None else None
     if keys is None or keys.filename:
         return True
@@ -141,7 +141,7 @@ def _remote_keys(name: str, keys: RemoteJWKS) -> Message:
     )
     if keys.cache_duration:
         message.cache_duration.CopyFrom(duration(keys.cache_duration / SECOND))
-    # Keys are fetched before the first request; the listener may open before them.
+    # Keys are fetched before the first request; the listener may open before they arrive.
     message.async_fetch.SetInParent()
     message.async_fetch.fast_listener = keys.fetch_asynchronously
     if keys.retry_policy is not None:
@@ -184,7 +184,7 @@ def key_clusters(providers: Sequence[JwtProvider]) -> Iterator[Cluster]:
 
 
 def _key_server_tls(host: str, trusted: JWKSTLSCertTrustedCA | None) -> ClientTls:
-    """Return the TLS settings for the server of the keys; without its own authority, the system's are trusted."""
+    """Return the TLS settings for the key server; without a configured CA, the system's CAs are trusted."""
     if trusted is None:
         return ClientTls(host, mesh=False, system_roots=True)
     return ClientTls(
@@ -216,7 +216,7 @@ def _match_claim(provider: str, path: Sequence[str], value: str) -> dict[str, An
 
 
 def match_claim_patterns(claim: Claim) -> dict[str, Any]:
-    """Return the condition that a valid token has a claim that matches one of some patterns."""
+    """Return the condition that a valid token has a claim that matches one of the patterns."""
     forms: list[dict[str, Any]] = []
     for pattern in map(parse_pattern, claim.values):
         text = {"string_match": _match_string(pattern)}

@@ -22,7 +22,7 @@ def header_matcher(match: HeaderMatch) -> dict[str, Any]:
 
 
 def method_matcher(methods: tuple[str, ...]) -> dict[str, Any]:
-    """Return the condition on a header that matches some methods."""
+    """Return the condition on a header that matches any of `methods`."""
     if len(methods) == 1:
         return {"name": ":method", "string_match": {"exact": methods[0]}}
     return {"name": ":method", "string_match": {"safe_regex": {"regex": "|".join(map(re.escape, methods))}}}

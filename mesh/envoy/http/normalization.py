@@ -27,7 +27,7 @@ def set_normalization(manager: Message, normalization: Normalization) -> None:
 
 
 def refuse_unnormalized(table: Message, normalization: Normalization) -> None:
-    """Make a route table refuse the paths that a normalization would have changed.
+    """Make a route table reject the paths that a normalization would have changed.
 
     Its rules apply at once to connections that were accepted before their listener normalized anything.
     """

@@ -20,7 +20,7 @@ RBAC = "envoy.filters.http.rbac"
 FAULT = "envoy.filters.http.fault"
 SESSION = "envoy.filters.http.stateful_session"
 _MARKER = "lictor.token_marker"
-"""A filter whose shadow rules tell whether a request has a valid token; one that denies would tell it too late."""
+"""A filter whose shadow rules record whether a request has a valid token; a denying filter would be too late."""
 _TOKEN_MARK = "lictor_token_"
 _MILLION = 1_000_000
 
@@ -68,13 +68,13 @@ def _cors_policy(policy: CorsPolicy) -> Message:
 
 
 def _token_rules(tokens: Sequence[JwtRequirement]) -> dict[str, Any]:
-    """Return rules that allow requests with one of some tokens."""
+    """Return rules that allow requests with one of `tokens`."""
     policy = {"permissions": [jwt.require_any_token(tokens)], "principals": [{"any": True}]}
     return {"action": "ALLOW", "policies": {"token": policy}}
 
 
 def unauthorized_reply() -> dict[str, Any]:
-    """Return the mapper of a proxy's own responses by which a request without a valid token gets 401, not 403."""
+    """Return the local reply mapper that turns 403 into 401 for a request without a valid token."""
     marked = {
         "filter": RBAC,
         "path": [{"key": f"{_TOKEN_MARK}shadow_engine_result"}],

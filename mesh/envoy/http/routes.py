@@ -212,9 +212,9 @@ def _header_option(name: str, value: str, action: str) -> dict[str, Any]:
 
 
 def _retry_policy(policy: RetryPolicy) -> Message:
-    # Retries prefer another endpoint: else a dead one gets its share of them, too.
+    # Retries prefer another endpoint; otherwise a dead one would get its share of them too.
     other = named_config("envoy.retry_host_predicates.previous_hosts", previous_hosts_pb2.PreviousHostsPredicate())
-    # After some attempts they go on to the next locality or failover target.
+    # After several attempts they move on to the next locality or failover target.
     further = previous_priorities_config_pb2.PreviousPrioritiesConfig(update_frequency=RETRIES)
     message = route_components_pb2.RetryPolicy(
         retry_on=",".join((*policy.conditions, *(("retriable-headers",) if policy.undelivered else ()))),

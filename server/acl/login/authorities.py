@@ -1,4 +1,4 @@
-"""The certificates of authorities in the settings of auth methods."""
+"""The CA certificates in the settings of auth methods."""
 
 import ssl
 
@@ -8,11 +8,11 @@ from rpc.contexts import trusting_context
 from server.acl.login.errors import InvalidSettings
 
 MAX_CERTIFICATES = 1 << 18
-"""Characters of certificates in one setting."""
+"""Maximum characters of certificates in one setting."""
 
 
 def check_authorities(setting: str, pem: str) -> None:
-    """Raise InvalidSettings that names the setting unless a string is empty or holds certificates."""
+    """Raise InvalidSettings, naming the setting, unless a string is empty or holds certificates."""
     if not pem:
         return
     message = f"error checking {setting}: could not parse CA PEM value successfully"
@@ -26,7 +26,7 @@ def check_authorities(setting: str, pem: str) -> None:
 
 
 def authority_context(pem: str) -> ssl.SSLContext:
-    """Return a TLS context that trusts these authorities, or those of the system when there are none.
+    """Return a TLS context that trusts these CAs, or the system's if there are none.
 
     Raises ValueError or ssl.SSLError.
     """

@@ -2,7 +2,7 @@
 
 The bearer token holds a signed `sts:GetCallerIdentity` request, and inside its headers maybe a signed `iam:GetRole` or
 `iam:GetUser` request. We forward them unchanged: AWS replies only when the signature is right, so its response proves
-who signed. Everything about them is checked first: they may go nowhere but to AWS, and ask nothing else.
+who signed. Everything about them is checked first: they may only go to AWS, and only for these actions.
 """
 
 import re
@@ -18,11 +18,11 @@ from server.acl.login.http_request import HttpRequest, HttpResponse
 from server.acl.login.identity import AwsFields, Identity
 
 MAX_TOKEN = 64 << 10
-"""Characters of a bearer token."""
+"""Maximum length of a bearer token."""
 MAX_HEADERS = 64
 SERVER_ID_HEADER = "x-consul-iam-serverid"
 _ENTITY_PREFIX = "x-consul-iam-getentity-"
-# Not just any name between: `sts.s3.amazonaws.com` would be a customer's bucket.
+# The middle part cannot be just any name: `sts.s3.amazonaws.com` would be a customer's bucket.
 _AWS = "|".join(map(re.escape, DOMAINS))
 _STS_HOST = re.compile(rf"sts(-fips)?(\.{REGION})?\.({_AWS})", re.ASCII)
 _IAM_HOST = re.compile(rf"iam(-fips)?(\.({REGION}|us-gov))?\.({_AWS})", re.ASCII)
@@ -41,7 +41,7 @@ _CALLER_ARN = re.compile(
 
 
 def is_retryable(response: HttpResponse) -> bool:
-    """Return whether to retry a request; AWS mostly reports throttling with 400."""
+    """Return whether to retry a request; AWS usually reports throttling with 400."""
     return response.status >= 500 or response.status == 429 or _THROTTLED.search(response.body) is not None
 
 
@@ -201,7 +201,7 @@ def parse_caller(response: HttpResponse) -> Caller:
     root = _parse_xml(response, "STS")
     arn, user, account = (_text(root, f"GetCallerIdentityResult/{name}") for name in ("Arn", "UserId", "Account"))
     match = _CALLER_ARN.fullmatch(arn)
-    # Of a role's session the ID is that of the role, then a colon and the name of the session.
+    # A role session's ID is the role's ID, a colon, and the session name.
     unique_id = user.partition(":")[0]
     if match is None or match[2] != account or not unique_id:
         raise LoginRefused("STS tells of no IAM role or user")
@@ -246,7 +246,7 @@ def to_identity(settings: AwsSettings, caller: Caller, entity: Entity | None) ->
     """Return the identity of the signer, if it may log in. Raises LoginRefused."""
     arn = caller.arn
     if entity is not None:
-        # Any role or user may stand in that request; only the ID ties it to the one that signed.
+        # That request may name any role or user; only the ID ties it to the signer.
         if entity.unique_id != caller.unique_id:
             raise LoginRefused("unique id mismatch in login: the entity request is about another role or user")
         arn = entity.arn

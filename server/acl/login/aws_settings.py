@@ -13,7 +13,7 @@ from server.acl.login.identity import AwsFields, Shape
 
 AWS_IAM = "aws-iam"
 MAX_RETRIES = 5
-"""Limit of the retries, whatever the settings say: a login must end."""
+"""Maximum retries, regardless of the settings: a login must end."""
 WILDCARD = "*"
 
 
@@ -31,7 +31,7 @@ class AwsConfig(Wire, frozen=True):
 
 
 class AwsSettings(NamedTuple):
-    """The settings, checked; names of headers in lower case."""
+    """The validated settings, with header names in lower case."""
 
     arns: tuple[str, ...]
     details: bool

@@ -16,7 +16,7 @@ from server.acl.login.identity import Identity, Shape
 
 SERVICE, NODE, ROLE, POLICY, TEMPLATED_POLICY = "service", "node", "role", "policy", "templated-policy"
 MAX_NAME = 256
-"""Characters of a bound name."""
+"""Maximum length of a bound name."""
 _LOWER_NAME = re.compile(r"[a-z0-9]([a-z0-9_-]*[a-z0-9])?", re.ASCII)
 _ROLE_NAME = re.compile(r"[A-Za-z0-9_-]+", re.ASCII)
 _POLICY_NAME = re.compile(r"[A-Za-z0-9_-]+(/[A-Za-z0-9_-]+)?", re.ASCII)
@@ -40,7 +40,7 @@ class Binding(NamedTuple):
 
 
 def check_rule(rule: ACLBindingRule, shape: Shape) -> None:
-    """Raise InvalidRule unless a rule can be used with identities of this shape. Its auth method exists."""
+    """Raise InvalidRule unless a rule can be used with identities of this shape. Assumes its auth method exists."""
     if rule.selector:
         try:
             compile_filter(rule.selector, shape.fields)
@@ -104,7 +104,7 @@ def compute_bindings(rules: Iterable[ACLBindingRule], identity: Identity) -> lis
 
 
 def _matches(selector: str, identity: Identity) -> bool:
-    """Return whether a selector matches. An invalid one matches nothing: it must not give permissions."""
+    """Return whether a selector matches. An invalid one matches nothing: it must not grant permissions."""
     if not selector:
         return True
     try:
@@ -115,7 +115,10 @@ def _matches(selector: str, identity: Identity) -> bool:
 
 @functools.lru_cache(maxsize=8192)
 def _compile_selector(selector: str, fields: type[Wire]) -> Callable[[Any], bool]:
-    """Compile a selector, cached: each login evaluates all, and there may be one per service. Raises FilterError."""
+    """Compile a selector. Raises FilterError.
+
+    Cached, as each login evaluates all selectors, and there may be one per service.
+    """
     return compile_filter(selector, fields)
 
 
@@ -130,7 +133,7 @@ def interpolate(bind_name: str, variables: dict[str, str]) -> str:
         elif piece.name not in variables:
             raise hil.HilError(f"1:{piece.column}: unknown variable accessed: {piece.name}")
         else:
-            # One character beyond what is allowed is enough to tell that the whole is too long.
+            # One character over the limit is enough to detect that the result is too long.
             parts.append(variables[piece.name][: MAX_NAME + 1])
     return "".join(parts)
 

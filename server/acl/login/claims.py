@@ -8,7 +8,7 @@ from server.acl.login.identity import Identity, JwtFields
 from server.acl.login.jwt_settings import JwtSettings
 
 MAX_VALUES = 10_000
-"""Entries of a claim that is a list."""
+"""Maximum entries of a claim that is a list."""
 
 
 def map_claims(settings: JwtSettings, claims: dict[str, Any]) -> Identity:

@@ -35,14 +35,14 @@ class AssertionConfig(Wire, frozen=True):
 
 
 class ClientAssertion(NamedTuple):
-    """The settings, checked."""
+    """The validated settings."""
 
     key: RSAPrivateKey
     algorithm: str
     audience: tuple[str, ...]
 
     def sign(self, client_id: str, identifier: str, now: float) -> str:
-        """Return an assertion; providers take each `identifier` once."""
+        """Return an assertion; providers accept each `identifier` only once."""
         import jwt  # Every server loads this module, and few need the library.
 
         claims = {
@@ -57,7 +57,7 @@ class ClientAssertion(NamedTuple):
 
 
 def read_assertion(config: AssertionConfig, issuer: str) -> ClientAssertion:
-    """Check the settings. Raises InvalidSettings, whose text has nothing of the key."""
+    """Check the settings. Raises InvalidSettings, whose message reveals nothing of the key."""
     algorithm = config.key_algorithm or ALGORITHMS[0]
     if algorithm not in ALGORITHMS:
         raise InvalidSettings(f"'OIDCClientAssertion.KeyAlgorithm' must be one of {', '.join(ALGORITHMS)}")
@@ -66,7 +66,7 @@ def read_assertion(config: AssertionConfig, issuer: str) -> ClientAssertion:
 
 def _load_key(text: str) -> RSAPrivateKey:
     try:
-        # The library's validation tests the primes, which stops all threads for most of a second with 4096 bits.
+        # The library's validation tests the primes, which blocks all threads for most of a second with a 4096-bit key.
         key = load_pem_private_key(text.encode(), None, unsafe_skip_rsa_key_validation=True)
     except (ValueError, TypeError, UnsupportedAlgorithm):
         key = None

@@ -1,4 +1,4 @@
-"""One HTTP request to a server that an auth method names: bounded in time and in size, verified by its authorities."""
+"""One HTTP request to a server named by an auth method: bounded in time and size, verified with the method's CAs."""
 
 import asyncio
 import ssl
@@ -15,7 +15,7 @@ from server.acl.login.errors import LoginRefused
 REQUEST_TIMEOUT = 10.0
 """Seconds until the response must be complete."""
 MAX_RESPONSE = 1 << 20
-"""Bytes of a response."""
+"""Maximum size of a response, in bytes."""
 MAX_REDIRECTS = 3
 _REDIRECTS = (301, 302, 303, 307, 308)
 
@@ -37,7 +37,7 @@ class HttpRequest(NamedTuple):
 
 
 class HttpResponse(NamedTuple):
-    """An HTTP response; names of headers in lower case."""
+    """An HTTP response, with header names in lower case."""
 
     status: int
     headers: Mapping[str, str]
@@ -75,7 +75,7 @@ def redact_url(url: str) -> str:
 
 
 def find_url_problem(url: str) -> str:
-    """Return the error of a URL in Go's words; "" for a valid one."""
+    """Return Go's error message for an invalid URL; "" for a valid one."""
     try:
         parts = urlsplit(url)
         _ = parts.port

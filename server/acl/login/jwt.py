@@ -23,9 +23,9 @@ from server.acl.login.errors import LoginRefused
 from server.acl.login.jwt_settings import JwtSettings, PublicKey, is_usable
 
 MAX_TOKEN = 64 << 10
-"""Characters of a token."""
+"""Maximum length of a token."""
 MAX_KEYS = 256
-"""Keys in one key set."""
+"""Maximum keys in one key set."""
 _RSA = frozenset(("RS256", "RS384", "RS512", "PS256", "PS384", "PS512"))
 _CURVES = {"secp256r1": frozenset(("ES256",)), "secp384r1": frozenset(("ES384",)), "secp521r1": frozenset(("ES512",))}
 _EDWARDS = frozenset(("EdDSA",))
@@ -33,19 +33,19 @@ _PUBLIC_MEMBERS = frozenset(("kty", "n", "e", "crv", "x", "y"))
 _DISCOVERY_ALGORITHMS = frozenset(("RS256",))
 """The algorithms of an issuer found by discovery, unless the settings say otherwise."""
 _DISCOVERY_LEEWAY = 60
-"""Seconds by which "not before" may be ahead when the issuer was found by discovery."""
+"""Seconds by which "not before" may be in the future when the issuer was found by discovery."""
 _LAST_TIME = 253402300799
 """The end of the year 9999, which no date can exceed."""
 _VERIFIER = PyJWS()
 _NOT_BASE64 = re.compile(r"[^A-Za-z0-9_-]")
 _MALFORMED = "square/go-jose: compact JWS format must have three parts"
 _FAILED = "square/go-jose/jwt: validation"
-# The operator who configured the keys decides on their length.
+# Key length is up to the operator who configured the keys.
 warnings.filterwarnings("ignore", category=InsecureKeyLengthWarning)
 
 
 class Key(NamedTuple):
-    """A key of a key set; `id` is "" when it has none, `algorithm` when it is for any that fits."""
+    """A key of a key set; `id` is "" if it has none, and `algorithm` is "" if any compatible one may be used."""
 
     id: str
     algorithm: str
@@ -53,7 +53,7 @@ class Key(NamedTuple):
 
 
 class Token(NamedTuple):
-    """A parsed token; nothing of it is verified."""
+    """A parsed token that has not been verified."""
 
     text: str
     algorithm: str
@@ -173,7 +173,7 @@ def candidates(token: Token, keys: Iterable[Key]) -> list[PublicKey]:
 
 
 def verify_by_key_set(settings: JwtSettings, token: Token, keys: Iterable[Key], now: float) -> dict[str, Any] | None:
-    """Return the claims of a token that a key of `JWKSURL` has signed; None when no key has. Raises LoginRefused."""
+    """Return the claims of a token that a key of `JWKSURL` has signed; None if no key did. Raises LoginRefused."""
     payload = _verify_signature(token, candidates(token, keys), settings.algorithms)
     return None if payload is None else _check_claims(settings, _parse_claims(payload), now)
 
@@ -181,7 +181,7 @@ def verify_by_key_set(settings: JwtSettings, token: Token, keys: Iterable[Key], 
 def verify_discovered(
     settings: JwtSettings, issuer: str, token: Token, keys: Iterable[Key], now: float
 ) -> dict[str, Any] | None:
-    """Return the claims of a discovered issuer's ID token; None if no key of it has signed. Raises LoginRefused."""
+    """Return the claims of a discovered issuer's ID token; None if no key signed it. Raises LoginRefused."""
     algorithms = settings.algorithms or _DISCOVERY_ALGORITHMS
     if token.algorithm not in algorithms:
         raise LoginRefused(
@@ -255,7 +255,7 @@ def _check_claims(settings: JwtSettings, claims: dict[str, Any], now: float) -> 
     issued, valid_until, valid_from = (_time_claim(claims, name) for name in ("iat", "exp", "nbf"))
     if not (issued or valid_until or valid_from):
         raise LoginRefused("no issue time, notbefore, or expiration time encoded in token")
-    # A token that does not say when it ends (or begins) gets an end (or a beginning) from what it does say.
+    # A missing expiry (or start) time is derived from the times that the token does have.
     valid_until = valid_until or max(issued, valid_from) + settings.expiration_leeway
     valid_from = valid_from or issued or valid_until - settings.not_before_leeway
     audiences = _audiences(claims)

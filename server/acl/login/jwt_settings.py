@@ -21,7 +21,7 @@ PublicKey = rsa.RSAPublicKey | ec.EllipticCurvePublicKey | ed25519.Ed25519Public
 NAMED_ALGORITHMS = ("RS256", "RS384", "RS512", "ES256", "ES384", "ES512", "PS256", "PS384", "PS512")
 """The algorithms that `JWTSupportedAlgs` may name."""
 MAX_RSA_BITS = 16384
-"""Larger keys would make a login expensive; OpenSSL takes no larger ones either."""
+"""Larger keys would make a login expensive; OpenSSL does not accept them either."""
 DEFAULT_LEEWAY = 150
 DEFAULT_CLOCK_SKEW = 60
 _SECOND = 1_000_000_000
@@ -46,13 +46,13 @@ class JwtConfig(Wire, frozen=True):
 
 
 class JwtSettings(NamedTuple):
-    """The settings of an auth method, checked; leeways in seconds."""
+    """The validated settings of an auth method; leeways in seconds."""
 
     keys: tuple[PublicKey, ...]
     jwks_url: str
     discovery_url: str
     authorities: str
-    """PEM certificates that verify the server of the keys; "": the system's."""
+    """PEM certificates that verify the key server; "" for the system's CAs."""
     algorithms: frozenset[str] | None
     """The allowed algorithms; None: all that fit the keys."""
     audiences: tuple[str, ...]

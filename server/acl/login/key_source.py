@@ -23,7 +23,7 @@ DEFAULT_MAX_AGE = 30.0
 """Seconds for which keys without `Cache-Control: max-age` are fresh."""
 MAX_MAX_AGE = 3600.0
 STALE_LIMIT = 86400.0
-"""Seconds for which cached keys are used while their issuer is unavailable; even one that was withdrawn meanwhile."""
+"""Seconds for which cached keys, even withdrawn ones, are used while their issuer is unavailable."""
 REFRESH_TIMEOUT = 3.0
 """Seconds that a login waits for new keys when there are old ones."""
 MIN_FETCH_INTERVAL = 1.0
@@ -53,7 +53,7 @@ class KeySource:
         self._fetch_task: asyncio.Task[IssuerKeys] | None = None
 
     async def current(self) -> tuple[IssuerKeys, float]:
-        """Return the keys, fetched if the cached ones are too old, and the time of their request.
+        """Return the keys, fetched if the cached ones are too old, and when they were requested.
 
         While the issuer is unavailable, the old ones are used. Raises LoginRefused when there are none.
         """
@@ -79,13 +79,13 @@ class KeySource:
         return self._keys
 
     async def close(self) -> None:
-        """Cancel the request that is under way."""
+        """Cancel the request in flight."""
         if self._fetch_task is not None:
             self._fetch_task.cancel()
             await asyncio.wait((self._fetch_task,))
 
     async def _fetch(self) -> None:
-        """Fetch the keys, or wait for the request that is under way."""
+        """Fetch the keys, or wait for the request in flight."""
         if self._fetch_task is None:
             self._fetch_task = asyncio.create_task(self._fetch_now())
             self._fetch_task.add_done_callback(self._on_fetched)
@@ -95,7 +95,7 @@ class KeySource:
     def _on_fetched(self, task: "asyncio.Task[IssuerKeys]") -> None:
         self._fetch_task = None
         if not task.cancelled():
-            task.exception()  # Callers that wait get it; without any it need not be reported.
+            task.exception()  # Waiting callers receive it; without any it need not be reported.
 
     async def _fetch_now(self) -> IssuerKeys:
         delay = self._requested_at + MIN_FETCH_INTERVAL - self._clock()

@@ -34,7 +34,7 @@ class KubernetesConfig(Wire, frozen=True):
 
 
 class KubernetesSettings(NamedTuple):
-    """The settings, checked: the API's URL, the authorities that verify it, and the token for requests."""
+    """The validated settings: the API's URL, the CAs that verify it, and the token for requests."""
 
     url: str
     authorities: str
@@ -82,7 +82,7 @@ def _headers(settings: KubernetesSettings) -> tuple[tuple[str, str], ...]:
 
 
 def review_request(settings: KubernetesSettings, token: str) -> HttpRequest:
-    """Return the request that verifies a token. Raises LoginRefused when it cannot be one."""
+    """Return the request that verifies a token. Raises LoginRefused if the token is malformed."""
     try:
         parse_token(token)
     except LoginRefused as error:

@@ -1,15 +1,15 @@
 """Logging in with a browser at an OpenID provider: the authorization code flow with PKCE, state and nonce.
 
-1. `authorization_url` makes the provider's URL at which a user logs in. All that is needed when they come back is in
-   the `state` that goes with them, sealed: nothing is stored, so no client can fill our memory without a token.
-2. They come back with that state and a code. `open_state` opens it; `token_request` is the request that trades the code
-   for tokens at the provider, and only we can make it, as it has the verifier that the challenge was made of.
+1. `authorization_url` builds the provider's login URL. Everything needed when the user returns is sealed in the `state`
+   parameter: nothing is stored, so a client without a token cannot fill our memory.
+2. The user returns with that state and a code. `open_state` unseals the state; `token_request` builds the request that
+   exchanges the code for tokens. Only we can make it, as it contains the verifier behind the challenge.
 3. `parse_tokens` and `check_claims` check the response; `jwt` checks the signature and the usual claims.
-4. `logout_url` makes the URL at which the user can end the session at the provider. Only the client keeps it.
+4. `logout_url` builds the URL at which the user can end the session at the provider. Only the client keeps it.
 
-Verifier and nonce follow from the state and a secret of this server, so no other server knows the state, nor does this
-one after a restart. The client has a nonce of its own, too (`client_nonce`): a state that was stolen, or that
-a foreign page brings into a browser, is of no use with another one.
+The verifier and the nonce are derived from the state and a secret of this server, so no other server accepts the state,
+nor does this one after a restart. The client also has its own nonce (`client_nonce`): a state that was stolen, or
+planted in a browser by another site, is useless with a different nonce.
 """
 
 import base64
@@ -78,7 +78,7 @@ def parse_provider(document: Mapping[str, Any]) -> Provider:
 def authorization_url(
     settings: OidcSettings, provider: Provider, login: LoginAttempt, secret: bytes, random: bytes, now: float
 ) -> str:
-    """Return the URL at which a user logs in. `random` makes this login unlike all others. Raises LoginRefused."""
+    """Return the URL at which a user logs in. `random` makes this login unique. Raises LoginRefused."""
     if not settings.allows(login.redirect_uri):
         raise LoginRefused(f"unauthorized redirect_uri: {login.redirect_uri[:300]}")
     if len(json.dumps(login.meta)) > MAX_META:
@@ -102,7 +102,7 @@ def authorization_url(
 
 
 def logout_url(settings: OidcSettings, provider: Provider, id_token: str) -> str:
-    """Return the URL at which a user logs out (RP-Initiated Logout 1.0); "" if there is no endpoint with https."""
+    """Return the URL at which a user logs out (RP-Initiated Logout 1.0); "" if there is no HTTPS endpoint."""
     endpoint = settings.logout_url or provider.end_session
     if not is_https_url(endpoint):  # The URL contains the ID token.
         return ""
@@ -181,7 +181,7 @@ def parse_tokens(response: HttpResponse) -> tuple[str, str]:
 
 
 def check_claims(settings: OidcSettings, claims: Mapping[str, Any], state: str, secret: bytes) -> None:
-    """Raise LoginRefused unless an ID token was made for this login and for us."""
+    """Raise LoginRefused unless an ID token was issued for this login and for us."""
     nonce = claims.get("nonce")
     if not isinstance(nonce, str) or not hmac.compare_digest(nonce.encode(), _nonce(secret, state).encode()):
         raise LoginRefused("the id_token is of another login: its nonce differs")

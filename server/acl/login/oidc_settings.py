@@ -1,4 +1,4 @@
-"""The `Config` of an auth method of type `oidc`: the provider for logins in a browser, and our client there.
+"""The `Config` of an auth method of type `oidc`: the provider for logins in a browser, and our OIDC client.
 
 Source: the public documentation of the OIDC auth method.
 """
@@ -16,7 +16,7 @@ from server.acl.login.jwt_settings import read_settings as read_jwt_settings
 
 OIDC = "oidc"
 MAX_REDIRECTS = 100
-"""Entries of `AllowedRedirectURIs`."""
+"""Maximum entries of `AllowedRedirectURIs`."""
 _LOCAL = ("localhost", "127.0.0.1", "::1")
 _JWT_KEYS = (
     *("JWKSURL", "JWKSCACert", "JWTValidationPubKeys", "BoundIssuer"),
@@ -47,7 +47,7 @@ class OidcConfig(Wire, frozen=True):
 
 
 class OidcSettings(NamedTuple):
-    """The settings, checked; `token` has those for verifying the provider's ID tokens."""
+    """The validated settings; `token` has those for verifying the provider's ID tokens."""
 
     client_id: str
     client_secret: str
@@ -61,7 +61,7 @@ class OidcSettings(NamedTuple):
     post_logout_redirect_uri: str
 
     def allows(self, redirect_uri: str) -> bool:
-        """Return whether the provider may redirect to a URI. For this machine any port will do (RFC 8252, 7.3)."""
+        """Return whether the provider may redirect to a URI. On loopback any port will do (RFC 8252, 7.3)."""
         return any(
             redirect_uri == allowed or _matches_except_port(redirect_uri, allowed) for allowed in self.redirect_uris
         )
@@ -126,7 +126,7 @@ def read_settings(config: dict[str, Any] | None) -> OidcSettings:
 
 
 def _read_client_credentials(config: OidcConfig) -> ClientAssertion | None:
-    """Return the client's assertion, if it has one. Raises InvalidSettings unless a stolen code is of no use."""
+    """Return the client's assertion, if it has one. Raises InvalidSettings if a stolen code would be usable."""
     assertion = config.oidc_client_assertion
     if assertion is not None and config.oidc_client_secret:
         raise InvalidSettings("only one of 'OIDCClientSecret' and 'OIDCClientAssertion' can be set")
@@ -148,7 +148,7 @@ def hide_private_key(value: Any, placeholder: str) -> Any:
 
 
 def is_https_url(url: str) -> bool:
-    """Return whether a URL is one of https with a host, and can be printed on a terminal."""
+    """Return whether a URL is an HTTPS URL with a host, and is safe to print on a terminal."""
     return url.startswith("https://") and url.isprintable() and not find_url_problem(url)
 
 

@@ -1,7 +1,7 @@
-"""Auth methods at work: checks their settings and verifies credentials, with requests to the issuers.
+"""Checks the settings of auth methods and verifies credentials, with requests to the issuers.
 
-A thin driver: it sends the requests of the pure modules (`jwt`, `kubernetes`, `aws_iam`) and passes the responses. It
-caches the keys of JWT issuers by auth method, until its settings change.
+A thin driver: it sends the requests of the pure modules (`jwt`, `kubernetes`, `aws_iam`) and passes the responses back.
+It caches the keys of JWT issuers by auth method, until its settings change.
 """
 
 import asyncio
@@ -40,11 +40,11 @@ T = TypeVar("T")
 TYPES = (AWS_IAM, JWT, KUBERNETES)
 """In Consul's order; its Enterprise edition has `oidc`, too."""
 MAX_SOURCES = 128
-"""Limit of the auth methods whose keys are cached."""
+"""Maximum auth methods whose keys are cached."""
 LOGIN_TIMEOUT = 30.0
-"""Seconds that a login may take in all."""
+"""Seconds that a login may take in total."""
 MAX_REQUESTS = 32
-"""Limit of concurrent requests."""
+"""Maximum concurrent requests."""
 _RETRY_DELAY = 0.2
 """Seconds before the first retry of a request to AWS; doubled each time."""
 
@@ -66,13 +66,13 @@ def check_settings(kind: str, config: dict[str, Any] | None) -> Shape:
         return kubernetes.SHAPE
     if kind == AWS_IAM:
         return aws_settings.read_settings(config).shape
-    if kind == OIDC and config:  # Without settings it is refused as by a Consul that does not have it.
+    if kind == OIDC and config:  # Without a config, reject it as free Consul does.
         return oidc_settings.read_settings(config).token.shape
     raise InvalidSettings(f"Type should be one of: [{' '.join(TYPES)}]")
 
 
 class Verifier:
-    """Verifies credentials. `send` and the clocks (seconds; of the day, and a monotonic one) are for tests."""
+    """Verifies credentials. `send` and the two clocks (wall and monotonic, in seconds) are for tests."""
 
     def __init__(
         self,
@@ -109,7 +109,7 @@ class Verifier:
             raise InvalidSettings(f"error checking {name}: {error}") from None
 
     async def close(self) -> None:
-        """Cancel what is under way."""
+        """Cancel all requests in flight."""
         for _, source in self._sources.values():
             await source.close()
 

@@ -44,7 +44,7 @@ class VaultResponse(NamedTuple):
         return any(text in error for error in self.errors)
 
     def text(self, name: str) -> str:
-        """Return a string field of the data; "" without it."""
+        """Return a string field of the data; "" if it is missing."""
         value = self.data.get(name)
         return value if isinstance(value, str) else ""
 
@@ -70,7 +70,7 @@ def send_checked(request: VaultRequest, advice: str = "") -> Plan[VaultResponse]
 
 
 def to_error(request: VaultRequest, response: VaultResponse, advice: str = "") -> VaultError:
-    """Return the error for a refused request; `advice` is for a missing permission."""
+    """Return the error for a refused request; `advice` is added if a permission is missing."""
     reason = "; ".join(" ".join(error.split()) for error in response.errors)[:500] or "no reason given"
     if response.status == 403 and advice:
         reason += f"; {advice}"

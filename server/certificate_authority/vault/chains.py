@@ -1,7 +1,7 @@
 """Finds the path from a PKI engine's certificates to their root. Pure.
 
-Vault lists an engine's default issuer first; the others follow in an order of its own, with the root before a renewal
-and with roots that a successor has signed.
+Vault lists an engine's default issuer first; the others follow in Vault's own order, and include the root from before a
+renewal and roots that a successor has signed.
 """
 
 from collections.abc import Sequence
@@ -18,7 +18,7 @@ def path_to_root(
 ) -> list[x509.Certificate]:
     """Return the certificates from the first one up to a self-signed one; without such a root, the best partial path.
 
-    Of several roots it prefers one that is valid at `now` (seconds since the epoch), then that with the key of the
+    Of several roots it prefers one that is valid at `now` (seconds since the epoch), then the one with the key of the
     `active` one, then the nearest, then the one that expires last.
     """
 
@@ -28,7 +28,7 @@ def path_to_root(
 
     candidates = list(dict.fromkeys(chain_certificates[1:MAX_CERTIFICATES]))
     paths = [chain_certificates[:1]] if chain_certificates else []
-    for path in paths:  # It grows meanwhile.
+    for path in paths:  # The list grows during the loop.
         if _is_root(path[-1]):
             continue
         for issuer in [candidate for candidate in candidates if certificates.is_issued_by(path[-1], candidate)]:
@@ -38,7 +38,7 @@ def path_to_root(
 
 
 def has_same_key(certificate: x509.Certificate, other: x509.Certificate) -> bool:
-    """Return whether two certificates are of one authority, which may have been renewed."""
+    """Return whether two certificates belong to the same CA, which may have been renewed."""
     return certificate.subject == other.subject and certificates.key_identifier(
         certificate
     ) == certificates.key_identifier(other)

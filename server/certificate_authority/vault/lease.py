@@ -11,16 +11,16 @@ class LeaseAction(enum.Enum):
     KEEP = enum.auto()
     RENEW = enum.auto()
     REPLACE = enum.auto()
-    """It cannot be renewed, or only for less than at first: it approaches its maximum lifetime."""
+    """It cannot be renewed, or only for a shorter TTL than at first: it is nearing its maximum lifetime."""
 
 
 class Lease(NamedTuple):
-    """A token; times in seconds, `granted` by any clock."""
+    """A token; times in seconds, `granted` on any clock."""
 
     token: str
     granted: float
     ttl: float = 0.0
-    """Seconds from then until it expires; 0: never."""
+    """Seconds from `granted` until it expires; 0 means never."""
     renewable: bool = False
     first_ttl: float = 0.0
 
@@ -28,7 +28,7 @@ class Lease(NamedTuple):
         return f"Lease({self.granted}, {self.ttl}, {self.renewable})"  # The token is a secret.
 
     def next_action(self, now: float) -> LeaseAction:
-        """Return the action at a time: none for the first half of its lifetime."""
+        """Return the action that is due at `now`: none during the first half of the lifetime."""
         if not self.ttl or now < self.granted + self.ttl / 2:
             return LeaseAction.KEEP
         return LeaseAction.RENEW if self.renewable and self.ttl >= self.first_ttl / 2 else LeaseAction.REPLACE

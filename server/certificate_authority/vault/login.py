@@ -19,7 +19,7 @@ _FILES = {
 }
 """By type, the parameters that name a file, and the parameter that the file's contents replace."""
 _USER_IN_PATH = ("userpass", "ldap", "okta", "radius")
-"""Types whose user stands in the path."""
+"""Types that have the user name in the path."""
 _REQUIRED = {
     "kubernetes": ("role", "jwt"),
     "jwt": ("role", "jwt"),

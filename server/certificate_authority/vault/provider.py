@@ -26,7 +26,7 @@ SignRequest = Callable[[x509.CertificateSigningRequest], Awaitable[str]]
 
 
 class VaultProvider:
-    """Has a Vault sign. The state for a later leader is in the rows of the roots and in Vault itself."""
+    """Signs through Vault. The state for a later leader is in the rows of the roots and in Vault itself."""
 
     name = "vault"
 
@@ -109,7 +109,7 @@ class VaultProvider:
         return certificates.to_pem(await self._new_issuer(chain, sign_in_primary))
 
     async def sign_leaf(self, leaf: LeafRequest) -> tuple[IssuedCertificate, str]:
-        """Have Vault sign."""
+        """Sign a leaf through Vault."""
         try:
             return await self._session.run(self._pki.sign_leaf(leaf))
         except VaultError as error:
@@ -118,7 +118,7 @@ class VaultProvider:
             raise
 
     async def sign_intermediate(self, request: x509.CertificateSigningRequest) -> str:
-        """Have Vault's root engine sign."""
+        """Sign an intermediate certificate with Vault's root engine."""
         return await self._sign(request)
 
     async def cross_sign(self, root: str) -> tuple[str, ...]:

@@ -49,7 +49,7 @@ def restore(settings: dict[str, Any], old_settings: dict[str, Any]) -> dict[str,
     """Return the settings with each `hidden` replaced by the secret in the old ones.
 
     Raises RpcError where there is none, or where it would go to another Vault: a user who may change the configuration
-    must not obtain a secret by that.
+    must not obtain a secret that way.
     """
     result = {
         key: _restore_value(value, normalize_keys(old_settings).get(key.lower().replace("_", "")))

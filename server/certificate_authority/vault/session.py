@@ -25,14 +25,14 @@ log = logging.getLogger("lictor.connect.ca")
 
 T = TypeVar("T")
 TIMEOUT = 10.0
-"""Seconds until there must be a response."""
+"""Seconds to wait for a response."""
 RETRY_DELAYS = (0.5, 1.0)
 """Seconds before the retries of a failed request; Vault may demand more, up to MAX_RETRY_DELAY."""
 MAX_RETRY_DELAY = 3.0
 MAX_CONCURRENT = 32
-"""Limit of concurrent requests; others wait, and their time-out runs meanwhile."""
+"""Maximum concurrent requests; others wait, and the wait counts against their timeout."""
 MAX_CREDENTIAL = 64 << 10
-"""Bytes of a file with a credential."""
+"""Maximum size of a credential file, in bytes."""
 REVOCATION_GRACE = 5.0
 """Seconds after a login before a refusal may mean that the token was revoked."""
 
@@ -105,7 +105,7 @@ class VaultSession:
                 remaining,
                 to_error(request, response),
             )
-            self._lease = Lease(old.token, old.granted)  # There is nothing more to do about it.
+            self._lease = Lease(old.token, old.granted)  # Nothing more can be done about it.
 
     async def _log_in(self) -> Lease:
         """Log in, or look up the lifetime of the configured token."""
@@ -160,12 +160,12 @@ class VaultSession:
         except TimeoutError:
             raise RpcError(f"Vault does not answer: {request.method} {url}: context deadline exceeded") from None
         except RequestFailed as error:
-            self._tls = None  # Its files may be other ones by now.
+            self._tls = None  # Its files may have changed.
             raise RpcError(f"Vault does not answer: {error}") from None
         return _parse_response(response)
 
     async def _send_with_retries(self, request: HttpRequest) -> http_request.HttpResponse:
-        """Send a request, with retries where Vault is busy, as its own client does."""
+        """Send a request, with retries while Vault is busy, as its own client does."""
         for delay in (*RETRY_DELAYS, 0.0):
             async with self._slots:
                 response = await self._send(request)
@@ -182,7 +182,7 @@ class VaultSession:
         if self._tls is None and request.url.startswith("https:"):
             self._tls = await asyncio.to_thread(_make_tls, self._settings)
         response = await http_request.fetch(request, TIMEOUT, self._tls)
-        if response.status in (307, 308):  # A Vault on standby names the active one.
+        if response.status in (307, 308):  # A standby Vault redirects to the active one.
             target = urljoin(request.url, response.headers.get("location", ""))
             if urlsplit(target).scheme == urlsplit(request.url).scheme:
                 response = await http_request.fetch(request._replace(url=target), TIMEOUT, self._tls)
@@ -207,7 +207,7 @@ def _make_tls(settings: VaultSettings) -> Tls:
 
 
 def _open_nonblocking(path: str, flags: int) -> int:
-    """Open without blocking: a pipe would wait for its writer, and the whole authority with it."""
+    """Open without blocking: a pipe would wait for its writer, and block the whole CA."""
     return os.open(path, flags | os.O_NONBLOCK)
 
 

@@ -48,7 +48,7 @@ class VaultSettings(Wire, frozen=True):
 
 
 def read_settings(config: dict[str, Any] | None) -> VaultSettings:
-    """Read and check the settings. Raises RpcError that names the invalid one."""
+    """Read and check the settings. Raises RpcError naming the invalid one."""
     try:
         settings = decode_ignoring_unknown(VaultSettings, config)
     except WeakError as error:

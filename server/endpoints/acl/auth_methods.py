@@ -46,7 +46,7 @@ _STUB_FIELDS = ACLAuthMethodListStub.__struct_fields__
 
 @read("ACL.AuthMethodRead")
 def read_method(context: Context, args: ACLAuthMethodGetRequest, watch: Watch | None) -> ACLAuthMethodResponse:
-    """Return one auth method by its name. Its private key is hidden where the secrets of tokens are."""
+    """Return one auth method by its name. Its private key is hidden whenever token secrets are."""
     check_logins_enabled(context)
     authz = authorizer(context, args.token)
     authz.require("acl", "read")

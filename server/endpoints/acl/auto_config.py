@@ -26,7 +26,7 @@ DISABLED = "Auto Config is disabled"
 
 @write("AutoConfig.InitialConfiguration")
 async def initial_configuration(context: Context, args: AutoConfigRequest) -> AutoConfigResponse:
-    """Return what an agent needs to join, if its JWT allows it to be the node that it names."""
+    """Return what an agent needs to join, if its JWT allows it to be the requested node."""
     offer = context.auto_config
     if offer is None:
         raise RpcError(DISABLED)
@@ -69,15 +69,15 @@ async def initial_configuration(context: Context, args: AutoConfigRequest) -> Au
 
 
 def _is_valid_token(context: Context, secret_id: str) -> bool:
-    """Return whether an agent can keep its present token, which may have been deleted."""
+    """Return whether an agent can keep its current token, which may have been deleted."""
     if secret_id and context.acl.remote_tokens is not None:
-        return True  # It may be one of the primary datacenter.
+        return True  # It may belong to the primary datacenter.
     token = context.fsm.store.acl.token_by_secret(secret_id)
     return token is not None and not is_expired(token, context.now_nanoseconds())
 
 
 async def _create_agent_token(context: Context, node_identity: ACLNodeIdentity) -> str:
-    """Create a token with which the agent may be its node and no other; returns its secret."""
+    """Create a token that lets the agent act as its own node only; returns its secret."""
     description = f"Auto Config Token for Node {go_quote(node_identity.node_name)}"
     token = ACLToken(description=description, local=True, node_identities=[node_identity])
     return (await create_token(context, token)).secret_id

@@ -45,12 +45,12 @@ log = logging.getLogger("lictor.acl")
 
 _LOGIN_DESCRIPTION = "token created via login"
 MAX_META = 64 << 10
-"""Bytes of a login's metadata."""
+"""Maximum size of a login's metadata, in bytes."""
 
 
 @write("ACL.Login")
 async def login(context: Context, args: ACLLoginRequest) -> ACLToken:
-    """Create a token for a credential of an auth method, with the rights that the binding rules grant."""
+    """Create a token for a credential of an auth method, with the permissions that the binding rules grant."""
     check_logins_enabled(context)
     auth = args.auth
     if auth is None:
@@ -74,7 +74,7 @@ async def _create_login_token(
         # The method and its rules may have changed during the verification.
         method = _current_method(context, method)
         rules, _ = context.fsm.store.acl.binding_rules(method.name)
-        # Kubernetes' controller writes one for each service: parsing thousands of selectors takes a while.
+        # The Kubernetes controller writes one for each service: parsing thousands of selectors takes a while.
         granted_bindings = _existing_bindings(
             context.fsm.store.acl, await asyncio.to_thread(compute_bindings, rules, identity)
         )
@@ -180,7 +180,7 @@ async def oidc_auth_url(context: Context, args: ACLOIDCAuthURLRequest) -> ACLOID
 
 @write("ACL.OIDCCallback")
 async def oidc_callback(context: Context, args: ACLOIDCCallbackRequest) -> ACLOIDCToken:
-    """Create a token for a user who logged in at an OpenID provider, with the rights that the binding rules
+    """Create a token for a user who logged in at an OpenID provider, with the permissions that the binding rules
     grant.
     """
     check_logins_enabled(context)

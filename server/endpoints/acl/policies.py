@@ -1,4 +1,4 @@
-"""ACL: policies, and the authorization of single accesses."""
+"""ACL: policies, and the authorization of individual access requests."""
 
 from functools import partial
 
@@ -63,7 +63,7 @@ def list_policies(context: Context, args: ACLPolicyListRequest, watch: Watch | N
 
 @read("ACL.PolicyBatchRead")
 def read_policies(context: Context, args: ACLPolicyBatchGetRequest, watch: Watch | None) -> ACLPolicyBatchResponse:
-    """Return the policies with these IDs, as far as they exist."""
+    """Return the policies with these IDs that exist."""
     check_enabled(context)
     authorizer(context, args.token).require("acl", "read")
     acl = context.fsm.store.acl
@@ -74,7 +74,7 @@ def read_policies(context: Context, args: ACLPolicyBatchGetRequest, watch: Watch
 
 @read("ACL.PolicyResolve")
 def resolve_policies(context: Context, args: ACLPolicyBatchGetRequest, watch: Watch | None) -> ACLPolicyBatchResponse:
-    """Return the policies with these IDs, as far as they belong to the request's token."""
+    """Return the policies with these IDs that belong to the request's token."""
     check_enabled(context)
     token = context.acl.token(args.token)
     requested_ids = frozenset(args.policy_ids or ())

@@ -65,7 +65,7 @@ def list_roles(context: Context, args: ACLRoleListRequest, watch: Watch | None) 
 
 @read("ACL.RoleBatchRead")
 def read_roles(context: Context, args: ACLRoleBatchGetRequest, watch: Watch | None) -> ACLRoleBatchResponse:
-    """Return the roles with these IDs, as far as they exist."""
+    """Return the roles with these IDs that exist."""
     check_enabled(context)
     authorizer(context, args.token).require("acl", "read")
     acl = context.fsm.store.acl
@@ -76,7 +76,7 @@ def read_roles(context: Context, args: ACLRoleBatchGetRequest, watch: Watch | No
 
 @read("ACL.RoleResolve")
 def resolve_roles(context: Context, args: ACLRoleBatchGetRequest, watch: Watch | None) -> ACLRoleBatchResponse:
-    """Return the roles with these IDs, as far as they belong to the request's token."""
+    """Return the roles with these IDs that belong to the request's token."""
     check_enabled(context)
     token = context.acl.token(args.token)
     requested_ids = frozenset(args.role_ids or ())

@@ -56,7 +56,7 @@ _STUB_FIELDS = tuple(name for name in ACLTokenListStub.__struct_fields__ if name
 
 @read("ACL.TokenRead")
 def read_token(context: Context, args: ACLTokenGetRequest, watch: Watch | None) -> ACLTokenResponse:
-    """Return one token: by its accessor, or by its secret, which needs no further right."""
+    """Return one token: by its accessor, or by its secret, which needs no further permission."""
     check_enabled(context)
     acl = context.fsm.store.acl
     redacted = False
@@ -94,7 +94,7 @@ def _redact(token: ACLToken) -> ACLToken:
 
 @read("ACL.TokenList")
 def list_tokens(context: Context, args: ACLTokenListRequest, watch: Watch | None) -> ACLTokenListResponse:
-    """Return all tokens, or those of a policy, a role or an auth method; secrets need the right to write."""
+    """Return all tokens, or those of a policy, a role or an auth method; secrets need write permission."""
     check_enabled(context)
     authz = authorizer(context, args.token)
     authz.require("acl", "read")
@@ -131,7 +131,7 @@ def _to_stub(token: ACLToken, authz: Authorizer) -> ACLTokenListStub:
 
 @read("ACL.TokenBatchRead")
 def read_tokens(context: Context, args: ACLTokenBatchGetRequest, watch: Watch | None) -> ACLTokenBatchResponse:
-    """Return the tokens with these accessors, as far as they exist."""
+    """Return the tokens with these accessors that exist."""
     check_enabled(context)
     authz = authorizer(context, args.token)
     authz.require("acl", "read")
@@ -147,12 +147,12 @@ def read_tokens(context: Context, args: ACLTokenBatchGetRequest, watch: Watch | 
 
 @write("ACL.TokenSet")
 async def set_token(context: Context, args: ACLTokenSetRequest) -> ACLToken:
-    """Create a token, or replace its rights; returns it as it is stored."""
+    """Create a token, or replace its permissions; returns it as it is stored."""
     check_enabled(context)
     authorizer(context, args.token).require("acl", "write")
     token = args.acl_token
     for name, legacy in (("Rules", token.rules), ("Type", token.type)):
-        if legacy:  # Only an older agent forwards them. Without them the token would have other rights.
+        if legacy:  # Only older agents send them. Dropping them would change the token's permissions.
             raise RpcError(f"Invalid Token: {name} is a field of legacy tokens, link Policies instead")
     if args.create or not token.accessor_id:
         return await create_token(context, token)
@@ -220,7 +220,7 @@ def _with_expiration(context: Context, token: ACLToken, now: int) -> ACLToken:
 
 
 async def _update(context: Context, token: ACLToken) -> ACLToken:
-    """Replace the rights of a token; validates again whenever the token was changed concurrently."""
+    """Replace the permissions of a token; validates again whenever the token was changed concurrently."""
     while True:
         stored = await _store(context, _apply_update(context, token))
         if stored is not None:
@@ -292,7 +292,7 @@ async def _store(context: Context, token: ACLToken) -> ACLToken | None:
 
 @write("ACL.TokenClone")
 async def clone_token(context: Context, args: ACLTokenSetRequest) -> ACLToken:
-    """Create another token with the same rights."""
+    """Create another token with the same permissions."""
     check_enabled(context)
     authorizer(context, args.token).require("acl", "write")
     original, _ = context.fsm.store.acl.token(args.acl_token.accessor_id)

@@ -40,7 +40,7 @@ def check_logins_enabled(context: Context) -> None:
 
 
 def check_policy_name(name: str) -> None:
-    """Validate the name of a policy, which may have one slash inside. Raises RpcError."""
+    """Validate the name of a policy, which may contain one slash. Raises RpcError."""
     if not name:
         raise RpcError("Invalid Policy: no Name is set")
     invalid = "Invalid Policy: invalid Name."

@@ -70,7 +70,7 @@ async def register(context: Context, args: RegisterRequest) -> Empty:
             raise RpcError(f"failed inserting service: {error.text}") from None
     await (
         context.wait_until_reconciled()
-    )  # Else an early agent would create a node without serfHealth, which sessions need.
+    )  # Otherwise an early agent would create a node without serfHealth, which sessions need.
     store = context.fsm.store
     if request.service is not None:
         require_service_write(store, authz, args.node, request.service)

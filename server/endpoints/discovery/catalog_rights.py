@@ -1,7 +1,7 @@
-"""The rights to write nodes, services and checks.
+"""The permissions needed to write nodes, services and checks.
 
-A rule is about an exact name, but the catalog finds rows by ID, and by name in any case of letters. So a write also
-needs the right to each stored row that it replaces or removes.
+A rule matches an exact name, but the catalog finds rows by ID, and by name case-insensitively. A write therefore also
+needs permission for each stored row that it replaces or removes.
 """
 
 from model.acl.check_rights import require_check_owner, require_reserved_id
@@ -14,13 +14,13 @@ from server.state.store import Store
 
 
 def stored_node_name(store: Store, name: str) -> str:
-    """Return a node's name as the catalog spells it; that of an unknown node as it is."""
+    """Return a node's name as the catalog spells it; an unknown name is returned unchanged."""
     node = store.catalog.nodes.get(name.lower())
     return node.node if node is not None else name
 
 
 def stored_service_name(store: Store, name: str) -> str:
-    """Return a service's name as its instances spell it; as it is if any has this spelling, or there is none."""
+    """Return a service's name as its instances spell it; unchanged if any has this spelling, or there are none."""
     instances = store.catalog.instances
     first = instances.first_by("name", name.lower())
     if first is None or first.service.service == name:
@@ -32,7 +32,7 @@ def stored_service_name(store: Store, name: str) -> str:
 def require_node_write(store: Store, authz: Authorizer, name: str, node_id: str, is_removal: bool = False) -> None:
     """Raise RpcError unless a token may write a node, and those that have its name or ID now.
 
-    A failed node may be replaced without the right to it, as by its own agent that starts with a new name.
+    A failed node may be replaced without permission for it, as when its own agent restarts with a new name.
     """
     authz.require("node", "write", name)
     if authz.allows_all:

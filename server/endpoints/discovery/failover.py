@@ -42,7 +42,7 @@ async def execute_failover(
     result: PreparedQueryExecuteResponse,
     find_in_peer: Callable[[str], list[CheckServiceNode]],
 ) -> PreparedQueryExecuteResponse:
-    """Return the result of the first target with instances; of the last one when none has.
+    """Return the result of the first target with instances; or of the last target if none has any.
 
     `find_in_peer` returns the instances that were imported from a peer.
     """

@@ -1,8 +1,8 @@
-"""The filter by health that client agents from Consul 1.19 on leave to the servers.
+"""The health filter that client agents of Consul 1.19 and later leave to the servers.
 
-What is documented is who filters and what for, not which number stands for what; that an agent has no wish is 0, as
-older ones send nothing. The rest follows from who asks. Over HTTP there is one filter, `?passing`, and such requests
-bear the caller's address. DNS names none that is critical.
+The documentation says which callers filter and why, but not what each number means. 0 must mean no filter, as older
+agents send nothing. Otherwise the filter is inferred from the caller: HTTP requests carry the caller's address and have
+only one filter, `?passing`; DNS excludes critical instances.
 """
 
 from model.structs.catalog import CheckServiceNode
@@ -10,7 +10,7 @@ from model.structs.catalog_rpc import ServiceSpecificRequest
 
 
 def filter_by_health(args: ServiceSpecificRequest, rows: list[CheckServiceNode]) -> list[CheckServiceNode]:
-    """Return the instances that are healthy enough for who asks: all of them, unless a filter is wished for."""
+    """Return the instances that are healthy enough for the caller: all of them, unless a filter is requested."""
     if not args.health_filter_type:
         return rows
     if args.source.ip:

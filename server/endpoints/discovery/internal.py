@@ -126,7 +126,7 @@ def service_dump(context: Context, args: ServiceDumpRequest, watch: Watch | None
 
 @read("Internal.CatalogOverview")
 def catalog_overview(context: Context, args: DCSpecificRequest, watch: Watch | None) -> CatalogSummary:
-    """Counts of nodes, services and checks by health."""
+    """Return counts of nodes, services and checks by health."""
     if not authorizer(context, args.token).allowed("operator", "read"):
         raise RpcError(f"{PERMISSION_DENIED}: token with AccessorID '' lacks permission 'operator:read'")
     catalog = context.fsm.store.catalog
@@ -168,7 +168,7 @@ def _summary(name: str, statuses: list[str]) -> HealthSummary:
 
 @local("Internal.ProxyReports")
 async def proxy_reports(context: Context, args: ProxyReportsRequest) -> ProxyReportsResponse:
-    """Ask agents of this datacenter about the proxies of a service, for another datacenter."""
+    """Query this datacenter's agents about the proxies of a service, on behalf of another datacenter."""
     authorizer(context, args.token).require("service", "write", args.service)
     query = ProxyQuery(service=args.service, skip=args.skip)
     try:

@@ -117,9 +117,7 @@ def _redact_token(query: PreparedQuery, authz: Authorizer) -> PreparedQuery:
 
 
 def _can_read(query: PreparedQuery, authz: Authorizer) -> bool:
-    """Return whether a token may read a query; those without a name need the right to manage tokens, or their
-    ID.
-    """
+    """Return whether a token may read a query; unnamed queries need permission to manage tokens, or their ID."""
     if authz.allowed("acl", "write"):
         return True
     return bool(query.name or query.template.type) and authz.allowed("query", "read", query.name)
@@ -261,7 +259,7 @@ def _matches(row: CheckServiceNode, criteria: ServiceQuery) -> bool:
 
 
 def _distance_source(store: Store, service: ServiceQuery, args: PreparedQueryExecuteRequest) -> QuerySource:
-    """Return the node from which distances count: the caller's choice, else that of the query."""
+    """Return the node from which distances are measured: the caller's choice, else that of the query."""
     node_name = args.source.node or service.near
     if node_name == "_ip":
         address = args.source.ip

@@ -35,7 +35,7 @@ _KINDS = {
 }
 SHARE_MARGIN = 1.1
 MIN_SHARE = 10
-"""Proxies that a server takes beyond its share in any case, so that a few of them do not go round in circles."""
+"""Proxies that a server always accepts beyond its share, so that a handful do not bounce between servers."""
 _DEFAULT = "default"
 """The namespace and the partition of everything."""
 
@@ -52,7 +52,7 @@ def dataplane_calls(context: Context) -> dict[str, Method]:
 
     async def bootstrap(request: Request) -> bytes:
         await require_current(context, "DataplaneService.GetEnvoyBootstrapParams")
-        # Older dataplanes fill in only the service's ID, the newest one both.
+        # Older dataplanes only fill in the service's ID; the newest fills in both.
         node_id, node_name, proxy_id = request.text(1), request.text(2), request.text(6) or request.text(3)
 
         def read(authz: Authorizer) -> bytes:
@@ -91,7 +91,7 @@ def find_node(store: Store, node_id: str, name: str) -> Node:
 
 
 def find_proxy(store: Store, authz: Authorizer, node: Node, proxy_id: str) -> NodeService:
-    """Return a proxy of a node, with the central defaults filled in. Raises CallError, also for a hidden one."""
+    """Return a proxy of a node, with the central defaults filled in. Raises CallError, including for a hidden one."""
     instance = store.catalog.instance(node.node, proxy_id)
     if instance is None or not authz.service_read(instance.service.service):
         raise CallError(Code.NOT_FOUND, "Service not found")
@@ -99,7 +99,7 @@ def find_proxy(store: Store, authz: Authorizer, node: Node, proxy_id: str) -> No
 
 
 def encode_bootstrap(node: Node, service: NodeService, datacenter: str) -> bytes:
-    """Return a `GetEnvoyBootstrapParamsResponse`. Fields 1 and 7 are for dataplanes of 1.16's time."""
+    """Return a `GetEnvoyBootstrapParamsResponse`. Fields 1 and 7 are for dataplanes of the 1.16 era."""
     owner = service.proxy.destination_service_name or service.service
     return b"".join(
         (

@@ -14,9 +14,9 @@ from server.query.context import Context
 
 SERVICE = "/hashicorp.consul.acl.ACLService/"
 MAX_LOGINS = 200
-"""Logins of one address that may be under way, as many as it may have HTTP connections: anybody can ask for one."""
+"""Maximum concurrent logins per address, the same as for HTTP connections: any client can request one."""
 MAX_CREDENTIAL = 64 << 10
-"""Bytes of a bearer token."""
+"""Maximum size of a bearer token, in bytes."""
 _UNKNOWN_METHOD = f"{ACL_NOT_FOUND}: auth method"
 _INVALID = "Invalid Login request"
 _FAILED_WRITE = ("raft apply failed", "failed to encode request")
@@ -75,7 +75,7 @@ async def _wait_for_token(context: Context, secret: str) -> None:
 
 
 async def _logout(context: Context, request: Request) -> bytes:
-    """Delete a token. One that no longer exists is no error: the caller may have missed the first response."""
+    """Delete a token. One that no longer exists is not an error: the caller may have missed the first response."""
     secret = request.text(1)
     if context.acl.settings.enabled and not secret:
         raise CallError(Code.INVALID_ARGUMENT, "token is required")

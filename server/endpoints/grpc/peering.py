@@ -1,4 +1,4 @@
-"""The gRPC calls about peers of Consul's client agents: for their proxies, and for `consul peering list`.
+"""The peering gRPC calls that Consul's client agents make: for their proxies, and for `consul peering list`.
 
 Each call is the ordinary read with the query options in the call's metadata, so it can block for a change like any
 other.

@@ -1,6 +1,6 @@
 """The common part of the gRPC services for clients without an agent: `consul-dataplane`, `consul-k8s`.
 
-A response is made from this server's own state, so it needs no leader. There is either one message
+A response is built from this server's own state, so it needs no leader. There is either one message
 (`rpc.grpc.unary`), or one at once and another after each change (`stream`).
 """
 
@@ -24,9 +24,9 @@ from server.query.context import Context
 
 NO_TOKEN = "An ACL token must be provided (via the `x-consul-token` metadata field) to call this endpoint"
 REPLICATION_LAG = 1.0
-"""Seconds after which a server that does not lead has applied what was acknowledged before."""
+"""Seconds within which a follower is assumed to have applied an acknowledged write."""
 RECHECK = 60.0
-"""Seconds after which a stream looks again at a token that may have expired."""
+"""Seconds after which a stream rechecks a token that may have expired."""
 
 
 def stream(context: Context, name: str, read: Callable[[Request, Watch], bytes]) -> Method:
@@ -70,7 +70,7 @@ async def require_current(context: Context, name: str) -> None:
 
 
 def require_token(context: Context, token: str) -> Callable[[Authorizer], None]:
-    """Return a check that any token passes, whatever its rights."""
+    """Return a check that any token passes, whatever its permissions."""
 
     def check(_: Authorizer) -> None:
         if context.acl.settings.enabled and not token:
@@ -83,10 +83,10 @@ T = TypeVar("T")
 
 
 async def read_settled(context: Context, token: str, read: Callable[[Authorizer], T]) -> T:
-    """Return the result of `read` on this server's state with the rights of a token.
+    """Return the result of `read` on this server's state with the permissions of a token.
 
-    A follower receives a new token or service a moment after the leader, and its author may read at once: so a missing
-    one is looked up again until it should be there. Raises RpcError, CallError.
+    A follower receives a new token or service a moment after the leader, and its author may read at once: so the lookup
+    of a missing one is retried until it should have arrived. Raises RpcError, CallError.
     """
     loop = asyncio.get_running_loop()
     deadline = loop.time() + REPLICATION_LAG

@@ -1,8 +1,8 @@
 """Streams of a service's instances, for client agents of Consul: they keep a view of each service that they
 query.
 
-The stream begins with all instances, followed by their changes. It is built on the ordinary blocking read, so rights,
-datacenters and forwarding are those of every other query.
+The stream begins with all instances, followed by their changes. It is built on the ordinary blocking read, so
+permissions, datacenters and forwarding are those of every other query.
 """
 
 import asyncio
@@ -28,18 +28,19 @@ MAX_CALLS = 10_000
 """Subscriptions on one connection: a client agent has one connection for all its services."""
 BLOCKING_WAIT = 600 * SECOND
 BATCH_SIZE = 100
-"""Instances that are encoded in one turn of the event loop, and sent in one message at the beginning."""
+"""Instances encoded per loop iteration, and sent per message of the initial snapshot."""
 MAX_UPDATE = 2 << 20
-"""Bytes of one update; clients take 4 MiB."""
+"""Maximum size of one update in bytes; clients accept 4 MiB."""
 _REGISTERED, _DEREGISTERED = 0, 1
 _REQUEST_FIELDS, _SUBJECT_FIELDS = frozenset(range(1, 11)), frozenset(range(1, 5))
 """The fields of a request and of its subject. Newer ones are refused: one that narrows the view must not be ignored,
-as agents that leave the filter by health to the servers would then hand out instances that are critical."""
+as agents that leave the health filter to the servers would then hand out instances that are critical.
+"""
 _Key = tuple[str, str, str]
 
 
 class SubscribeRequest(NamedTuple):
-    """A parsed `SubscribeRequest`. `since` is the index of the client's present view, 0 for none."""
+    """A parsed `SubscribeRequest`. `since` is the index of the client's current view, 0 for none."""
 
     topic: int
     service: str

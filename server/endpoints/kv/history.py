@@ -13,7 +13,7 @@ from server.query.context import Context, read
 
 
 def _open_history(context: Context, args: KeyHistoryRequest, watch: Watch | None) -> tuple[KvHistory, Authorizer]:
-    """Return the history and the caller's rights. Raises RpcError."""
+    """Return the history and the caller's permissions. Raises RpcError."""
     authz, history = authorizer(context, args.token), context.fsm.store.kv.history
     if args.recurse:
         check_list_policy(context, authz, args.key)
@@ -33,12 +33,12 @@ def _require_coverage(history: KvHistory, key: str) -> None:
 
 @read("KVS.History")
 def list_changes(context: Context, args: KeyHistoryRequest, watch: Watch | None) -> IndexedKeyChanges:
-    """Return the changes of a key or a prefix, the newest first. Only operators learn who made them."""
+    """Return the changes of a key or a prefix, the newest first. Only operators see who made them."""
     store = context.fsm.store
     history, authz = _open_history(context, args, watch)
     recorded_parts = []
     if args.recurse and not history.covers(args.key):
-        # A prefix that the token may not read is named by the part that it has asked for.
+        # A prefix that the token may not read is shown only as far as the requested part.
         below = (prefix for prefix in history.prefixes if prefix.startswith(args.key))
         recorded_parts = sorted({prefix if authz.key_read(prefix) else f"{args.key}…" for prefix in below})
     if not recorded_parts:

@@ -16,7 +16,7 @@ from server.query.context import Context, find_older_servers, propose, read, req
 from server.state.store import Store
 
 LOCK_ATTEMPTS = 5
-"""Attempts to lock a key that is released each time while the command is on its way."""
+"""Maximum attempts to lock a key that keeps being released while the command is in flight."""
 
 
 @write("KVS.Apply")
@@ -42,7 +42,7 @@ async def apply(context: Context, args: KVSRequest) -> bool:
 
 
 async def _lock(context: Context, args: KVSRequest) -> bool:
-    """Lock a key, unless a lock delay holds it back; also one that begins while the command is on its way."""
+    """Lock a key, unless it has a lock delay, including one that begins while the command is in flight."""
     for _ in range(LOCK_ATTEMPTS):
         store = context.fsm.store
         if not store.kv.may_lock(args.dir_ent.key, store.clock()):
@@ -54,7 +54,7 @@ async def _lock(context: Context, args: KVSRequest) -> bool:
 
 
 def judged_at(context: Context) -> int:
-    """Return what a command that locks keys says of the present state; 0 while a server would ignore that."""
+    """Return the `judged_at` value for a command that locks keys; 0 while any server would ignore it."""
     return 0 if find_older_servers(context, 5) else context.raft.applied_index + context.fsm.index_offset + 1
 
 
@@ -69,7 +69,7 @@ def _with_expiration(context: Context, args: KVSRequest) -> KVSRequest:
 
 
 def find_author(context: Context, token: str) -> Author | None:
-    """Return who makes the present call; None while keys have no history."""
+    """Return the author of the current call; None while the key history is disabled."""
     if not context.fsm.store.kv.history.max_bytes:
         return None
     usage, now = USAGE.get(), GoTime.from_unix_nanoseconds(context.now_nanoseconds())
@@ -86,7 +86,7 @@ def get(context: Context, args: KeyRequest, watch: Watch | None) -> IndexedDirEn
 
 
 def check_list_policy(context: Context, authz: Authorizer, prefix: str) -> None:
-    """Raise RpcError if `acl.enable_key_list_policy` requires the right to list, and the token lacks it."""
+    """Raise RpcError if `acl.enable_key_list_policy` requires list permission, and the token lacks it."""
     if context.acl.settings.key_list_policy:
         authz.require("key", "list", prefix)
 

@@ -1,6 +1,6 @@
 """Checks of the type `session`: they pass while their node has a session with a certain name.
 
-That session may depend on the check itself, so this passes before there is the session.
+That session may depend on the check itself, so the check is made to pass before the session exists.
 """
 
 import msgspec
@@ -22,7 +22,7 @@ def require_known_check(context: Context, check: HealthCheck) -> None:
 
 
 async def update_check(context: Context, check: HealthCheck, passes: bool) -> None:
-    """Write the status of a check of this type, if it has changed, unless somebody else writes the check."""
+    """Write the status of a check of this type, if it has changed, unless another writer changes the check."""
     status = "passing" if passes else "critical"
     if check.type != TYPE or check.status == status:
         return
@@ -38,7 +38,7 @@ def has_session(context: Context, check: HealthCheck) -> bool:
 
 
 async def prepare_checks(context: Context, session: Session) -> None:
-    """Let the checks pass that depend on a session which is about to be created."""
+    """Set to passing the checks that depend on a session that is about to be created."""
     for check in _checks_on(context, session):
         await update_check(context, check, passes=True)
 

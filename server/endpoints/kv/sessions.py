@@ -109,8 +109,8 @@ def node_sessions(context: Context, args: NodeSpecificRequest, watch: Watch | No
 async def renew(context: Context, args: SessionSpecificRequest) -> IndexedSessions:
     """Renew a session's TTL; the reply is empty when the session does not exist.
 
-    Holders of locks rely on a renewal for a whole TTL, so no other leader may have ended the session, nor this one be
-    about to.
+    Holders of locks rely on a renewal for a whole TTL, so the session must not have been ended by another leader, nor
+    be about to be ended by this one.
     """
     authz = authorizer(context, args.token)
     await confirm_leadership(context)
@@ -125,7 +125,7 @@ async def renew(context: Context, args: SessionSpecificRequest) -> IndexedSessio
 
 
 async def expire(context: Context, session_id: str) -> None:
-    """Destroy a session whose TTL is over, if it exists. Raises RaftError, RpcError."""
+    """Destroy a session whose TTL has expired, if it exists. Raises RaftError, RpcError."""
     session = context.fsm.store.sessions.rows.get(session_id)
     if session is not None:
         ending = Session(id=session_id, node=session.node)

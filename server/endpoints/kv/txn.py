@@ -63,7 +63,7 @@ def _can_read_target(store: Store, op: TxnOp, authz: Authorizer) -> bool:
 
 
 MAX_ROWS = 200_000
-"""Rows that a transaction may read."""
+"""Maximum rows that a transaction may read."""
 MAX_ROWS_WITH_WRITES = 5_000
 
 
@@ -104,7 +104,7 @@ def _prepare_operation(context: Context, op: TxnOp, authz: Authorizer) -> TxnOp:
         if op.service.verb in ("set", "cas"):
             check_metadata(op.service.node, service)
             require_service_write(store, authz, op.service.node, service)
-        else:  # Under this ID there may be a service of another name.
+        else:  # This ID may belong to a service with a different name.
             existing = store.catalog.instance(op.service.node, service.id)
             authz.require("service", "write", (existing.service if existing is not None else service).service)
         return msgspec.structs.replace(op, service=msgspec.structs.replace(op.service, service=service))
@@ -134,9 +134,7 @@ def _prepare_all(context: Context, ops: list[TxnOp], authz: Authorizer) -> tuple
 
 
 def _check_tree_reads(context: Context, ops: list[TxnOp]) -> list[TxnError]:
-    """Return an error if a transaction with writes reads too many keys: every server does that when it applies
-    the command.
-    """
+    """Return an error if a transaction with writes reads too many keys, as every server repeats those reads."""
     remaining = MAX_ROWS_WITH_WRITES
     for position, op in enumerate(ops):
         if op.kv is not None and op.kv.verb == "get-tree":

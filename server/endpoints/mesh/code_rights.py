@@ -1,4 +1,4 @@
-"""The rights to write code for proxies (`mesh.proxy_code`) in configuration entries and in the catalog."""
+"""The permissions to write code for proxies (`mesh.proxy_code`) in configuration entries and in the catalog."""
 
 from typing import Any
 
@@ -21,7 +21,7 @@ from server.query.authorizer import Authorizer
 from server.state.store import Store
 
 _SYNTHETIC_NODE = "synthetic-node"
-"""The metadata key of nodes for Kubernetes Pods, whose proxies may be one Envoy."""
+"""The metadata key that marks nodes for Kubernetes Pods, whose proxies may share one Envoy."""
 
 
 def authorize_entry_code(store: Store, authz: Authorizer, entry: Any) -> Any:
@@ -41,7 +41,7 @@ def authorize_entry_code(store: Store, authz: Authorizer, entry: Any) -> Any:
 
 
 def _holds_keys(store: Store, name: str) -> bool:
-    """Return whether a name is that of a gateway with the keys of others."""
+    """Return whether a name is that of a gateway that holds other services' keys."""
     return any(
         store.config_entries.get(kind, name)[0] is not None
         or store.catalog.instances.exists_by("kind_name", (kind, name.lower()))
@@ -53,7 +53,7 @@ def require_service_code(store: Store, authz: Authorizer, node: str, service: No
     """Raise RpcError unless a token may write the code in a registration of the catalog.
 
     Agents send their proxies with the central defaults merged in, and again with changes of checks. So code that the
-    defaults or the stored instance have already needs no right.
+    defaults or the stored instance already have needs no permission.
     """
     code = code_of_proxy(service.proxy)
     if not code or authz.allowed("mesh", "write"):

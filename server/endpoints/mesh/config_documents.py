@@ -1,7 +1,7 @@
 """Documents of other meshes, stored as they were written, and the entries compiled from them.
 
 Documents and records are rows of the system's metadata, which every release preserves and replicates, Consul too.
-They are written before the entries, so that the next writer sees what a server that died has left undone.
+They are written before the entries, so that the next writer sees what a crashed server left unfinished.
 """
 
 import asyncio
@@ -50,7 +50,7 @@ from server.query.context import WRITES, Context, propose, read, require_current
 from server.state.store import Store
 
 MAX_ATTEMPTS = 10
-"""Attempts to compile everything when entries change concurrently."""
+"""Maximum compilation attempts when entries change concurrently."""
 
 BATCH_SIZE = 100
 """Rows of metadata that are proposed concurrently."""
@@ -141,7 +141,7 @@ async def _compile(context: Context, authz: Authorizer, submitted: ParsedSubmiss
     """Compile all documents: return the changes, with the rows of documents and records. `size` is that of the
     request. Raises Rejected, RpcError.
     """
-    from mesh.documents.compiler import compile_entries  # Nobody else needs it; each child would import it anew.
+    from mesh.documents.compiler import compile_entries  # Only needed here; each child would import it anew.
 
     store = context.fsm.store
 
@@ -179,14 +179,14 @@ def _may_write(store: Store, authz: Authorizer, entry: Any) -> bool:
 
 
 def _require_any_right(authz: Authorizer, access: str) -> None:
-    """Raise RpcError for a token without any right that a submission may need, before it is parsed."""
+    """Raise RpcError, before parsing, if a token has none of the permissions that a submission may need."""
     if not any(authz.allowed_some(resource, access) for resource in ("service", "intention")):
         authz.require("mesh", access)
 
 
 @contextlib.contextmanager
 def _hiding_name(authz: Authorizer, key: Key, is_submitted: bool = False) -> Iterator[None]:
-    """Remove the name from a refusal about an entry that the token may not read, unless its own documents make it."""
+    """Hide the name in a denial for an entry that the token may not read, unless its own documents generate it."""
     try:
         yield
     except RpcError:
@@ -224,7 +224,7 @@ def _check_rights(store: Store, authz: Authorizer, submitted: ParsedSubmission, 
 
 
 def _submitted_entries(outcome: Outcome) -> Iterator[Any]:
-    """Yield the changed entries that documents generate, of those that a submission covers."""
+    """Yield the changed entries that a submission covers and that documents generate."""
     return (item.after for item in outcome.changes if item.key in outcome.concerned and outcome.records.get(item.key))
 
 
@@ -250,8 +250,9 @@ def _explain_refusal(outcome: Outcome, key: Key, error: RpcError) -> list[Submis
 
 
 async def _find_invalid_overrides(outcome: Outcome) -> list[SubmissionProblem]:
-    """Return the problems that only Envoy's own fields reveal: such entries would be stored, and rejected again
-    and again.
+    """Return the problems that only Envoy's own fields reveal.
+
+    Such entries would be stored, and then rejected repeatedly.
     """
     problems = []
     for change in outcome.changes:
@@ -266,12 +267,12 @@ async def _find_invalid_overrides(outcome: Outcome) -> list[SubmissionProblem]:
 async def _write_outcome(
     context: Context, token: str, submitted: ParsedSubmission, outcome: Outcome, rows: Rows, written: list[Change]
 ) -> list[SubmissionProblem]:
-    """Write documents and records, then entries, which are appended to `written`; returns the rejections that
-    stop no others.
+    """Write documents and records, then entries, which are appended to `written`; return the non-fatal rejections.
 
-    Raises _Overtaken, and RpcError for an entry that is rejected. What others left undone never stops a submission.
+    Raises _Overtaken, and RpcError for an entry that is rejected. Work that other writers left unfinished never stops a
+    submission.
     """
-    # Delete last: else a denial that moves to another document would be missing in between.
+    # Delete last: otherwise a denial that moves to another document would be missing in between.
     await _write_rows(context, {key: text for key, text in rows.items() if text is not None})
     await _write_rows(context, {key: None for key, text in rows.items() if text is None})
     problems = []
@@ -300,9 +301,7 @@ async def _write_outcome(
 
 
 async def _write_rows(context: Context, rows: Rows) -> None:
-    """Write rows of metadata, and delete those without a value; many together, so that they share the log's
-    flushes.
-    """
+    """Write metadata rows, and delete those without a value; batched, so that they share log flushes."""
     assert all(key.startswith((DOCUMENTS, ENTRIES)) for key in rows)
     items = list(rows.items())
     for start in range(0, len(items), BATCH_SIZE):
@@ -316,7 +315,7 @@ async def _write_rows(context: Context, rows: Rows) -> None:
 
 
 async def _write_entry(context: Context, token: str, change: Change) -> bool:
-    """Write or delete an entry by the ordinary endpoint; False when it was changed concurrently."""
+    """Write or delete an entry through the ordinary endpoint; False when it was changed concurrently."""
     index = change.before.modify_index if change.before is not None else 0
     if change.after is None:
         request = ConfigEntryRequest(op="delete-cas", entry=change.before, token=token)
@@ -360,7 +359,7 @@ def _encode_reply(submitted: ParsedSubmission, outcome: Outcome | None, problems
     }
     if outcome is not None:
         body["Changes"] = [
-            msgspec.Raw(  # One by one, as other threads wait while something is encoded.
+            msgspec.Raw(  # One at a time, as encoding blocks other threads.
                 msgspec.json.encode(
                     {
                         **name_fields(change.key),

@@ -59,7 +59,7 @@ async def check_overrides(entry: Any) -> None:
     for number, extension in enumerate(extensions or ()):
         arguments = decode_arguments(extension)
         if isinstance(arguments, PropertyOverride):
-            # In a thread, as the first time takes long, and there may be thousands.
+            # In a thread, as the first call is slow, and there may be thousands.
             problems = await asyncio.to_thread(_find_override_problems, arguments.patches or ())
             if problems:
                 raise RpcError(
@@ -68,7 +68,7 @@ async def check_overrides(entry: Any) -> None:
 
 
 def _find_override_problems(patches: Sequence[Patch]) -> list[str]:
-    """Return the problems of patches; servers without the extra `envoy` do not know its fields and accept all."""
+    """Return the problems of patches; servers without the `envoy` extra cannot check its fields and accept all."""
     try:
         return list(importlib.import_module("mesh.envoy.extensions.overrides").patch_problems(patches))
     except ImportError:
@@ -113,7 +113,7 @@ def resolve_service_config(context: Context, args: ServiceConfigRequest, watch: 
     authorizer(context, args.token).require("service", "read", args.name)
     upstreams = [upstream_config.id for upstream_config in args.upstream_ids or ()] or list(args.upstreams or ())
     defaults = central_defaults.resolve_defaults(entries.lookup(watch), args.name, upstreams, args.mode)
-    if args.upstreams and not args.upstream_ids:  # The form of older agents.
+    if args.upstreams and not args.upstream_ids:  # The form that older agents send.
         by_name = {
             upstream_config.upstream.id: upstream_config.config
             for upstream_config in defaults.upstream_id_configs or ()

@@ -1,9 +1,9 @@
-"""Writes configuration entries: the leader checks that they fit together before a change goes into the log.
+"""Writes configuration entries: the leader checks that they are consistent before a change goes into the log.
 
-The rules are applied before the log and not in it, because servers of several versions apply it, and later ones read
-it again: all must get the same state. A command says how much of the log was applied when it was validated, and has
-no effect if another about configuration entries came since (`server.fsm`); then it is validated again. So two writes
-cannot contradict each other, also when the leader changes.
+Validation happens before the log, not when it is applied, because servers of several versions apply the log, later
+versions replay it, and all must reach the same state. A command records the applied index at which it was validated,
+and has no effect if another command changed configuration entries since (`server.fsm`); it is then validated again. Two
+writes thus cannot contradict each other, even across a change of leader.
 """
 
 import asyncio
@@ -27,14 +27,14 @@ from server.query.context import Context, propose
 from server.state.config_entries import ConfigEntries, entry_name
 
 MAX_ATTEMPTS = 10
-"""Attempts to validate a change; others come between only while two servers lead for a moment."""
+"""Maximum attempts to validate a change; others only intervene while there are briefly two leaders."""
 
 Derivation = Callable[[], ConfigEntryRequest | None]
 """Returns, in a thread, the change of an entry that a request amounts to; None for none. Raises RpcError."""
 
 
 class _Entries:
-    """All entries at one moment. Most changes look up a few, so only those that go through all have them sorted."""
+    """A snapshot of all entries. Most changes look up only a few, so they are sorted only for a full scan."""
 
     def __init__(self, entries: ConfigEntries) -> None:
         self._by_key = entries.rows.by_key()

@@ -1,4 +1,4 @@
-"""The rights that each kind of configuration entry requires."""
+"""The permissions that each kind of configuration entry requires."""
 
 from typing import Any
 
@@ -80,7 +80,7 @@ def authorize_entry(store: Store, authz: Authorizer, entry: Any) -> Any:
 
 
 def require_destination(store: Store, authz: Authorizer, name: str) -> None:
-    """Raise RpcError if new intentions would apply to a service of another spelling without the right to that."""
+    """Raise RpcError if new intentions would apply to a differently spelled service without permission for it."""
     if not authz.allows_all and store.config_entries.get("service-intentions", name)[0] is None:
         authz.require("intention", "write", stored_service_name(store, name))
 

@@ -61,7 +61,7 @@ def ingress_instances(store: Store, service: str, watch: Watch | None) -> tuple[
 def api_gateway_instances(store: Store, service: str, watch: Watch | None) -> tuple[list[Instance], int]:
     """Return the instances of the API gateways whose routes lead to a service, and the index to wait from.
 
-    Each has the port of a listener with such a route, and is there once for each of them.
+    Each has the port of a listener with such a route, and appears once per such listener.
     """
     entries, index = store.config_entries.list_kind(BOUND, watch)
     instances: list[Instance] = []

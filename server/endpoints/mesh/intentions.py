@@ -37,7 +37,7 @@ def all_intentions(store: Store, watch: Watch | None = None) -> tuple[list[Inten
 
 
 def _intentions_to(store: Store, names: Iterable[str], watch: Watch | None) -> tuple[list[Intention], int]:
-    """Return what `all_intentions` does, but only those that can apply to calls to these services."""
+    """Like `all_intentions`, but only return those that can apply to calls to these services."""
     return logic.intentions_of(store.config_entries.intentions_to(names, watch)), store.config_entries.index
 
 
@@ -59,7 +59,7 @@ def list_intentions(context: Context, args: IntentionListRequest, watch: Watch |
 
 
 def _can_read(authz: Authorizer, intention: Intention | IntentionQueryExact) -> bool:
-    """Return whether a token may read an intention: the right to its source or its destination is enough."""
+    """Return whether a token may read an intention: permission for its source or its destination is enough."""
     return authz.allowed("intention", "read", intention.source_name) or authz.allowed(
         "intention", "read", intention.destination_name
     )

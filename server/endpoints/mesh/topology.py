@@ -173,8 +173,9 @@ def _service_protocol(store: Store, args: ServiceSpecificRequest, watch: Watch |
 
 @read("Internal.IntentionUpstreams")
 def intention_upstreams(context: Context, args: ServiceSpecificRequest, watch: Watch | None) -> IndexedServiceList:
-    """Return the services that intentions allow a service to call, for its transparent proxy: also itself, and
-    services without instances that have manual addresses, as in Kubernetes.
+    """Return the services that intentions allow a service to call, for its transparent proxy.
+
+    This includes the service itself, and services without instances that have manual addresses, as in Kubernetes.
     """
     store, authz = context.fsm.store, authorizer(context, args.token)
     if not args.service_name:
@@ -200,7 +201,7 @@ def _unreachable_addresses(store: Store, reachable: Collection[str], authz: Auth
     """Return the cluster addresses of services that must not be called, but whose Pods accept plain connections,
     too.
 
-    A transparent proxy that did not know them would forward such calls, around the mesh and its intentions.
+    A transparent proxy without this list would forward such calls, bypassing the mesh and its intentions.
     """
     plain_addresses: set[str] = set()
     allowed: set[str] = set()
@@ -223,7 +224,7 @@ def _unreachable_addresses(store: Store, reachable: Collection[str], authz: Auth
 def intention_upstreams_destination(
     context: Context, args: ServiceSpecificRequest, watch: Watch | None
 ) -> IndexedServiceList:
-    """Return the same for services that stand for addresses outside the mesh."""
+    """Like `intention_upstreams`, for services that represent addresses outside the mesh."""
     store, authz = context.fsm.store, authorizer(context, args.token)
     if not args.service_name:
         raise RpcError("Must provide a service name")

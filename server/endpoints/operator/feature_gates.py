@@ -1,6 +1,6 @@
-"""Operator: feature gates, the switches of a datacenter for single features.
+"""Operator: feature gates, the per-datacenter switches for individual features.
 
-What operators have switched is one row of the system metadata, which every release has in its log and snapshots.
+The operators' settings are one row of the system metadata, which every release has in its log and snapshots.
 """
 
 import json
@@ -28,9 +28,9 @@ from server.state.store import Store
 POLICY: Final = "lictor-feature-gates"
 """The key of the row: a JSON object from names to reasons, such as `operator-disabled`."""
 NEW_DEFAULTS: Final = "lictor-feature-defaults"
-"""The key of the row with the names of the features that are enabled by default because the datacenter began so."""
+"""The key of the row that lists the features enabled by default because the datacenter was bootstrapped with them."""
 MIN_VERSION: Final = "1.16.4"
-"""The version that servers report; `require_current_servers` tells releases apart."""
+"""The version that servers report; `require_current_servers` distinguishes releases."""
 
 
 def is_enabled(store: Store, name: str, watch: Watch | None = None) -> bool:
@@ -97,7 +97,7 @@ def list_gates(context: Context, args: FeatureGateQuery, watch: Watch | None) ->
 
 @read("Operator.EnabledFeatures")
 def list_enabled(context: Context, args: DCSpecificRequest, watch: Watch | None) -> IndexedFeatureNames:
-    """Return the names of the enabled features, which any valid token may know: proxies depend on them."""
+    """Return the names of the enabled features, which any valid token may read: proxies depend on them."""
     authorizer(context, args.token)
     store = context.fsm.store
     names = [name for name in FEATURES if is_enabled(store, name)]

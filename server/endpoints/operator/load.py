@@ -1,4 +1,4 @@
-"""Operator.Load: who causes the load of this server, also while there is no leader."""
+"""Operator.Load: the sources of this server's load; works even without a leader."""
 
 from model.load import ANY, KEPT_ROWS, LOAD, Key, Row, merge_small
 from model.structs.operator import LoadReport, LoadRequest, LoadRow
@@ -12,7 +12,7 @@ HIDDEN = "(hidden)"
 
 @local("Operator.Load")
 async def load(context: Context, args: LoadRequest) -> LoadReport:
-    """Return the load of the last seconds. Callers have the accessor IDs of their tokens, never the secrets."""
+    """Return the load of the last few seconds. Callers are identified by accessor ID, never by secret."""
     authz = authorizer(context, args.token)
     authz.require("operator", "read")
     report = LOAD.report()

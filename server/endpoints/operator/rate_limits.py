@@ -1,4 +1,4 @@
-"""The `rate-limit` entries of the cluster: how they reach the limits of a server, who may not set them, their end."""
+"""The cluster's `rate-limit` entries: applying them to a server's limits, validating them, and expiring them."""
 
 import asyncio
 import logging
@@ -17,9 +17,9 @@ from server.request_limits import KIND, RequestLimits
 log = logging.getLogger("lictor.leader")
 
 MAX_LIMITS = 100
-"""Each call is compared with all of them."""
+"""Maximum entries, as each call is compared with all of them."""
 MIN_GLOBAL_RATE = 1.0
-"""Calls per second for everybody below which nobody could work, operators included."""
+"""Minimum global limit in calls per second; below it the cluster would be unusable, even for operators."""
 
 
 class EntryWatch(Watch):
@@ -32,7 +32,7 @@ class EntryWatch(Watch):
         self.track(("config", KIND))
         self._fsm = fsm
         self._limits = limits
-        fsm.store.watches.add(self)  # Those of all stores: also of one that is restored.
+        fsm.store.watches.add(self)  # Shared by all stores, including a restored one.
         self._update()
 
     def fire(self) -> None:
@@ -70,7 +70,7 @@ def check_limit(context: Context, token: str, entry: GlobalRateLimitConfigEntry)
 
 
 async def remove_expired_limits(context: Context) -> None:
-    """Remove limits that have ended; they have no effect already. Raises RpcError, RaftError."""
+    """Remove expired limits, which already have no effect. Raises RpcError, RaftError."""
     if context.primary_datacenter != context.datacenter:
         return  # The primary one removes them, and configuration is replicated from there.
     now = context.now_nanoseconds() // SECOND

@@ -1,6 +1,4 @@
-"""Recovery from the loss of the quorum: logs the reason, and on an operator's request a survivor continues
-alone.
-"""
+"""Recovery from quorum loss: logs the reason and, on an operator's request, lets a survivor continue alone."""
 
 import asyncio
 import logging
@@ -36,7 +34,7 @@ LEADERSHIP_TIMEOUT = 30.0
 
 @local("Operator.RaftRecover")
 async def recover(context: Context, args: RaftRecoverRequest) -> RaftRecoverResponse:
-    """Report the fates of the voters; with `confirm`, let the survivor with the longest log continue alone.
+    """Report the status of each voter; with `confirm`, let the survivor with the longest log continue alone.
 
     Any server accepts the call: a new one forwards it to a survivor. Raises RpcError when no recovery is needed.
     """
@@ -100,7 +98,7 @@ async def _recover_alone(context: Context) -> None:
 
 
 async def assess_servers(context: Context) -> list[VoterStatus]:
-    """Query all live servers for their state, and determine the fates of the voters."""
+    """Query all live servers for their state, and determine the status of each voter."""
     members = context.server_members()
     names = {member.id: member.name for member in members}
     alive = [member for member in members if member.status == "alive"]

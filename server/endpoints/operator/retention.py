@@ -1,4 +1,4 @@
-"""Operator: for how long a datacenter keeps the history of keys, dead nodes and dead services."""
+"""Operator: how long a datacenter keeps the history of keys, dead nodes and dead services."""
 
 import msgspec
 
@@ -20,14 +20,14 @@ from server.query.context import Context, one_at_a_time, propose, read, require_
 from server.state.small_tables import RETENTION
 
 MAX_HISTORY_BYTES = 64 << 20
-"""A single change may push out all older ones, which must not hold the event loop."""
+"""A single change may evict all older ones, which must not block the event loop."""
 MAX_PREFIXES, MAX_PREFIX_LENGTH = 64, 512
 MIN_TIMEOUT = 60 * SECOND
 
 
 @read("Operator.Retention")
 def get_retention(context: Context, args: DCSpecificRequest, watch: Watch | None) -> IndexedRetention:
-    """Return the settings. Any valid token learns `dead_service_timeout`, which agents apply themselves."""
+    """Return the settings. Any valid token may read `dead_service_timeout`, which agents apply themselves."""
     authz, metadata = authorizer(context, args.token), context.fsm.store.metadata
     index = metadata.list_all(watch)[1]
     settings = metadata.retention()

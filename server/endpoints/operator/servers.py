@@ -147,14 +147,14 @@ async def set_autopilot_configuration(context: Context, args: AutopilotSetConfig
 
 @write("Operator.ServerHealth")
 async def server_health(context: Context, args: DCSpecificRequest) -> AutopilotHealthReply:
-    """Return the health of each server; only the leader knows it."""
+    """Return the health of each server; only available on the leader."""
     authorizer(context, args.token).require("operator", "read")
     return context.autopilot.health(_leader_id(context))
 
 
 @write("Operator.AutopilotState")
 async def autopilot_state(context: Context, args: DCSpecificRequest) -> AutopilotState:
-    """Return autopilot's state; only the leader knows it."""
+    """Return autopilot's state; only available on the leader."""
     authorizer(context, args.token).require("operator", "read")
     nodes = context.fsm.store.catalog.nodes
 

@@ -59,7 +59,7 @@ async def _save(context: Context, request: SnapshotRequest) -> tuple[SnapshotRes
             await raft.read_barrier()  # The archive must have every acknowledged write.
         except RaftError as error:
             raise RpcError(str(error)) from None
-    # Index, servers and rows must be of the same moment: no await between these lines.
+    # Index, servers and rows must be captured at the same moment: no await between these lines.
     index, term = raft.applied
     meta = ArchiveMeta(
         index + context.fsm.index_offset,

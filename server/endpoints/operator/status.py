@@ -56,7 +56,7 @@ async def raft_stats(context: Context, args: Empty) -> RaftStats:
 
 @local("Status.AppliedIndex")
 async def applied_index(context: Context, args: AppliedIndex) -> AppliedIndex:
-    """Return what the leader has applied, which is at least what the follower has. Raises RpcError."""
+    """Return the leader's applied index, which is at least the follower's. Raises RpcError."""
     if args.index > context.raft.applied_index:
         with contextlib.suppress(RaftError):
             await confirm_leadership(context)

@@ -24,8 +24,10 @@ log = logging.getLogger("lictor.server")
 
 MAX_ATTEMPTS = 10
 PAUSE = 0.15
-"""Seconds after an election that nobody won, in which the servers learn how far their logs reach: nobody adds to them
-any more."""
+"""Seconds to wait after an election without a winner, while the servers learn how far their logs reach.
+
+Nothing is appended to the logs any more.
+"""
 LEADER_TIMEOUT = 10.0
 """Seconds to wait for the result of an election."""
 
@@ -82,7 +84,7 @@ async def probe_members(context: Context) -> list[Member]:
 async def _elect_lictor_server(context: Context, args: TakeOverRequest, raft_members: list[Member]) -> str:
     """Have the server with the longest log elected; returns its name. Raises RpcError.
 
-    The first election makes Consul's leader step down, also if the candidate lacked the latest entries.
+    The first election makes Consul's leader step down, even if the candidate lacked the latest entries.
     """
     silent = [member.server.id for member in raft_members if member.kind is not MemberKind.LICTOR]
     election_request = TakeOverRequest(stand=True, silent=silent, token=args.token)

@@ -64,7 +64,7 @@ def resolve_exports(
 
 @read("Internal.ImportedServices")
 def imported_services(context: Context, args: DCSpecificRequest, watch: Watch | None) -> Selection:
-    """Return the services that peers export to this cluster, as far as their instances have arrived."""
+    """Return the services that peers export to this cluster, once their instances have arrived."""
     store, authz = context.fsm.store, authorizer(context, args.token)
     _require_mesh_or_operator(authz)
     peerings, index = store.peerings.list_all(watch)

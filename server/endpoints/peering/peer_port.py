@@ -1,5 +1,4 @@
-"""What every server does for other clusters: it presents a certificate, and exchanges the secrets of their
-tokens.
+"""The peering port of every server: it presents a certificate, and exchanges the secrets of peering tokens.
 
 A peer may know only some of the servers, or a gateway that chooses one. So each server can prove its identity; the
 leader issues the certificates.
@@ -53,14 +52,14 @@ async def serve_peers(context: Context) -> None:
             pause = MIN_PAUSE
         except (RpcError, ConnectionError) as error:
             log.debug("no certificate for peers yet: error=%s", error)
-            seconds, pause = pause, min(2 * pause, MAX_PAUSE)  # The leader may wait hours for a Vault.
+            seconds, pause = pause, min(2 * pause, MAX_PAUSE)  # The leader may wait hours for Vault.
         store, watch = context.fsm.store, Watch()
-        if store.connect_ca.list_roots(watch)[1] == roots_index:  # Else they have changed while that was signed.
+        if store.connect_ca.list_roots(watch)[1] == roots_index:  # Otherwise they changed during signing.
             await watch.wait(store.watches, seconds)
 
 
 def error_code(error: RpcError | ProtobufError) -> Code:
-    """Return the code by which a peer knows whether its token is invalid, or may be tried again a moment later."""
+    """Return the code that shows a peer whether its token is invalid, or can be retried shortly."""
     if isinstance(error, ProtobufError):
         return Code.INVALID_ARGUMENT
     return Code.PERMISSION_DENIED if error.contains(WRONG_SECRET) else Code.UNAVAILABLE

@@ -54,7 +54,7 @@ from server.query.context import EXCHANGE, Context, one_at_a_time, propose, read
 MAX_TOKEN = 256 << 10
 MAX_ADDRESSES = 64
 MAX_ATTEMPTS = 3
-"""Attempts with all addresses of a token, a moment apart."""
+"""Attempts over all addresses of a token, with a short delay between them."""
 MAX_GATEWAY_ATTEMPTS = 12
 """Attempts while an address leads to a follower: a gateway may choose the leader the next time."""
 PAUSE = 0.5
@@ -107,7 +107,7 @@ def _validate_peering(name: str, partition: str, meta: dict[str, str] | None) ->
 
 
 def with_stream_status(context: Context, row: Peering) -> Peering:
-    """Return a peering with the status of its stream, without the peer's authorities."""
+    """Return a peering with the status of its stream, without the peer's CA certificates."""
     status = context.peer_streams.get(row.id)
     state = row.state
     if state == ACTIVE and status is None and context.raft.is_leader:
@@ -242,7 +242,7 @@ def parse_token(text: str) -> PeeringToken:
 
 
 def dialling_context(authorities: list[str] | None) -> ssl.SSLContext:
-    """Return the TLS context for a peer's servers, with its token's authorities (PEM), or else the system's."""
+    """Return the TLS context for a peer's servers, with its token's CAs (PEM), or else the system's."""
     context = trusting_context(pem="".join(authorities or ()))
     context.set_alpn_protocols(["h2"])
     return context
@@ -337,7 +337,7 @@ async def exchange_secret(context: Context, args: ExchangeSecretRequest) -> Exch
 @write("Peering.Delete")
 @one_at_a_time
 async def delete(context: Context, args: PeeringDeleteRequest) -> None:
-    """Delete a peering; the leader removes its imports piece by piece. An unknown name is no error."""
+    """Delete a peering; the leader removes its imports in batches. An unknown name is not an error."""
     require_peering(context)
     authorizer(context, args.token).require("peering", "write")
     store = context.fsm.store

@@ -1,8 +1,8 @@
 """Adapts Consul's protocol to the core: requests become messages, the core's replies become responses.
 
-The core decides everything, as for leaders and candidates of our own: what is written before it is acknowledged,
-who gets a vote. It replies to messages of one kind in the order in which they came, which matches replies to
-requests. On a connection replies leave in the order of the requests, as the protocol requires. No I/O.
+The core decides everything, as for leaders and candidates of our own: what is written before it is acknowledged, and
+which candidate gets a vote. It replies to messages of one kind in the order in which they came, which matches replies
+to requests. On a connection replies leave in the order of the requests, as the protocol requires. No I/O.
 
 Only a server that has no state yet, or follows a Consul leader, takes part. Others reply to Consul's servers with the
 term, so that a leader that a takeover has replaced steps down.
@@ -24,7 +24,7 @@ LED_BY_LICTOR = "this server belongs to a cluster that lictor's servers lead"
 
 
 class EngineCore(Protocol):
-    """The engine, as the adapter needs it."""
+    """The part of the engine that the adapter uses."""
 
     id: str
     core: Raft
@@ -43,7 +43,7 @@ class EngineCore(Protocol):
 
 
 class ConsulConnection:
-    """A connection of a Consul server; `send` writes a reply."""
+    """A connection from a Consul server; `send` writes a reply."""
 
     def __init__(self, send: Callable[[bytes], None]) -> None:
         self._send = send
@@ -52,7 +52,7 @@ class ConsulConnection:
         """The ID that the other end claims."""
 
     def add_pending(self) -> PendingReply:
-        """Add the pending reply to the request that has just come."""
+        """Add the pending reply to the request that has just arrived."""
         reply = PendingReply(self)
         self._replies.append(reply)
         return reply
@@ -93,7 +93,7 @@ class ConsulAdapter:
         self._round = 0
 
     def add_connection(self, send: Callable[[bytes], None]) -> ConsulConnection:
-        """Add a connection of a Consul server."""
+        """Add a connection from a Consul server."""
         connection = ConsulConnection(send)
         self._connections.add(connection)
         return connection
@@ -112,7 +112,7 @@ class ConsulAdapter:
         """Complete a reply with an error, or with fields of `server.raft.hashicorp.messages`."""
         reply.complete(h.encode_reply(self._host.id, self._host.find_address(self._host.id), error, fields))
 
-    # Requests of Consul's servers
+    # Requests from Consul's servers
 
     def handle_request(self, request: h.Request, connection: ConsulConnection, reply: PendingReply) -> None:
         """Handle a request; the state of a `Snapshot` has to follow first (`install_snapshot`). Raises UnknownEntry."""
@@ -172,7 +172,7 @@ class ConsulAdapter:
         self._appends[sender].append(on_reply)
         self._host.receive(m.InstallSnapshot(self._host.id, sender, request.term, self.decode_snapshot_meta(request)))
 
-    # Messages of the core
+    # Messages from the core
 
     def consume(self, message: m.CoreMessage) -> bool:
         """Return whether a message is for a Consul server. A reply completes the request that it belongs to."""

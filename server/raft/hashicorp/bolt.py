@@ -3,9 +3,9 @@
 The file is input like any other: every offset is checked, no page is read twice, and so a file costs no more than its
 own size, whatever its fields claim.
 
-A file is pages of the same size. The first two are *meta* pages, written in turn; the one with the higher transaction
-whose sum is right counts, and names the page of the root bucket. A page has a header (ID u64, flags u16, elements u16,
-pages that follow and belong to it u32), then its elements:
+A file consists of pages of equal size. The first two are *meta* pages, written alternately; of those with a valid
+checksum, the one with the higher transaction ID applies, and names the page of the root bucket. A page has a header (ID
+u64, flags u16, elements u16, pages that follow and belong to it u32), then its elements:
 
     branch   position u32, size of the key u32, page u64
     leaf     flags u32, position u32, size of the key u32, size of the value u32; flag 1: the value is a bucket
@@ -37,7 +37,7 @@ _PAGE_SIZES: Final = tuple(1 << power for power in range(10, 17))
 _MAX_DEPTH: Final = 32
 
 Read = Callable[[int, int], bytes]
-"""Bytes of the file: from an offset, so many, or fewer at its end."""
+"""Reads a number of bytes at an offset; returns fewer at the end of the file."""
 
 
 class _Meta(NamedTuple):
@@ -65,7 +65,7 @@ class BoltFile:
         newest = max(metas, key=lambda meta: meta.transaction)
         self._page_size, self._root = newest.page_size, newest.root
         self._byte_budget = 0
-        """Bytes that the current query may still read: no more than the file's size, against cycles."""
+        """Bytes that the current query may still read: no more than the file's size, to guard against cycles."""
 
     def _read_metas(self) -> Iterator[_Meta | None]:
         first = self._read_meta(0)

@@ -1,4 +1,4 @@
-"""Connections of Consul's servers: decodes requests and stores snapshots. `ConsulAdapter` does the rest."""
+"""Connections from Consul's servers: decodes requests and stores snapshots. `ConsulAdapter` does the rest."""
 
 from __future__ import annotations
 
@@ -26,9 +26,9 @@ FIRST_BYTES: Final = frozenset(range(5))
 """The first byte of a Consul server's first request; a server of ours begins with a letter."""
 MAX_REQUEST: Final = 80 << 20
 MAX_DECODED_BYTES: Final = 1 << 30
-"""Bytes that a request may take once it is decoded."""
+"""Maximum size in bytes of a decoded request."""
 MAX_PENDING: Final = 512
-"""Limit of the pending requests on a connection; Consul's servers have 128 under way."""
+"""Maximum pending requests on a connection; Consul's servers keep 128 in flight."""
 READ_BYTES: Final = 256 << 10
 READ_TIMEOUT: Final = 60.0
 """Seconds to wait for the next bytes of a snapshot."""
@@ -46,10 +46,10 @@ class Connections:
         self._logged: set[str] = set()
 
     async def serve(self, first: bytes, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Serve requests until the connection ends; `first` is what was read of it. Raises OSError."""
+        """Serve requests until the connection ends; `first` is what was already read from it. Raises OSError."""
 
         def write(data: bytes) -> None:
-            with contextlib.suppress(OSError):  # It has ended meanwhile.
+            with contextlib.suppress(OSError):  # The connection has already ended.
                 send(writer, data)
 
         connection = self.adapter.add_connection(write)

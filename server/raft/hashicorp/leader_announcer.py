@@ -1,6 +1,6 @@
 """Announces the leading lictor server to a Consul server.
 
-After a takeover the last Consul server runs until an operator stops it. If it knew of no leader, it would keep clients
+After a takeover the last Consul server runs until an operator stops it. Without a known leader, it would keep clients
 waiting for seconds; so the new leader sends it heartbeats, and it forwards their calls.
 """
 
@@ -19,7 +19,7 @@ from server.raft.hashicorp.adapter import EngineCore
 log = logging.getLogger("lictor.raft")
 
 HEARTBEAT_INTERVAL: Final = 0.3
-"""Seconds between heartbeats; Consul's servers wait for a second at least."""
+"""Seconds between heartbeats; Consul's servers wait at least a second."""
 TIMEOUT: Final = 5.0
 
 

@@ -1,8 +1,8 @@
 """Translates an entry of Consul's Raft log into one of ours, at the same index and term.
 
-Commands keep their bytes, for their types are the same. Members are written anew, in the same way on every server, and
-marked `of_consul`. What this version cannot carry out as Consul does is refused with its name: a server that skipped
-it would have another state than the others.
+Commands keep their bytes, as their types are the same. Members are re-encoded, in the same way on every server, and
+marked `of_consul`. An entry that this version cannot apply as Consul does is rejected by name: a server that skipped it
+would diverge from the others.
 
 Source: the public formats of hashicorp/raft (log entries, configurations) and go-raftchunking (`Extensions`).
 """
@@ -31,9 +31,9 @@ BARRIER: Final = 4
 CONFIGURATION: Final = 5
 
 _VERIFIER_CHECKPOINT: Final = 41
-"""A mark by which Consul's servers compare their logs; it changes no state."""
+"""A marker that Consul's servers use to compare their logs; it changes no state."""
 _VERIFIER_EXTENSION: Final = struct.pack("<Q", 0xAFD1F9D60392A503)
-"""The first bytes of such a mark's extension, which tell it from a chunk of a command."""
+"""The first bytes of that marker's extension, which distinguish it from a chunk of a command."""
 _VOTER, _NONVOTER, _STAGING = range(3)
 
 COMMANDS: Final = frozenset(
@@ -50,7 +50,7 @@ COMMANDS: Final = frozenset(
 )
 """Consul's commands that lictor applies from the same bytes."""
 _PEERINGS: Final = range(35, 41)
-"""Those about cluster peerings, whose contents differ from ours: they become commands of a type of their own."""
+"""Peering commands, whose contents differ from ours: they are wrapped in a command type of their own."""
 _UNSUPPORTED: Final = {
     10: "a network area of Consul Enterprise",
     42: "a resource of Consul's experimental resource API",
@@ -58,7 +58,7 @@ _UNSUPPORTED: Final = {
 
 
 class LogEntry(msgspec.Struct, frozen=True, gc=False):
-    """An entry as HashiCorp's Raft has it."""
+    """An entry in the form of HashiCorp's Raft."""
 
     index: int
     term: int

@@ -1,7 +1,7 @@
 """Raft messages of Consul's servers: requests as structs, replies as bytes.
 
 A request is one byte for its type and a msgpack map. The reply is a msgpack string, empty unless something went
-wrong, and another map. Servers before Consul 1.13 name themselves by their address alone (`Leader`, `Candidate`).
+wrong, and another map. Servers before Consul 1.13 identify themselves by their address alone (`Leader`, `Candidate`).
 
 Source: the public protocol of hashicorp/raft's network transport, versions 2 and 3, as Consul 1.10 to 1.16 speak it.
 """
@@ -24,11 +24,11 @@ PRE_VOTE: Final = 4
 PROTOCOL: Final = 3
 """The protocol version in replies."""
 MAX_ENTRIES: Final = 4096
-"""Entries in a request; Consul's servers send 64 at most."""
+"""Maximum entries in a request; Consul's servers send at most 64."""
 
 
 class Malformed(ValueError):
-    """Bytes that are no request; the text names the field."""
+    """The bytes are not a valid request; the message names the field."""
 
 
 class _Request(msgspec.Struct, frozen=True):
@@ -159,7 +159,7 @@ def encode_reply(node_id: str, node_address: str, error: str, fields: Mapping[st
 
 
 def append_reply(term: int, last_index: int, success: bool) -> dict[str, Any]:
-    """The reply to `Append`. If entries do not match, the leader retries behind `last_index`, without a pause."""
+    """The reply to `Append`. If entries do not match, the leader retries after `last_index`, without a pause."""
     return {"Term": term, "LastLog": last_index, "Success": success, "NoRetryBackoff": not success}
 
 

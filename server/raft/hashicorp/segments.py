@@ -1,12 +1,12 @@
 """Reads the segments of Consul's write-ahead log (`raft_logstore { backend = "wal" }`), without changing them.
 
-A segment is a header of 32 bytes (a mark, the version, its first index, its own number, the form of its entries), then
-frames, each at a multiple of 8 bytes: type u8, three zeros, size or sum u32, and the payload. An entry is
+A segment is a header of 32 bytes (magic, version, first index, segment number, entry encoding), then
+frames, each at a multiple of 8 bytes: type u8, three zeros, size or checksum u32, and the payload. An entry is
 
     index, term, type: varints | data, extensions: each its size as a varint, then its bytes | a time
 
-The frame that ends each write has the CRC-32C of all that was written since the one before. What was being written when
-the power went had not been acknowledged, and is left out. All numbers are little-endian.
+The frame that ends each write has the CRC-32C of all that was written since the one before. A write interrupted by a
+power failure was never acknowledged, and is skipped. All numbers are little-endian.
 
 Source: the public file format of hashicorp/raft-wal.
 """
@@ -30,9 +30,9 @@ _MAX_VARINT: Final = 10
 
 
 class Segment(NamedTuple):
-    """Consul's metadata of a segment: its number, its first index, and the range of entries that still count.
+    """Consul's metadata of a segment: its number, its first index, and the range of entries that are still valid.
 
-    A `highest` of 0 stands for all of them: entries are still added to it.
+    A `highest` of 0 stands for all of them: entries are still being appended to it.
     """
 
     number: int

@@ -1,12 +1,11 @@
 """Imports the Raft state of a stopped Consul server, entry by entry, at the same indexes and terms.
 
-So whatever a majority of servers had agreed on is still held by a majority, whichever of them run lictor by now, and
-this server's term and vote still hold. Consul's files stay as they are: the way back is to start
-Consul again.
+Whatever a majority of servers had agreed on is thus still held by a majority, whichever of them run lictor by now, and
+this server's term and vote remain valid. Consul's files are not changed: to roll back, start Consul again.
 
-The new state appears whole or not at all. `consul.json` in it notes where Consul's log ended then: when that has moved
-on, Consul has run again. As long as no server of ours has led, Consul's log is the truth, and is taken over anew;
-afterwards there are two histories, and only the operator can choose.
+The new state appears atomically. Its `consul.json` records where Consul's log ended at the time; if the log has grown
+since, Consul has run again. As long as no lictor server has led, Consul's log is authoritative and is imported again;
+after that there are two histories, and only the operator can choose.
 """
 
 from __future__ import annotations
@@ -231,7 +230,7 @@ def _mark_consul(configuration: Configuration, consul_leads: bool) -> Configurat
 
 
 def _read_hard_state(directory: Path) -> HardState:
-    """Read this server's term and vote since it runs lictor."""
+    """Read the term and vote that this server has stored since it started running lictor."""
     with closing(WriteAheadLog(directory / "log")) as storage:
         return storage.load().hard_state
 

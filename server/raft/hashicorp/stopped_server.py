@@ -1,7 +1,7 @@
 """Reads the state that a stopped Consul server left in the `raft` directory. Nothing is changed.
 
 raft.db            the log, term and vote, in BoltDB
-wal/               the same with `raft_logstore { backend = "wal" }`; beside a raft.db Consul does not look at it
+wal/               the same with `raft_logstore { backend = "wal" }`; Consul ignores it if there is a raft.db
 snapshots/<id>/    the state up to an entry: state.bin, and meta.json about it
 """
 
@@ -35,7 +35,7 @@ MAX_META: Final = 1 << 20
 MAX_SEGMENT: Final = 1 << 30
 _SNAPSHOT_VERSION: Final = 1
 _CHECKSUM_BYTES: Final = 8
-"""Bytes of a snapshot's sum."""
+"""Size of a snapshot's checksum, in bytes."""
 
 
 class ConsulSnapshot(NamedTuple):
@@ -69,7 +69,7 @@ class _SegmentList(msgspec.Struct, rename="pascal"):
 
 
 class StoppedServer:
-    """The Raft state of a Consul server that does not run. Made by `open_stopped`, and good while that is open.
+    """The Raft state of a stopped Consul server. Created by `open_stopped`, and valid while that is open.
 
     All methods raise CorruptLog for invalid data, and OSError.
     """
@@ -190,8 +190,8 @@ _XZ_BLOCK: Final = b"\x02\0\x21\x01\0\0\0\0"
 def check_snapshot(snapshot: ConsulSnapshot) -> None:
     """Verify the checksum of a snapshot's records. Raises CorruptLog, OSError.
 
-    The sum is a CRC-64, which Python has only inside of lzma: it unpacks an .xz stream that holds the records as they
-    are, in chunks, and compares them with the sum that the stream ends with.
+    The checksum is a CRC-64, which Python only has inside lzma. The records are therefore wrapped in an .xz stream, as
+    uncompressed chunks, and lzma verifies them against the checksum at the end of the stream.
     """
     checker = lzma.LZMADecompressor(lzma.FORMAT_XZ)
     size = packed = 0

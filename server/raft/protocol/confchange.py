@@ -70,7 +70,7 @@ class _Draft:
             self._bind_disk(server_id, change.disk)
 
     def _bind_disk(self, server_id: str, disk: str) -> None:
-        """Tie a server to its disk. With another one it is another server, which must not inherit the vote."""
+        """Tie a server to its disk. With a different disk it is a different server, which must not inherit the vote."""
         votes = server_id in self.voters or server_id in self.outgoing
         if votes and self.disks.get(server_id, disk) != disk:
             raise ConfigurationError(f"{server_id} has another disk than it voted with: it must begin as a learner")
@@ -110,7 +110,7 @@ def enter_joint(configuration: Configuration, changes: Iterable[MembershipChange
     """Return the joint configuration that begins a change; with `auto_leave` the leader ends it once committed.
 
     Raises:
-    ConfigurationError: it is joint already, or no voter is there before or after the change.
+    ConfigurationError: it is joint already, or there is no voter before or after the change.
     """
     if configuration.joint:
         raise ConfigurationError("config is already joint")

@@ -3,24 +3,24 @@
 The caller feeds `step(message)`, `tick()`, `propose(...)` and `read_index(...)`, then processes `ready()` in this
 order:
 
-1. a `snapshot` comes first: it replaces the state machine's state, and the log on disk begins anew after it;
+1. a `snapshot` comes first: it replaces the state machine's state, and the log on disk restarts after it;
 2. send `messages` at once (the leader replicates while its own disk is still writing);
 3. apply `committed` in order; complete `reads` once that index is applied;
 4. write `hard_state` and `entries` to disk; then call `report_persisted(ready)` and send `messages_after`.
 
-While the disk is at work `ready(disk_busy=True)` gives whatever need not wait for it. So a slow disk delays neither
-heartbeats nor their echoes, and a leader commits what a majority of the others has, its own copy not counted.
+While the disk is busy, `ready(disk_busy=True)` returns whatever need not wait for it. So a slow disk delays neither
+heartbeats nor their echoes, and a leader commits what a majority of the others has, not counting its own copy.
 
-Roles, and what moves between them:
+Roles and transitions:
 
     follower --silence--> pre-candidate --majority would vote--> candidate --majority voted--> leader
-    any --higher term--> follower;  leader --no quorum heard for an election time-out--> follower
+    any --higher term--> follower;  leader --no quorum contact for an election timeout--> follower
 
-With `Settings.lease` above 0 a leader answers linearizable reads without asking when a majority echoed a heartbeat that
-it sent less than so many seconds ago. That is safe as long as a server that echoed gives no vote for one election
-time-out (counted in ticks, which are never shorter than the driver says): see `_lease_ticks`, which outlives changes
-of term and begins anew with a restart. A leader that has ordered a transfer uses no lease any more, because
-that election waits for no time-out.
+With `Settings.lease` above 0 a leader answers linearizable reads without a round trip if a majority echoed a heartbeat
+that it sent less than that many seconds ago. That is safe as long as a server that echoed grants no vote for one
+election timeout (counted in ticks, which are never shorter than the driver specifies): see `_lease_ticks`, which
+outlives changes of term and starts over on a restart. A leader that has ordered a transfer stops using its lease,
+because that election does not wait for a timeout.
 
 Source: Ongaro, "Consensus: Bridging Theory and Practice" (2014): elections (3), membership (4), read index and leases
 (6.4), pre-vote and check-quorum (9.6), leadership transfer (3.10).
@@ -53,9 +53,9 @@ from server.raft.protocol.reads import PendingReads
 from server.raft.protocol.ready import Ready, Role, Settings
 
 TAKEOVER_TIMEOUTS = 4
-"""Election time-outs for which a server that takes over from Consul waits for votes."""
+"""Election timeouts for which a server that takes over from Consul waits for votes."""
 RECOVERY_TERM_JUMP = 1000
-"""Terms by which a recovery goes ahead of all elections that lost servers may have held, or may still hold."""
+"""Terms that a recovery skips, to get ahead of any election that lost servers have held or may still hold."""
 
 
 class Raft:
@@ -63,13 +63,13 @@ class Raft:
 
     Args:
         node_id: this server's ID.
-        log: what the disk has, durable.
-        hard_state: what the disk has.
+        log: the durable log, as read from disk.
+        hard_state: as read from disk.
         configuration: the members according to snapshot and log.
         applied: the index up to which the state machine has applied (a snapshot's index at start).
-        random: `random(n)` gives an integer in 0..n-1; spreads the elections.
+        random: `random(n)` returns an integer in 0..n-1; spreads the elections.
         base: the members according to the snapshot alone, and that configuration's index.
-        disk: names the disk that remembers this server's votes; another one after that was lost.
+        disk: identifies the disk that stores this server's votes; changes if that disk is lost.
     """
 
     def __init__(
@@ -107,9 +107,9 @@ class Raft:
         self._heartbeat_elapsed = 0
         self._timeout = 0
         self.now = 0.0
-        """Seconds on a clock that never goes back nor stands still; the caller sets it before each call."""
+        """Seconds on a strictly monotonic clock; the caller sets it before each call."""
         self.may_lead = True
-        """False while this server could answer no requests, and must not stand for election; set by the caller."""
+        """False while this server cannot serve requests, and must not stand for election; set by the caller."""
         self._transfer_sent = False
         # A server that has just started may have echoed a heartbeat before it stopped.
         self._lease_ticks = self.settings.election_ticks if hard_state.term else 0
@@ -141,7 +141,7 @@ class Raft:
 
     @property
     def leadership_confirmed_at(self) -> float:
-        """When no other server can have led, as far as this leader knows."""
+        """The latest time at which this leader is known to have been the only leader."""
         return self._reads.confirmed_at
 
     def tick(self) -> None:
@@ -165,7 +165,8 @@ class Raft:
     def bootstrap(self, configuration: Configuration) -> None:
         """Begin an empty log with the first configuration, as entry 1 of term 1.
 
-        One server does it and gets the votes of the others, which know nothing yet. Several may, with equal bytes.
+        One server does it and gets the votes of the others, which have no state yet. Several may do so, with equal
+        bytes.
         """
         if self.log.last_index:
             raise InvariantBroken("bootstrap of a log that is not empty")
@@ -174,12 +175,12 @@ class Raft:
         self._use_configuration(configuration, 1)
 
     def recover(self) -> None:
-        """Go on as the only member, because the others can't be had back: this server leads at once.
+        """Continue as the only member, because the others are lost for good: this server leads at once.
 
-        All that is in its log counts as committed then. The term leaps, so that a server that comes back nevertheless
-        finds a leader that it has to follow, and not the other way round.
+        Its whole log then counts as committed. The term jumps, so that a lost server that does return has to follow
+        this leader, and not the other way round.
 
-        Raises ConfigurationError when there is nothing to go on from, or a leader is known.
+        Raises ConfigurationError if there is no state to continue from, or a leader is known.
         """
         if self.leader_id:
             raise ConfigurationError(f"the cluster has a leader: {self.leader_id}")
@@ -199,12 +200,12 @@ class Raft:
         self._campaign(pre=True)
 
     def take_over(self, silent: Iterable[str] = ()) -> None:
-        """Stand for election now, though the members are Consul's: its last server is to lead no longer.
+        """Stand for election now, although the members are Consul's, to replace Consul's leader.
 
-        The election is one that a leader orders, so it needs no time-out of Consul's leader. The winner begins its term
-        by writing the same members as ours; from then on the others may stand, too. A server whose log reaches further
-        stands itself as soon as it gets the request: the log no longer grows. `silent` are Consul's servers, which get
-        no request.
+        The election counts as ordered by a leader, so it does not wait for Consul's leader to time out. The winner
+        begins its term by writing the same members as a configuration of ours; from then on the others may stand too. A
+        server with a longer log stands itself as soon as it gets the request, as the log no longer grows. `silent` are
+        Consul's servers, which get no request.
 
         Raises ConfigurationError when Consul does not lead, or this server has no vote.
         """
@@ -246,7 +247,7 @@ class Raft:
         return self._append_configuration(plan(self.configuration, changes))
 
     def announce_commit(self, index: int) -> None:
-        """Send the commit index to the followers that do not know yet that `index` is committed."""
+        """Send the commit index to the followers that have not yet learned that `index` is committed."""
         for peer_id, peer in self.progress.items():
             if peer_id != self.id and peer.sent_commit < index:
                 self._replicate(peer_id)
@@ -254,7 +255,7 @@ class Raft:
     def read_index(self, context: object) -> None:
         """Request a linearizable read: `Ready.reads` will name the index that must be applied first.
 
-        Raises NotLeader. A read that is under way when leadership ends never comes back.
+        Raises NotLeader. A read in progress when leadership ends never completes.
         """
         if self.role is not Role.LEADER:
             raise NotLeader(self.leader_id, self.configuration.addresses.get(self.leader_id, ""))
@@ -286,10 +287,10 @@ class Raft:
             self._send(m.TimeoutNow(self.transferee, self.id, self.term))
 
     def step(self, message: CoreMessage) -> None:
-        """Handle a message of another server.
+        """Handle a message from another server.
 
         Raises:
-            ForeignHistory: the sender is at fault; nothing was done. InvariantBroken: this server cannot go on.
+            ForeignHistory: the sender is at fault; nothing was done. InvariantBroken: this server cannot continue.
         """
         if message.to != self.id or message.sender == self.id:
             return
@@ -323,7 +324,7 @@ class Raft:
                     self._campaign(pre=False)
 
     def has_ready(self, disk_busy: bool = False) -> bool:
-        """Return False if `ready` would be empty, which this finds out at less cost."""
+        """Return False if `ready` would be empty; cheaper than calling it."""
         if self._has_unsent_entries or self._messages or self._read_states or self._next_committed <= self.commit:
             return True
         return not disk_busy and (
@@ -368,14 +369,14 @@ class Raft:
         if (state.term, state.vote) != (old.term, old.vote):
             ready.messages_after = (
                 self._messages + self._messages_after
-            )  # No term may be announced that this disk could forget.
+            )  # Never announce a term that is not durable yet.
         else:
             ready.messages = self._messages
             ready.messages_after = self._messages_after
         self._messages, self._messages_after = [], []
 
     def report_persisted(self, ready: Ready) -> None:
-        """Note that the disk has what `ready` asked it to write."""
+        """Record that everything `ready` had to write is on disk."""
         if ready.hard_state is not None:
             self._durable_vote = (ready.hard_state.term, ready.hard_state.vote)
         if not ready.entries:
@@ -437,7 +438,7 @@ class Raft:
         return self.configuration_index > self.commit and self._has_vote_in(self._previous_configuration[0])
 
     def _has_vote_in(self, configuration: Configuration) -> bool:
-        """Return whether this server's vote in a configuration rests on the disk that it has now."""
+        """Return whether this server's vote in a configuration is tied to its current disk."""
         return configuration.is_voter(self.id) and configuration.disks.get(self.id, self.disk) == self.disk
 
     def _restart_election_timer(self) -> None:
@@ -458,7 +459,7 @@ class Raft:
 
     @property
     def trusts_leader(self) -> bool:
-        """True while no candidate gets a vote, as a leader was heard lately; except in an election that it ordered."""
+        """True while recent leader contact makes it refuse votes, except in an election that the leader ordered."""
         leader_is_fresh = bool(self.leader_id) and self._elapsed < self.settings.election_ticks
         return leader_is_fresh or (self.settings.lease > 0 and self._lease_ticks > 0)
 
@@ -540,7 +541,7 @@ class Raft:
         self._heartbeat_elapsed += 1
         if self._elapsed >= self.settings.election_ticks:
             self._elapsed = 0
-            self.transferee = ""  # It did not take over in time; go on leading.
+            self.transferee = ""  # It did not take over in time; keep leading.
             active = {name: name == self.id or peer.active for name, peer in self.progress.items()}
             if joint_vote(self.configuration.voters, self.configuration.outgoing, active) is not Outcome.WON:
                 self._become_follower(self.term, "")
@@ -571,7 +572,7 @@ class Raft:
         self._send_after(m.VoteReply(message.sender, self.id, self.term, granted))
         if message.take_over and self.configuration.of_consul and self._has_vote_in(self.configuration):
             has_same = self.role is Role.CANDIDATE and (message.last_term, message.last_index) == last
-            if not up_to_date or (has_same and self.id > message.sender):  # Of two that have the same one goes on.
+            if not up_to_date or (has_same and self.id > message.sender):  # With equal logs, only one continues.
                 self.take_over()
 
     def _on_vote_reply(self, message: m.VoteReply) -> None:
@@ -579,7 +580,7 @@ class Raft:
         if self.role is not expected:
             return
         if message.pre and message.granted and message.term != self.term + 1:
-            return  # Granted for an election of long ago.
+            return  # Granted for an earlier election.
         self._votes.setdefault(message.sender, message.granted)
         self._count_votes()
 
@@ -615,7 +616,8 @@ class Raft:
         self._send_after(m.AppendReply(reply_to, self.id, self.term, last))
 
     def _on_heartbeat(self, message: m.Heartbeat) -> None:
-        # The leader goes by what this server has acknowledged, which a disk that lies about its flushes may have lost.
+        # The leader relies on what this server has acknowledged, which a disk that lies about its flushes may have
+        # lost.
         if self.log.last_term == message.term:  # Otherwise entries that were replaced may be back.
             self._commit_to(min(message.commit, self.log.last_index))
         has_lost_entries = message.commit > self.log.last_index and self.configuration.disks.get(self.id) == self.disk
@@ -760,7 +762,7 @@ class Raft:
         if advanced and message.index > self.commit:
             self._advance_commit()
             if message.sender not in self.progress:
-                return  # What was committed took the sender out, or ended this server's leadership.
+                return  # The commit removed the sender, or ended this server's leadership.
         if self.settings.eager_commit or peer.next <= self.log.last_index or not was_streaming:
             self._replicate(message.sender)
         if self.transferee:
@@ -788,7 +790,7 @@ class Raft:
 
     def _advance_commit(self) -> None:
         index = joint_value(self.configuration.voters, self.configuration.outgoing, self._match_index, UNLIMITED)
-        # Only entries of the present term are committed by counting; earlier ones come with them (dissertation 3.6.2).
+        # Only entries of the current term are committed by counting; earlier ones come with them (dissertation 3.6.2).
         if index <= self.commit or index == UNLIMITED or self.log.term(index) != self.term:
             return
         self._uncommitted -= total_size(self.log.slice(self.commit + 1, index))

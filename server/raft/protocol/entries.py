@@ -19,7 +19,7 @@ _DATA = attrgetter("data")
 
 
 def entry_size(entry: Entry) -> int:
-    """Return the bytes that an entry counts against limits: its data and about what its frame takes."""
+    """Return the bytes that an entry counts against limits: its data plus approximate framing."""
     return len(entry.data) + _ENTRY_OVERHEAD
 
 
@@ -93,7 +93,7 @@ class EntryLog:
         self.size += total_size(entries)
 
     def truncate_from(self, index: int) -> None:
-        """Forget the entry at `index` and all after it."""
+        """Discard the entry at `index` and all after it."""
         keep = index - self.base_index - 1
         if keep < 0:
             raise InvariantBroken(f"truncating at {index}, before the log's beginning {self.first_index}")
@@ -122,7 +122,7 @@ class EntryLog:
     def find_conflict_by_term(self, index: int, term: int) -> tuple[int, int]:
         """Return index and term of the last entry at or before `index` whose term is not above `term`.
 
-        When it lies before the log's beginning its term is not known and given as 0.
+        If it is before the start of the log, its term is unknown and is returned as 0.
         """
         index = min(index, self.last_index)
         if index < self.base_index:
@@ -146,7 +146,7 @@ class EntryLog:
         return keep
 
     def compact(self, index: int) -> int:
-        """Forget everything up to `index`, which must be here, but nothing that the disk lacks; return how far."""
+        """Discard durable entries up to `index`, which must be here; return how far the log was compacted."""
         index = min(index, self.durable)
         if index <= self.base_index:
             return self.base_index
@@ -163,7 +163,7 @@ class EntryLog:
         return index
 
     def reset(self, index: int, term: int) -> None:
-        """Forget everything; the log continues after a snapshot at `index`."""
+        """Discard everything; the log continues after a snapshot at `index`."""
         self._entries.clear()
         self.size = 0
         self.base_index, self.base_term = index, term

@@ -47,9 +47,9 @@ class Configuration(msgspec.Struct, array_like=True, frozen=True):
     """The members of the cluster. While `outgoing` is not empty the change is joint: both majorities are needed.
 
     `learners_next` are voters of the outgoing half that become learners once the joint phase is left.
-    `addresses` has one `ip:port` for every server named elsewhere. `disks` says on which disk a server's vote rests:
-    one that comes back with another disk has forgotten what it promised, so it is a newcomer under an old name. A
-    server that `disks` lacks is taken as it is.
+    `addresses` has one `ip:port` for every server named elsewhere. `disks` ties each server's vote to a disk: a server
+    that comes back with a different disk has lost its promises, so it is a new server under an old name. A server that
+    is not in `disks` is accepted with any disk.
 
     `of_consul` marks the members as Consul's leader wrote them: as long as they are in force, no server of ours
     stands for election, unless it is told to take over.
@@ -91,8 +91,8 @@ class RequestVote(msgspec.Struct, array_like=True, frozen=True, tag=1):
     """Asks for a vote in `term`. With `pre`, only asks whether it would be given: no server changes its state.
 
     `transfer` marks an election that the leader itself ordered, which need not wait until the leader is silent. `disk`
-    is the one on which the receiver's vote rests according to the sender ("" for any): no other may vote. `take_over`:
-    the sender is to replace a Consul leader; a server with a longer log does it instead.
+    is the disk to which the sender's configuration ties the receiver's vote ("" for any); with any other it may not
+    vote. `take_over`: the sender is to replace a Consul leader; a server with a longer log does it instead.
     """
 
     to: ServerId
@@ -107,7 +107,7 @@ class RequestVote(msgspec.Struct, array_like=True, frozen=True, tag=1):
 
 
 class VoteReply(msgspec.Struct, array_like=True, frozen=True, tag=2):
-    """Answers `RequestVote`. A granted pre-vote carries the term that was asked for, all else the voter's own."""
+    """Answers `RequestVote`. A granted pre-vote carries the requested term, any other reply the voter's own."""
 
     to: ServerId
     sender: ServerId
@@ -129,7 +129,7 @@ class AppendEntries(msgspec.Struct, array_like=True, frozen=True, tag=3):
 
 
 class AppendReply(msgspec.Struct, array_like=True, frozen=True, tag=4):
-    """The follower's log equals the leader's up to `index` and is durable; or, `rejected`, it does not fit at `index`.
+    """The follower's log equals the leader's up to `index` and is durable; or, if `rejected`, it differs at `index`.
 
     A rejection carries in `hint_index` and `hint_term` the last entry that may still be equal, so that the leader skips
     whole terms when it goes back.
@@ -145,10 +145,10 @@ class AppendReply(msgspec.Struct, array_like=True, frozen=True, tag=4):
 
 
 class Heartbeat(msgspec.Struct, array_like=True, frozen=True, tag=5):
-    """The leader lives. `round` numbers the leader's heartbeats: an echo proves leadership at the time of sending.
+    """The leader is alive. `round` numbers the leader's heartbeats: an echo proves leadership at the time of sending.
 
-    `commit` is no more than the receiver has. `leader_commit` is all that is committed; 0: the leader does not know
-    yet. Leaders of releases before 0.4.0, and Consul's, do not send it.
+    `commit` is no more than the receiver has. `leader_commit` is all that is committed; 0 if the leader cannot
+    determine that yet. Leaders of releases before 0.4.0, and Consul's, do not send it.
     """
 
     to: ServerId
@@ -203,7 +203,7 @@ class SnapshotChunk(msgspec.Struct, array_like=True, frozen=True, tag=9):
 
 
 class SnapshotAck(msgspec.Struct, array_like=True, frozen=True, tag=10):
-    """So much of the snapshot at `index` has arrived, without gaps. `refused` gives the reason if unwanted."""
+    """Reports how much of the snapshot at `index` has arrived, without gaps. `refused` is the reason for a refusal."""
 
     to: ServerId
     sender: ServerId
@@ -260,5 +260,5 @@ def encode_configuration(configuration: Configuration) -> bytes:
 
 
 def decode_configuration(data: bytes) -> Configuration:
-    """Decode the data of a `CONFIGURATION` entry. Raises msgspec.DecodeError when it is none."""
+    """Decode the data of a `CONFIGURATION` entry. Raises msgspec.DecodeError if it is invalid."""
     return _configuration_decoder.decode(data)

@@ -1,7 +1,7 @@
-"""A leader's view of one follower: how far its log is, and how much may be sent to it now.
+"""A leader's view of one follower: how far its log reaches, and how much may be sent to it now.
 
-A follower is *probed* until the leader knows where the logs meet (one message under way at a time), then
-*replicated* to (messages are pipelined; `next` runs ahead of the answers within a window), or receives a *snapshot*
+A follower is *probed* until the leader knows where the logs match (one message in flight at a time), then
+*replicated* to (messages are pipelined; `next` runs ahead of the replies within a window), or receives a *snapshot*
 (nothing else is sent).
 """
 
@@ -15,7 +15,7 @@ MAX_STALLED_ECHOES = 4
 
 
 class ProgressState(enum.Enum):
-    """See the module's text."""
+    """The replication mode of a follower; see the module docstring."""
 
     PROBE = "StateProbe"
     REPLICATE = "StateReplicate"
@@ -29,8 +29,8 @@ class Progress:
         match: the highest index known to be durable there.
         next: the index of the next entry to send.
         active: it has sent something since the leader last checked its quorum.
-        waiting: a probe is under way; nothing is sent until its reply or that to a heartbeat.
-        stalled: how many heartbeats were echoed since something that was sent was last acknowledged.
+        waiting: a probe is in flight; nothing is sent until its reply, or a heartbeat's, arrives.
+        stalled: how many heartbeats were echoed since sent entries were last acknowledged.
         sent_commit: the last commit index that was sent to it.
         acked_round: the latest heartbeat that it echoed.
     """
@@ -73,18 +73,18 @@ class Progress:
         self.inflight_bytes = 0
 
     def become_probe(self) -> None:
-        """Find out again where the logs meet; a snapshot that was sent counts as received."""
+        """Probe again for where the logs match; a snapshot that was sent counts as received."""
         arrived = self.pending_snapshot if self.state is ProgressState.SNAPSHOT else 0
         self._enter_state(ProgressState.PROBE)
         self.next = max(self.match, arrived) + 1
 
     def forget_match(self, last_index: int) -> None:
-        """Find out again where the logs meet, from the end of the leader's: the peer has lost entries."""
+        """Probe again from the end of the leader's log: the peer has lost entries."""
         self._enter_state(ProgressState.PROBE)
         self.match, self.next = 0, last_index + 1
 
     def become_replicate(self) -> None:
-        """The logs meet at `match`; stream from there."""
+        """The logs match at `match`; stream from there."""
         self._enter_state(ProgressState.REPLICATE)
         self.next = self.match + 1
 
@@ -137,7 +137,7 @@ class Progress:
         Returns False for a reply that is out of date.
         """
         if rejected <= self.match:
-            return False  # Out of date; or its disk is gone, and then only its membership can begin anew.
+            return False  # Stale; or its disk is gone, and then it must rejoin as a new member.
         if self.state is ProgressState.REPLICATE:
             self.become_probe()
             return True

@@ -1,8 +1,9 @@
 """A leader's linearizable reads: each waits until a heartbeat is echoed, unless a lease holds.
 
-A read may be answered from the state at the commit index of the moment it was asked, once a majority has echoed a
+A read may be answered from the state at the commit index of the moment it was requested, once a majority has echoed a
 heartbeat that was sent after that moment: no other server can have led before. With a lease, a majority's echo of a
-heartbeat also proves leadership for the time that follows its sending. The core says when a lease may be used at all.
+heartbeat also proves leadership for the time that follows its sending. The core decides when a lease may be used at
+all.
 
 Source: Ongaro's dissertation, 6.4.
 """
@@ -22,10 +23,10 @@ class PendingReads:
         self._waiting: deque[tuple[object, int, int]] = deque()
         self._deferred: list[object] = []
         self.confirmed_at = float("-inf")
-        """When the latest heartbeat was sent that a majority has echoed."""
+        """The send time of the latest heartbeat that a majority has echoed."""
 
     def begin_term(self) -> None:
-        """Forget all reads and heartbeats: leadership begins or ends."""
+        """Discard all reads and heartbeats: leadership begins or ends."""
         self._sent.clear()
         self._waiting.clear()
         self._deferred.clear()
@@ -42,7 +43,7 @@ class PendingReads:
         return now < self.confirmed_at + seconds
 
     def defer(self, context: object) -> None:
-        """Defer a read that came before the leader knew how far the log is committed."""
+        """Defer a read that arrived before the leader had established its commit index."""
         self._deferred.append(context)
 
     def pop_deferred(self) -> list[object]:

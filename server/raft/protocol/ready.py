@@ -23,7 +23,7 @@ class Role(enum.Enum):
 class Settings:
     """Limits and times of the core; times are in ticks, sizes in bytes; `lease` in seconds, 0 for none.
 
-    A leader tells followers at once how far the log is committed if `eager_commit`; otherwise with whatever it sends
+    With `eager_commit` a leader sends followers the commit index at once; otherwise it goes with whatever it sends
     them next, or when `Raft.announce_commit` is called.
     """
 

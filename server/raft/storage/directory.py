@@ -12,7 +12,7 @@ from typing import Final
 from server.raft.hashicorp.stopped_server import has_state
 
 IDENTITY: Final = ("identity.json", "identity.copy.json")
-"""The file that names a directory's server, and its copy: without either, the whole log would be of no use."""
+"""The file that identifies a directory's server, and its copy: if both were lost, the whole log would be useless."""
 
 
 def raft_directory(data_dir: Path) -> Path:

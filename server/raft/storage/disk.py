@@ -1,4 +1,4 @@
-"""The file system interface of the log: tests replace it by a disk that loses, tears and damages.
+"""The file system interface of the log: tests replace it with a disk that loses, tears and corrupts writes.
 
 `PosixDirectory` is the real one. `server.raft.storage.log` relies on what each call promises after a power cut: bytes
 are durable after `File.sync`, the existence of a file after `Directory.sync`.
@@ -28,7 +28,7 @@ class File(Protocol):
         """Return once everything that was written is durable. Raises OSError; then none of it can be relied on."""
 
     def clear(self, offset: int, size: int) -> None:
-        """Make all zeros from `offset` on, and the file `size` bytes long (or to `offset` if that is more).
+        """Zero the file from `offset` on, and set its length to `size` (or to `offset` if that is greater).
 
         The space is reserved where the file system can do that.
         """
@@ -66,7 +66,7 @@ class Directory(Protocol):
 
 
 class PosixFile:
-    """A file of the operating system. `sync_data` flushes a descriptor's data (tests hand in one that fails)."""
+    """A file of the operating system. `sync_data` flushes a descriptor's data (tests pass one that fails)."""
 
     def __init__(self, fd: int, sync_data: Callable[[int], None]) -> None:
         self._fd = fd
@@ -88,7 +88,7 @@ class PosixFile:
         """See `File`."""
         os.ftruncate(self._fd, offset)
         os.ftruncate(self._fd, max(offset, size))
-        with contextlib.suppress(OSError):  # Not every file system can; a full disk shows itself when it matters.
+        with contextlib.suppress(OSError):  # Not all file systems support it; a later write reports a full disk.
             os.posix_fallocate(self._fd, 0, size)
 
     def close(self) -> None:

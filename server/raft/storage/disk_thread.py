@@ -1,7 +1,7 @@
 """A thread for disk I/O, so that the event loop need not wait.
 
-A pool's way there and back costs 20 us of CPU, and more when the machine is busy; a write of one client is little else.
-This one takes less than half of it.
+A round trip through a thread pool costs 20 us of CPU, more on a busy machine, which is most of the cost of a single
+client's write. This thread takes less than half of that.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class DiskThread:
         self._jobs.put((call, args, on_done, asyncio.get_running_loop()))
 
     def run(self, call: Callable[..., T], *args: Any) -> asyncio.Future[T]:
-        """Return a future of what `call(*args)` returns or raises. If it is cancelled in time, the call is not made.
+        """Return a future for the result of `call(*args)`. If it is cancelled in time, the call is not made.
 
         Raises RuntimeError after `close`.
         """
@@ -75,4 +75,4 @@ class DiskThread:
                 error = failure
             with contextlib.suppress(RuntimeError):  # The loop has ended, and its callers with it.
                 loop.call_soon_threadsafe(on_done, result, error)
-            del job, call, args, on_done, loop, result, error  # Nothing is kept alive until the next one comes.
+            del job, call, args, on_done, loop, result, error  # Keep nothing alive while waiting for the next job.

@@ -36,8 +36,8 @@ def open_state(storage: Storage, snapshots: Snapshots) -> InitialState:
     snapshot = latest.meta if latest is not None else SnapshotMeta()
     index, term = snapshot.index, snapshot.term
     if latest is not None and not loaded.log.matches(index, term) and loaded.log.base_index <= index:
-        # Power went after the snapshot of another server was kept and before the log was begun anew; or before the disk
-        # had what a majority of the others had, and this server had applied.
+        # Power failed after another server's snapshot was stored but before the log was reset; or before the disk had
+        # entries that a majority of the others had and that this server had applied.
         loaded.log.reset(index, term)
         storage.reset(loaded.hard_state, index, term)
     if loaded.log.base_index > index:
@@ -52,7 +52,7 @@ def open_state(storage: Storage, snapshots: Snapshots) -> InitialState:
 
 
 def recover(storage: Storage, snapshots: Snapshots, fsm: StateMachine, members: Configuration) -> None:
-    """Replace the known members by these, before Raft starts. Blocks.
+    """Replace the known members with `members`, before Raft starts. Blocks.
 
     Raises CorruptLog; ConfigurationError: there is no state to recover.
     """

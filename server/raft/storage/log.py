@@ -1,21 +1,21 @@
 """The write-ahead log: a server's durable Raft state.
 
-Segments `00000000000000000042.wal`, numbered in the order in which they were begun. A segment is a header
-and then frames; one frame is everything that one flush wrote, so that it is there whole or not at all:
+Segments `00000000000000000042.wal`, numbered in the order in which they were created. A segment is a header
+and then frames; one frame is everything that one flush wrote, so that it is atomic:
 
     header   8 bytes  b"LICTWAL" and the format's version, 2
     frame    b"LWFR" | length u32 | CRC-32 of the payload u32 | CRC-32 of these 12 bytes u32 | payload, a msgpack array:
              [0, hard state or nil, [entry …]]     append; entries replace those from the first one's index on
-             [1, hard state, index, term]          forget all entries; the log goes on after a snapshot at `index`
+             [1, hard state, index, term]          discard all entries; the log continues after a snapshot at `index`
 
 Each segment begins with a frame that repeats the hard state, so older segments can be deleted once their entries are
-covered by a snapshot. A segment has its full size, in zeros, before it gets its name, and never shrinks: one that is
+covered by a snapshot. A segment is zero-filled to its full size before it gets its name, and never shrinks: one that is
 shorter was cut off by something else, with entries that had been acknowledged.
 
 A frame is only written after the one before it was flushed, and into a place that held zeros. Hence at start: a bad
 frame that ends the log and lacks a sector (some part of it is still zeros or beyond the file's end) was being written
-when the power went, and is cut off. Any other bad frame was flushed and has been damaged since: the log refuses to open
-and names file and offset, because dropping it could lose acknowledged writes.
+when the power failed, and is cut off. Any other bad frame was flushed and has been damaged since: the log refuses to
+open and names file and offset, because dropping it could lose acknowledged writes.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ class Storage(Protocol):
 
     blocking: bool
     flushes: int
-    """How often the disk was asked to make something durable, since the start."""
+    """The number of disk flushes since the start."""
 
     def load(self) -> LoadedLog:
         """Read everything back; called once, first."""
@@ -69,7 +69,7 @@ class Storage(Protocol):
         """Make both durable before returning. Raises DiskFull (nothing was written), OSError."""
 
     def reset(self, hard_state: HardState, index: int, term: int) -> None:
-        """Forget all entries: a snapshot at `index` takes their place."""
+        """Discard all entries: a snapshot at `index` takes their place."""
 
     def compact(self, index: int) -> None:
         """Allow entries up to `index` to be deleted."""
@@ -79,7 +79,7 @@ class Storage(Protocol):
 
 
 class MemoryStorage:
-    """Storage of a server that keeps nothing (`-dev`)."""
+    """Storage for a server that persists nothing (`-dev`)."""
 
     blocking = False
     flushes = 0
@@ -116,7 +116,7 @@ class WriteAheadLog:
         self._last_index_of: dict[str, int] = {}
         self._rollover_failed = False
         self.flushes = 0
-        """How often the disk was asked to make something durable, since the start."""
+        """The number of disk flushes since the start."""
 
     # Reading
 
@@ -124,7 +124,7 @@ class WriteAheadLog:
         """Read all segments.
 
         Raises:
-            CorruptLog: something that was flushed is damaged; the text names file, offset and what can be done.
+            CorruptLog: something that was flushed is damaged; the message gives the file, the offset and the remedy.
         """
         for name in self._directory.names():
             if name.endswith(_UNFINISHED):
@@ -169,8 +169,8 @@ class WriteAheadLog:
         new = msgspec.convert(frame[2], list[Entry])
         if new:
             if entries and new[0].index > entries[-1].index + 1:
-                # Compaction was deleting segments when the power went, and of those some came back. The driver refuses
-                # to start when no snapshot covers what is missing.
+                # Compaction was deleting segments when the power failed, and some of them reappeared. The driver
+                # refuses to start when no snapshot covers what is missing.
                 entries.clear()
                 base = (0, 0)
             if entries and new[0].index > base[0]:
@@ -196,7 +196,7 @@ class WriteAheadLog:
             self._roll_over()
 
     def _roll_over(self) -> None:
-        """Go on in a new segment; where none can be made (a full disk, no more open files) the old one just grows."""
+        """Continue in a new segment; if none can be created (full disk, out of descriptors), the old one grows."""
         if self._rollover_failed and self._offset % self._segment_bytes > self._segment_bytes // 16:
             return
         try:
@@ -206,7 +206,7 @@ class WriteAheadLog:
             self._rollover_failed = True
 
     def reset(self, hard_state: HardState, index: int, term: int) -> None:
-        """Begin anew after a snapshot at `index`; older segments go. Raises DiskFull: nothing has changed."""
+        """Restart the log after a snapshot at `index`, deleting older segments. Raises DiskFull: nothing changed."""
         self._begin_segment([1, hard_state, index, term])
         self._hard_state = hard_state
         self._last_index_of[self._name] = index
@@ -215,7 +215,7 @@ class WriteAheadLog:
     def compact(self, index: int) -> None:
         """Delete the segments whose entries all lie before `index` (never the one that is written to).
 
-        The entry at `index` itself stays: it tells the term at which what follows was appended.
+        The entry at `index` itself stays: it provides the previous term for the entries that follow.
         """
         obsolete = []
         for name in sorted(self._last_index_of):
@@ -265,7 +265,7 @@ class WriteAheadLog:
         self._name = name
         self._file = self._directory.open(name)
         self._offset = end
-        self._file.clear(end, self._segment_bytes)  # As every frame's place is before it is written.
+        self._file.clear(end, self._segment_bytes)  # Frames are only written over zeros.
         self._file.sync()
 
     def _begin_segment(self, first: list[Any]) -> None:
@@ -335,7 +335,7 @@ def _read_segment(path: str, data: bytes, size: int, is_last: bool) -> tuple[lis
 def _is_torn(data: bytes, offset: int) -> bool:
     """Return whether the bad frame at `offset`, the last one, lacks a sector: its place held zeros before."""
     length = _length_at(data, offset)
-    end = offset + _FRAME.size + (length or 0)  # Of a bad header only its own sectors can be judged.
+    end = offset + _FRAME.size + (length or 0)  # With a bad header, only its own sectors can be checked.
     if end > len(data):
         return True
     start = offset

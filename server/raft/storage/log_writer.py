@@ -53,7 +53,7 @@ class LogWriter:
         self._pending_calls = 0
 
     def run(self, call: Callable[..., T], *args: Any) -> asyncio.Future[T]:
-        """Return a future of what `call(*args)` returns or raises in the disk's thread."""
+        """Run `call(*args)` in the disk thread, and return a future for its result."""
         return self._thread.run(call, *args)
 
     def write(
@@ -66,7 +66,7 @@ class LogWriter:
     ) -> None:
         """Make state and entries durable, however long that takes; then call `done(context)`.
 
-        With `reset` (state, index, term) the log begins anew behind that index first.
+        With `reset` (state, index, term) the log is first reset to continue after that index.
         """
         if not self.storage.blocking:
             asyncio.get_running_loop().call_soon(done, context)
@@ -91,7 +91,7 @@ class LogWriter:
             self._on_failure(error)
 
     def write_inline(self, state: HardState | None, entries: Sequence[Entry]) -> bool:
-        """Write in this thread, for a server without peers, which would only wait: it saves half of the CPU time.
+        """Write in this thread, which halves the CPU time; for a server without peers, which would only be waiting.
 
         Returns False when `write` has to do it. Raises OSError.
         """
@@ -124,7 +124,7 @@ class LogWriter:
             log.warning("the disk of the Raft log has space again")
 
     def compact(self, index: int) -> None:
-        """Drop the entries up to `index`, some time soon. What cannot be deleted stays until the next start."""
+        """Drop the entries up to `index`, in the background. What cannot be deleted stays until the next start."""
 
         def on_done(_: object, error: BaseException | None) -> None:
             self._pending_calls -= 1

@@ -1,14 +1,14 @@
 """The identity of a data directory, and recovery with other members when the old ones have lost their quorum.
 
 `raft/identity.json` ties the directory to one server: a log under another ID would be a second vote in the name of the
-first. It also names the disk, anew for each log that begins empty: a server whose log is gone has forgotten what it
-promised, so the others take it for a newcomer (`Configuration.disks`). `raft/peers.json`, Consul's file, lists the
-members with which a server goes on after a quorum was lost:
+first. It also names the disk, with a new name for each log that starts empty: a server whose log is gone has lost its
+promises, so the others treat it as a new server (`Configuration.disks`). `raft/peers.json`, Consul's file, lists the
+members with which a server continues after a quorum was lost:
 
     [{"id": "<server ID>", "address": "10.0.0.1:8300", "non_voter": false}, …]
 
-Everything that is in the log counts as committed then, also what no quorum had; so every surviving server must be given
-the same file, while all are stopped.
+Everything that is in the log counts as committed then, even entries that no quorum had; so every surviving server must
+be given the same file, while all are stopped.
 """
 
 from __future__ import annotations
@@ -161,10 +161,10 @@ class StateMachine(Protocol):
     """The part of `server.raft.node_config.StateMachine` that recovery needs."""
 
     def apply(self, index: int, term: int, command: bytes) -> Any:
-        """Carry out a command."""
+        """Apply a command."""
 
     def prepare(self, command: bytes) -> None:
-        """Do the slow part of a large one."""
+        """Do the slow part of a large command."""
 
     def snapshot(self) -> Any:
         """Capture the state."""
@@ -178,9 +178,9 @@ def rebuild(
     storage: WriteAheadLog | Any,
     snapshots: Snapshots,
 ) -> tuple[LoadedLog, StoredSnapshot]:
-    """Apply the whole log, replace it by a snapshot with the new members and begin a new log after it.
+    """Apply the whole log, replace it with a snapshot with the new members and begin a new log after it.
 
-    Raises ConfigurationError when there is nothing to go on from, CorruptLog, OSError.
+    Raises ConfigurationError when there is no state to continue from, CorruptLog, OSError.
     """
     index, term = loaded.log.last_index, loaded.log.last_term
     if not index:

@@ -1,4 +1,4 @@
-"""Snapshots of the state machine on disk: made whole or not at all, checked before use, the newest one kept.
+"""Snapshots of the state machine on disk: written atomically and verified before use; the newest is kept.
 
 `snapshots/<term>-<index>/state.bin` holds the state machine's bytes, `meta.json` what they cover and their SHA-256. A
 snapshot is written into a directory ending in `.tmp`, flushed, then renamed.

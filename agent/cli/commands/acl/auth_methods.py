@@ -138,7 +138,7 @@ def delete_method(flags: Flags) -> int:
 
 
 def _bind_vars(flags: Flags) -> Row:
-    """The variables of a templated policy, as a field of the rule when there are any. Raises Problem."""
+    """Return a templated policy's variables as a field of the rule, if there are any. Raises Problem."""
     variables = variables_of(flags["bind-vars"], "bind-vars")
     return {"BindVars": variables} if variables else {}
 

@@ -46,9 +46,9 @@ def set_agent_token(flags: Flags) -> int:
 
 
 def _warn_of_other_node(api: ApiClient, flags: Flags, secret: str) -> None:
-    """Warn if the agent's new token may not write the agent's node, as one that was made for another node."""
+    """Warn if the agent's new token cannot write the agent's node, e.g. because it was created for another node."""
     as_agent = ApiClient(Flags({**flags.values, "token": secret, "token-file": ""}, [], []))
-    with contextlib.suppress(ApiError):  # Without a leader, nobody can tell.
+    with contextlib.suppress(ApiError):  # This cannot be checked without a leader.
         node = api.get("/v1/agent/self")["Config"]["NodeName"]
         question = [{"Resource": "node", "Access": "write", "Segment": node}]
         answers = as_agent.call("POST", "/v1/internal/acl/authorize", body=question)

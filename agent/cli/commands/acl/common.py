@@ -12,7 +12,7 @@ from model.go.errors import go_text
 from model.parsers.config_json import decode_text
 
 MAX_INPUT = 8 << 20
-"""The maximum bytes of a file, or of standard input."""
+"""Maximum size of a file or of standard input, in bytes."""
 _BUILT_IN_IDS = {
     ("policies", "global-management"): "00000000-0000-0000-0000-000000000001",
     ("tokens", "anonymous"): "00000000-0000-0000-0000-000000000002",
@@ -117,7 +117,7 @@ def fetch_object(api: ApiClient, path: str, kind: str, selector: str) -> Row:
 
 
 def resolve_links(flags: Flags, api: ApiClient, plural: str, prefix: str = "") -> list[Row]:
-    """Return the links in -policy-id and -policy-name (-role-id and -role-name); `prefix` is that of the flags.
+    """Return the links in -policy-id and -policy-name (-role-id and -role-name); `prefix` is the flags' prefix.
 
     Raises Problem.
     """
@@ -160,7 +160,7 @@ def merge_links(existing: list[Row] | None, added: list[Row]) -> list[Row]:
 
 
 def merge_service_identities(existing: list[Row] | None, added: list[Row]) -> list[Row]:
-    """Merge service identities; an added one replaces that of the same service."""
+    """Merge service identities; an added one replaces an existing one for the same service."""
     by_service = {identity["ServiceName"]: identity for identity in existing or ()}
     return list({**by_service, **{identity["ServiceName"]: identity for identity in added}}.values())
 

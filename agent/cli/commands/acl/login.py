@@ -15,7 +15,7 @@ MAX_CREDENTIAL = 1 << 20
 TYPES = ("", "jwt", "kubernetes", "aws-iam", "aws", "oidc")
 """The valid values of -type."""
 LOGOUT_SUFFIX = ".oidc-logout"
-"""Added to the name of a token's file for the one with the URL for logging out at its OpenID provider."""
+"""Appended to the token file's name to name the file with the OpenID provider's logout URL."""
 
 
 def login(flags: Flags) -> int:
@@ -31,7 +31,7 @@ def login(flags: Flags) -> int:
     token = _log_in_by_browser(flags) if flags["type"] == "oidc" else _log_in_by_credential(flags)
     sink = flags["token-sink-file"]
     files: dict[Path, bytes | None] = {Path(sink): token["SecretID"].encode()}
-    if (url := token.get("IDPLogoutURL")) or os.path.exists(sink + LOGOUT_SUFFIX):  # That of an earlier login goes.
+    if (url := token.get("IDPLogoutURL")) or os.path.exists(sink + LOGOUT_SUFFIX):  # Removes an earlier login's URL.
         files[Path(sink + LOGOUT_SUFFIX)] = url.encode() if url else None
     try:
         write_files(files, 0o600)
@@ -106,7 +106,7 @@ def _opens_browser(flags: Flags) -> bool:
 
 
 def _log_out_at_provider(token_file: str, opens_browser: bool) -> None:
-    """Print the URL that a login has saved beside a token's file, if any, and delete it. Raises CommandError."""
+    """Print and delete the logout URL that a login saved next to the token file, if any. Raises CommandError."""
     if not token_file:
         return
     file = Path(token_file + LOGOUT_SUFFIX)

@@ -15,7 +15,7 @@ from model.go.errors import go_text
 
 CALLBACK = "/oidc/callback"
 LOGIN_TIMEOUT = 600.0
-"""Seconds for the login."""
+"""Timeout for the login, in seconds."""
 
 
 class _CallbackServer(ThreadingHTTPServer):
@@ -58,11 +58,11 @@ class _CallbackHandler(BaseHTTPRequestHandler):
         return None
 
     def log_message(self, *_: object) -> None:
-        """Log nothing, as the request contains the code."""
+        """Log nothing, as the request contains the authorization code."""
 
 
 def open_browser(url: str) -> bool:
-    """Open a page in the user's browser; returns whether there is one."""
+    """Open a page in the user's browser; returns whether a browser was found."""
     try:
         return webbrowser.open(url)
     except webbrowser.Error:

@@ -97,7 +97,7 @@ def _format_hash(text: str | None) -> str:
 
 
 def _align_pairs(pairs: list[tuple[str, Any]], width: int) -> list[str]:
-    """Format one line for each pair; the output stream escapes all control characters but line breaks."""
+    """Format one line for each pair; the output stream escapes all control characters except line breaks."""
     return [f"{name + ':':<{width}}{value}".replace("\n", "\\n") for name, value in pairs]
 
 
@@ -136,7 +136,7 @@ def _format_identities(row: Row) -> list[str]:
 
 
 def format_templated_policy(row: Row) -> str:
-    """Return a templated policy in a line."""
+    """Format a templated policy on one line."""
     name = (row.get("TemplateVariables") or {}).get("Name")
     return f"{row['TemplateName']} ({f'Name: {name}, ' if name else ''}Datacenters: {format_datacenters(row)})"
 

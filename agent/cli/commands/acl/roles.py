@@ -43,7 +43,7 @@ def create(flags: Flags) -> int:
         "Policies": resolve_links(flags, api, "policies"),
         "ServiceIdentities": services,
         "NodeIdentities": nodes,
-        **({"TemplatedPolicies": templated} if templated else {}),  # Older agents refuse the field.
+        **({"TemplatedPolicies": templated} if templated else {}),  # Older agents reject the field.
     }
     return print_object(flags, api.put("/v1/acl/role", body), ROLE, format_role)
 

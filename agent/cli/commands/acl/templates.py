@@ -16,7 +16,7 @@ _VARIABLE = "Name"
 
 
 def templated_policies(flags: Flags, begin: str = "") -> list[Row]:
-    """Return what -templated-policy (with -var) and -templated-policy-file name; `begin` is that of their flags.
+    """Parse -templated-policy (with -var) and -templated-policy-file; `begin` is the flags' prefix.
 
     Raises Problem.
     """
@@ -32,13 +32,13 @@ def templated_policies(flags: Flags, begin: str = "") -> list[Row]:
 
 
 def check_variables_are_used(flags: Flags, *names: str) -> None:
-    """Raise Problem when there is a -var, but none of the flags that name a templated policy."""
+    """Raise Problem if -var is given without a flag that names a templated policy."""
     if flags["var"] and not any(flags[name] for name in names):
         raise CommandError(f"-var needs -{names[0]}")
 
 
 def with_templated(there: list[Row] | None, added: list[Row]) -> list[Row]:
-    """Return templated policies, and those of the added ones that are new among them."""
+    """Merge templated policies, skipping added ones that are already present."""
     merged = list(there or ())
     known = [(row["TemplateName"], row.get("TemplateVariables")) for row in merged]
     return merged + [row for row in added if (row["TemplateName"], row.get("TemplateVariables")) not in known]
@@ -49,7 +49,7 @@ def _row(name: str, variables: Row) -> Row:
 
 
 def variables_of(given: list[str], flag: str = "var") -> Row:
-    """Return the variables that a flag gives, each NAME:VALUE. Raises Problem."""
+    """Parse a flag's variables, each given as NAME:VALUE. Raises Problem."""
     found: Row = {}
     for text in given:
         name, colon, value = text.partition(":")
@@ -66,7 +66,7 @@ def _from_files(paths: list[str]) -> list[Row]:
 
 
 def _from_file(path: str) -> list[Row]:
-    """Return the templated policies of a file, `TemplatedPolicy "NAME" { Name = "VALUE" }` each. Raises Problem."""
+    """Read a file of `TemplatedPolicy "NAME" { Name = "VALUE" }` blocks. Raises Problem."""
     text = read_value(path if path == "-" else f"@{path}", "templated policies")
     try:
         parsed = parse_hcl(text)
@@ -115,7 +115,7 @@ def _lines(row: Row, meta: bool) -> list[str]:
 
 
 def preview(flags: Flags) -> int:
-    """Show the policies that templates make."""
+    """Show the policies generated from templates."""
     reject_arguments(flags)
     names = [flags["name"]] if flags["name"] else []
     if bool(names) == bool(flags["file"]):

@@ -64,7 +64,7 @@ def _resolve_token_id(flags: Flags, api: ApiClient) -> str:
 
 def create(flags: Flags) -> int:
     """Create a token."""
-    check_format(flags)  # Before, so that the secret is not lost.
+    check_format(flags)  # Checked first, so that the secret is not lost.
     reject_arguments(flags)
     if not any(flags[name] for name in _GRANTS):
         raise CommandError(f"Cannot create a token that grants nothing: give one of -{', -'.join(_GRANTS)}")
@@ -83,7 +83,7 @@ def create(flags: Flags) -> int:
         "ServiceIdentities": services,
         "NodeIdentities": nodes,
     }
-    body |= {"TemplatedPolicies": templated} if templated else {}  # Older agents refuse the field.
+    body |= {"TemplatedPolicies": templated} if templated else {}  # Older agents reject the field.
     body |= {"AccessorID": flags["accessor"]} if flags["accessor"] else {}
     body |= {"SecretID": flags["secret"]} if flags["secret"] else {}
     # Zero means no expiry; negative values are rejected by the servers.
@@ -108,7 +108,7 @@ def read(flags: Flags) -> int:
 
 
 def update(flags: Flags) -> int:
-    """Change a token. Grants of a kind are replaced by the given ones; appended ones are added."""
+    """Update a token. The given grants replace those of the same kind; appended ones are added."""
     reject_arguments(flags)
     for names, merge in _GRANT_FLAGS:
         added = any(flags[f"append-{name}"] for name in names)
@@ -150,7 +150,7 @@ def update(flags: Flags) -> int:
 
 def clone(flags: Flags) -> int:
     """Create a token with the grants of another."""
-    check_format(flags)  # Before, so that the secret is not lost.
+    check_format(flags)  # Checked first, so that the secret is not lost.
     reject_arguments(flags)
     api = ApiClient(flags)
     body = {"Description": flags["description"]} if flags["description"] else {}

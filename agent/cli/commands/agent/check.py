@@ -1,4 +1,4 @@
-"""`check`: whether the agent, its host and its cluster are well, and how to cure what is not."""
+"""`check`: diagnoses the agent, its host and its cluster, and suggests fixes."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ if TYPE_CHECKING:
 
 SYMBOLS = {"ok": "✓", "warning": "!", "fault": "✗"}
 TIMEOUT = 30.0
-"""Seconds for the agent's response; its probes take a few."""
+"""Timeout for the agent's response, in seconds; its probes take a few seconds."""
 DATA_DIR = "/var/lib"
 """The file system on which packages keep an agent's data."""
 CONNECT_TIMEOUT = 3.0
 
 
 def check(flags: Flags) -> int:
-    """Print one line for each subject; returns 1 if anything is at fault."""
+    """Print one line for each subject; returns 1 if any fault was found."""
     if flags["format"] not in ("pretty", "json"):
         return fail(f"Unknown format: {flags['format']}\n\nAvailable formats are: json, pretty")
     if not flags["pre"] and (flags.arguments or flags["kubernetes"]):
@@ -55,14 +55,14 @@ def _print_findings(findings: list[dict[str, str]]) -> None:
 
 
 def _check_agent(flags: Flags) -> list[dict[str, str]]:
-    """Ask the agent. That it does not answer is a finding, too; raises ApiError when it refuses."""
+    """Query the agent. An unreachable agent is a finding, too; raises ApiError if it rejects the request."""
     api = ApiClient(flags, timeout=TIMEOUT)
     params = {"snapshot-service": flags["snapshot-service"]}
     try:
         findings: list[dict[str, str]] = api.call("GET", "/v1/internal/ui/check", params)["Findings"]
     except ApiError as error:
         _, is_audit_failure, reason = str(error).partition(AUDIT_UNAVAILABLE)
-        if is_audit_failure:  # This request is no exception.
+        if is_audit_failure:  # An audit failure blocks this request, too.
             from agent.diagnostics.checkup import judge_audit_failure
 
             return [judge_audit_failure(f"all requests are refused{reason.removesuffix(')')}").document()]
@@ -79,7 +79,7 @@ def _to_documents(findings: Iterable[Any]) -> list[dict[str, str]]:
 
 
 def _check_host(others: list[str]) -> list[dict[str, str]]:
-    """Check this host, and the way to others at which agents run or will run."""
+    """Check this host, and its connectivity to other hosts that run or will run agents."""
     import shutil
 
     from agent.config.addresses import find_advertise_address
@@ -122,7 +122,7 @@ def _is_free(port: int) -> bool:
 
 
 def _find_connection_error(host: str, port: int) -> str:
-    """Return why a host cannot be reached. One that refuses the connection can: no agent runs there yet."""
+    """Return why a host is unreachable. A refused connection counts as reachable: no agent runs there yet."""
     from model.go.errors import go_text
 
     try:
@@ -137,7 +137,7 @@ def _find_connection_error(host: str, port: int) -> str:
 
 
 def _measure_memory() -> int | None:
-    """Return the bytes of memory that programs can still get; None when the system does not tell."""
+    """Return the available memory in bytes; None if the system does not report it."""
     try:
         with open("/proc/meminfo", encoding="ascii") as file:
             return next((int(line.split()[1]) << 10 for line in file if line.startswith("MemAvailable:")), None)
@@ -146,7 +146,7 @@ def _measure_memory() -> int | None:
 
 
 def _check_kubernetes(kubeconfig: str) -> list[dict[str, str]]:
-    """Check the cluster to which `kubectl` leads. Raises Problem when it cannot be asked."""
+    """Check the cluster that `kubectl` points to. Raises Problem if it cannot be queried."""
     import asyncio
 
     from agent.diagnostics.preinstall import judge_kubernetes

@@ -30,7 +30,7 @@ TARGETS = (*STATIC_TARGETS, "logs", "metrics")
 ALIASES = {"cluster": "members"}
 """Alternative names of targets."""
 PROFILES = "pprof"
-"""A target of Consul that lictor does not support: profiles of Go programs."""
+"""A Consul target that lictor does not support: Go profiles."""
 
 
 def debug(flags: Flags) -> int:
@@ -101,7 +101,7 @@ def _capture_static(api: ApiClient, target: str, bundle: Path) -> None:
 
 
 def _capture(api: ApiClient, flags: Flags, targets: list[str], bundle: Path) -> None:
-    """Capture static targets once and the others repeatedly; ends early after a signal to stop."""
+    """Capture static targets once and the others repeatedly; ends early after a stop signal."""
     for target in targets:
         if target in STATIC_TARGETS:
             _capture_target(target, partial(_capture_static, api, target, bundle))

@@ -52,7 +52,7 @@ def agent(flags: Flags) -> int:
         print("\n    Press Ctrl-C to stop; an agent with -dev keeps nothing.")
     print("\n==> Log data will now stream in as it occurs:\n", flush=True)
     open_ports = {} if config.auto_encrypt.tls else open_early(config.http_addrs, config.ports.http)
-    # The imports from here on take longer than everything before.
+    # The imports below are slower than everything before them.
     import asyncio
 
     from agent.host.process import load_http_server

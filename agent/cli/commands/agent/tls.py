@@ -102,7 +102,7 @@ def _read_pem(path: Path) -> str:
 
 
 def _save_pair(pair: CertificateAndKey, certificate: Path, key: Path) -> int:
-    """Write both files, the key readable only for its owner; existing files are never overwritten."""
+    """Write both files, the key readable only by its owner; existing files are never overwritten."""
     try:
         create_files({certificate: (pair.certificate.encode(), 0o644), key: (pair.key.encode(), 0o600)})
     except OSError as error:

@@ -23,10 +23,10 @@ _PATH = "/v1/config-documents"
 def translate_documents(
     documents: Sequence[SourceDocument], names: Names | None = None, strict: bool = False
 ) -> Translation:
-    """The entries that documents make by themselves.
+    """Translate documents to entries on their own, without the cluster.
 
-    What has no counterpart is told on standard error. Raises Problem when a document is refused, and with `strict` for
-    everything that has no counterpart.
+    Anything without an equivalent is reported on standard error. Raises Problem if a document is rejected, and with
+    `strict` also for anything without an equivalent.
     """
     translation = translate([item.value for item in documents], names)
     for item in translation.problems:
@@ -47,7 +47,7 @@ def _raise_for_problems(count: int) -> None:
 def _submit(flags: Flags, documents: Sequence[SourceDocument], **body: Any) -> dict[str, Any]:
     """Send documents to the servers, which translate them to entries. Problems are reported on standard error.
 
-    Raises Problem when they prevented the change.
+    Raises Problem if they prevented the change.
     """
     try:
         reply: dict[str, Any] = ApiClient(flags).call("PUT", _PATH, None, body)
@@ -113,7 +113,7 @@ def delete_documents(flags: Flags, documents: list[SourceDocument]) -> int:
 def delete_with_documents(flags: Flags, kind: str, name: str, original_error: ApiError) -> int:
     """Delete an entry with the documents that created it, since their other entries refer to it.
 
-    Raises `original_error`, the error of a plain deletion, if there are none.
+    Raises `original_error`, the error of the plain deletion, if there are no such documents.
     """
     try:
         reply = ApiClient(flags).call("PUT", _PATH, None, {"DeleteMakersOf": [{"Kind": kind, "Name": name}]})
@@ -131,7 +131,7 @@ def _print_changes(reply: dict[str, Any]) -> None:
 
 
 def apply(flags: Flags) -> int:
-    """Make a cluster's entries equal to those of a directory."""
+    """Sync a cluster's entries to match those in a directory."""
     if len(flags.arguments) != 1:
         raise CommandError("Error: command requires exactly one argument: the directory to apply")
     documents = read_directory(flags.arguments[0])

@@ -13,11 +13,11 @@ from model.parsers.hcl import parse_hcl
 from model.parsers.yaml_text import YamlError, parse_yaml
 
 MAX_INPUT = 1 << 24
-"""The maximum bytes of a file."""
+"""Maximum file size in bytes."""
 EXTENSIONS = (".hcl", ".json", ".yaml", ".yml")
 """The extensions of files in a directory that are read."""
 _YAML = re.compile(r"(?:[ \t\r]*(?:#.*)?\n)*[ \t]*(---|\[|- |[A-Za-z]+:\s)")
-"""The start of YAML, or of a list in JSON, which is not valid HCL."""
+"""Matches the start of YAML or of a JSON list; neither is valid HCL."""
 
 
 class SourceDocument(NamedTuple):

@@ -26,7 +26,7 @@ def write(flags: Flags) -> int:
         return fail("Must provide exactly one positional argument to specify the config entry to write")
     documents = read_documents(flags.arguments[0])
     if len(documents) != 1 or not documents[0].is_entry or flags["dry-run"]:
-        from agent.cli.commands.config.apply import write_documents  # Its imports are long.
+        from agent.cli.commands.config.apply import write_documents  # Slow to import.
 
         if flags["cas"]:
             raise CommandError("Error: -cas requires a single entry, and does not support documents")
@@ -90,7 +90,7 @@ def delete(flags: Flags) -> int:
             return fail("Must specify either -filename, or -kind and -name, not both")
         documents = read_documents(flags["filename"])
         if len(documents) != 1 or not documents[0].is_entry:
-            from agent.cli.commands.config.apply import delete_documents  # Its imports are long.
+            from agent.cli.commands.config.apply import delete_documents  # Slow to import.
 
             return delete_documents(flags, documents)
         kind, name = _kind_and_name(documents[0].value)
@@ -108,7 +108,7 @@ def delete(flags: Flags) -> int:
     except ApiError as error:
         if "referenced by" not in str(error) or params is not None:
             raise
-        from agent.cli.commands.config.apply import delete_with_documents  # Its imports are long.
+        from agent.cli.commands.config.apply import delete_with_documents  # Slow to import.
 
         return delete_with_documents(flags, kind, name, error)
     if is_deleted is False:

@@ -13,7 +13,7 @@ from model.go.durations import SECOND
 from model.go.errors import format_address
 
 QUIET_TIME = 0.5
-"""Seconds without a call after which callers have gone elsewhere; they may still use connections that they kept."""
+"""Seconds without a call after which callers count as gone; until then they may use kept-alive connections."""
 POLL_INTERVAL = 0.1
 _STATS = "/stats?format=json&filter=local_app.*upstream_rq_(active|total)$"
 
@@ -45,7 +45,7 @@ def run(flags: Flags) -> int:
 
 
 def _count_calls(address: str) -> tuple[int, int]:
-    """Return the number of requests and TCP connections to the services behind an Envoy: open ones, and all so far."""
+    """Count requests and TCP connections to the services behind an Envoy; returns the active and the total count."""
     try:
         stats = {
             item["name"]: item["value"] for item in json.loads(_call(address, "GET", _STATS))["stats"] if "name" in item

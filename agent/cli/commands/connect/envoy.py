@@ -33,11 +33,11 @@ _HOT_RESTART_OPTIONS = (
     "--base-id",
     "--use-dynamic-base-id",
 )
-"""Options of Envoy with which the user controls its hot restart."""
+"""Envoy options with which the user controls hot restart."""
 
 
 def run(flags: Flags) -> int:
-    """Replace this process by Envoy, or print its bootstrap configuration."""
+    """Replace this process with Envoy, or print its bootstrap configuration."""
     problem = _check_flags(flags)
     if problem:
         return fail(problem)
@@ -58,7 +58,7 @@ def run(flags: Flags) -> int:
     if not any(word.split("=")[0] in _HOT_RESTART_OPTIONS for word in words):
         words += restart_options(settings.proxy_id, settings.admin)
     if not any(word.partition("=")[0] in _LOG_OPTIONS for word in words):
-        words += ["-l", "warning"]  # Envoy's own default is to list all that it was compiled with.
+        words += ["-l", "warning"]  # By default, Envoy logs everything it was compiled with.
         print(f"Starting Envoy for {settings.service}. Only its warnings follow; `-- -l info` shows more.", flush=True)
     return exec_envoy(binary, bootstrap, words)
 
@@ -200,9 +200,9 @@ def _fetch_proxy(api: ApiClient, proxy_id: str, node: str) -> dict[str, Any]:
 
 
 def _find_agent_address(flags: Flags, api: ApiClient) -> tuple[Address, str | None]:
-    """Return the agent's gRPC address for Envoys, and the CAs to trust if it uses TLS; None if not.
+    """Return the agent's gRPC address for Envoy, and the CAs to trust (None without TLS).
 
-    A token for one service may lack the permission to ask the agent: then the usual port is taken, as by Consul.
+    A service's token may lack permission to query the agent; the default port is then used, as in Consul.
     """
     text = flags["grpc-addr"] or os.environ.get("CONSUL_GRPC_ADDR", "")
     if not text:
@@ -268,7 +268,7 @@ def find_binary(configured: str) -> str:
 
 
 def check_version(binary: str, minimum: Release = MIN_RELEASE) -> None:
-    """Raise Problem unless an Envoy is new enough."""
+    """Raise Problem if Envoy is too old."""
     try:
         output = subprocess.run([binary, "--version"], capture_output=True, text=True, timeout=30, check=False).stdout
     except (OSError, subprocess.SubprocessError) as error:
@@ -287,7 +287,7 @@ def check_version(binary: str, minimum: Release = MIN_RELEASE) -> None:
 
 
 def exec_envoy(binary: str, bootstrap: str, arguments: list[str]) -> NoReturn:
-    """Replace this process by Envoy. Its configuration is in anonymous memory, since it may contain a token."""
+    """Replace this process with Envoy. Its configuration is in anonymous memory, since it may contain a token."""
     try:
         with open_anonymous_file() as file:
             file.write(bootstrap.encode())

@@ -18,8 +18,11 @@ from model.go.errors import format_address
 SHARED_MEMORY = "/dev/shm"
 """The shared memory of Envoys, required for hot restarts."""
 DRAIN_SECONDS = 5
-"""Seconds over which the old Envoy closes its clients' connections. This also applies when a listener changes: who
-keeps a connection must not keep the old rules for Envoy's default of ten minutes."""
+"""Seconds over which the old Envoy drains its client connections.
+
+This also applies when a listener changes: open connections must not keep the old rules for Envoy's default of ten
+minutes.
+"""
 PARENT_SHUTDOWN_SECONDS = 15
 """Seconds after which the old Envoy exits in any case."""
 
@@ -29,7 +32,7 @@ def restart_options(proxy_id: str, admin: Address) -> list[str]:
     drain = ["--drain-time-s", str(DRAIN_SECONDS)]
     if not os.access(SHARED_MEMORY, os.W_OK):
         return ["--disable-hot-restart", *drain]
-    # The user is included, as others cannot open this one's shared memory.
+    # The user is included, because users cannot open each other's shared memory.
     identity = f"{os.getuid()} {proxy_id} {admin.host} {admin.port}"
     base = int.from_bytes(hashlib.sha256(identity.encode()).digest()[:3]) + 1
     options = ["--base-id", str(base), "--restart-epoch", str(_next_epoch(base, admin))]
@@ -37,7 +40,7 @@ def restart_options(proxy_id: str, admin: Address) -> list[str]:
 
 
 def _next_epoch(base: int, admin: Address) -> int:
-    """Return the restart epoch: the number of predecessors in an unbroken sequence."""
+    """Return the restart epoch: the number of consecutive hot restarts, including this one."""
     running = _fetch_server_info(admin).get("command_line_options")
     if not isinstance(running, dict) or running.get("base_id") != str(base):
         return 0

@@ -31,7 +31,7 @@ SYMBOLS = {Level.FAULT: "✗", Level.PARTIAL: "✗", Level.HIDDEN: "?", Level.WA
 
 
 class _Client(ApiClient):
-    """Lets an explanation handle the errors for which the agent gives a reason, such as that it knows no server."""
+    """Lets an explanation handle errors for which the agent gives a reason, such as having no known server."""
 
     def request(
         self, method: str, path: str, params: Mapping[str, Any] | None = None, body: bytes | BinaryIO | None = None
@@ -100,7 +100,7 @@ def _format_explanation(explanation: Explanation, entries_only: bool) -> str:
 
 def read_entries(directory: str) -> dict[tuple[str, str], Any]:
     """Return the entries in the files below a directory, including those from documents. Raises Problem."""
-    from agent.cli.commands.config.apply import translate_documents  # Its imports are long.
+    from agent.cli.commands.config.apply import translate_documents  # Slow to import.
 
     if not Path(directory).is_dir():
         raise CommandError(f"Error: -from: {directory} is not a directory")

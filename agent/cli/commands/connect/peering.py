@@ -117,8 +117,8 @@ def generate_token(flags: Flags) -> int:
 
 
 def _warn_of_loopback(api: ApiClient, token: str) -> None:
-    """Warn if a token leads to this agent, and the agent accepts peers from its own host only."""
-    with contextlib.suppress(ApiError):  # Without agent:read, nobody can tell.
+    """Warn if a token points to this agent, but the agent accepts peers only on loopback."""
+    with contextlib.suppress(ApiError):  # This cannot be checked without agent:read.
         settings = api.get("/v1/agent/self").get("DebugConfig") or {}
         hosts = [urlsplit(url).hostname or "" for url in settings.get("GRPCTLSAddrs") or ()]
         own_address = format_address(settings.get("AdvertiseAddrLAN", ""), settings.get("GRPCTLSPort", 0))

@@ -67,7 +67,7 @@ def proxy(flags: Flags) -> int:
 def _parse_upstreams(flags: Flags) -> list[dict[str, Any]]:
     """Parse the upstreams in the flags. Raises Problem."""
     if not flags["upstream"]:
-        return []  # Registered proxies do not need that module in memory.
+        return []  # Avoids loading that module for registered proxies.
     from agent.cli.commands.connect.unregistered_proxy import parse_upstream
 
     return [parse_upstream(text) for text in flags["upstream"]]
@@ -76,7 +76,7 @@ def _parse_upstreams(flags: Flags) -> list[dict[str, Any]]:
 async def _run_proxy(
     source: AgentSource, drain: float, metrics: tuple[str, int] | None, registration: ProxyRegistration | None
 ) -> int:
-    """Run the proxy; an unregistered one is registered for that time if requested."""
+    """Run the proxy; if requested, an unregistered one is registered while it runs."""
     import asyncio
 
     from connect_proxy.runner import run_proxy

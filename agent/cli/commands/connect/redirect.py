@@ -97,7 +97,7 @@ def _resolve_user(text: str) -> str:
 
 
 def _apply_rules(text: str, namespace: str) -> None:
-    """Install rules, and remove those of Consul's command in the same transaction. Raises Problem."""
+    """Install rules, and remove the rules of Consul's command in the same transaction. Raises Problem."""
     result = _run_command(["nft", "-f", "-"], namespace, _compose_consul_removal(namespace) + text)
     if result.returncode:
         raise CommandError(f"nft refused the rules (it needs root): {result.stderr.strip()}")

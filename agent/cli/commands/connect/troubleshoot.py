@@ -22,9 +22,9 @@ from model.go.json import JsonError, from_json
 PORTS = (8300, 8301, 8302, 8500, 8501, 8502, 8503, 8600)
 """The usual TCP ports of an agent."""
 TIMEOUT = 5.0
-"""Seconds for one connection or response."""
+"""Timeout for one connection or response, in seconds."""
 MAX_RESPONSE = 1 << 28
-"""The maximum bytes of a response from Envoy."""
+"""Maximum size of a response from Envoy, in bytes."""
 
 
 def _reject_arguments(flags: Flags) -> None:
@@ -166,5 +166,5 @@ def _is_open(host: str, port: int) -> bool:
     try:
         with socket.create_connection((host, port), TIMEOUT):
             return True
-    except (OSError, UnicodeError):  # The latter for what can be no name of a host.
+    except (OSError, UnicodeError):  # UnicodeError: not a valid host name.
         return False

@@ -13,7 +13,7 @@ DESCRIPTION_FLAGS = ("address", "id", "kind", "meta", "name", "port", "socket", 
 """The flags that describe a service without a file."""
 MAX_PORT = 65535
 MAX_REASON = 100
-"""Characters of a check's output that are shown."""
+"""Maximum characters of a check's output to show."""
 _SEVERITY = ("passing", "warning", "critical")
 _FORM = 'A service is defined by {"service": {"name": ...}}'
 _LABEL = re.compile(r"[0-9A-Za-z-]{1,63}")
@@ -35,7 +35,7 @@ def _read_definitions(paths: list[str]) -> list[dict[str, Any]]:
         except ConfigError as error:
             hint = f"\n{_FORM}" if "invalid config key name\n" in str(error) else ""
             raise CommandError(f"Error: {str(error).rstrip()}{hint}") from None
-        if not services:  # No mistake, as in Consul: scripts pass whole folders of configuration files.
+        if not services:  # Not an error, as in Consul: scripts pass whole directories of configuration files.
             print(f"{name} defines no service. {_FORM}", file=sys.stderr)
         definitions.extend(services)
     return definitions
@@ -69,7 +69,7 @@ def _parse_tagged_address(name: str, text: str) -> dict[str, Any]:
 
 
 def list_services(flags: Flags) -> int:
-    """List the agent's services with their health, and why one is not well."""
+    """List the agent's services with their health, and the reason for any that is unhealthy."""
     api = ApiClient(flags)
     services, checks = api.get("/v1/agent/services"), api.get("/v1/agent/checks")
     rows = [["ID", "Service", "Address", "Status", "Reason"]]

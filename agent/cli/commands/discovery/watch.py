@@ -59,7 +59,7 @@ def watch(flags: Flags) -> int:
 def _run_on_changes(api: ApiClient, query: WatchQuery, flags: Flags) -> int:
     """Run the command with each new result until it fails."""
     index, failures = 0, 0
-    last: Any = _run_on_changes  # Differs from every result.
+    last: Any = _run_on_changes  # Sentinel: differs from every result.
     while True:
         try:
             result, reply_index = _send_query(api, query, index)

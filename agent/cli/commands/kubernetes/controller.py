@@ -178,7 +178,7 @@ def _run_until_signal(coroutine: Coroutine[Any, Any, None]) -> int:
 
 
 def server(flags: Flags) -> int:
-    """Become a server of the cluster, in a Pod of the StatefulSet."""
+    """Replace this process with a server agent, in a Pod of the StatefulSet."""
     from kubernetes_controller import server_settings
     from kubernetes_controller.client.api import KubernetesApi, KubernetesError
     from kubernetes_controller.client.kubeconfig import AccessError, find_access
@@ -219,5 +219,5 @@ def server(flags: Flags) -> int:
 
 
 def _exec_lictor(words: list[str]) -> NoReturn:
-    """Replace this process by another command of lictor."""
+    """Replace this process with another lictor command."""
     os.execv(sys.executable, [sys.executable, "-P", "-m", "lictor", *words])

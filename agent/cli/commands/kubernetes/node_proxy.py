@@ -30,7 +30,7 @@ from rpc.addresses import has_ipv6
 from rpc.contexts import trusting_context
 
 MIN_VERSION = (1, 40)
-"""The oldest Envoy that does not crash when the network of a Pod is removed."""
+"""The oldest Envoy version that does not crash when a Pod's network namespace is removed."""
 CONCURRENCY = "2"
 """Envoy's worker threads: each has sockets for all Pods."""
 XDS_SOCKET = "xds"
@@ -38,7 +38,7 @@ XDS_SOCKET = "xds"
 RETRY_INTERVAL = 0.25
 """Seconds between two attempts to join."""
 JOIN_TIMEOUT = 60.0
-"""Seconds after which a Pod that is not served yet joins again, with the current token of its account."""
+"""Seconds after which a Pod that is not yet served joins again, with its service account's current token."""
 
 
 def run(flags: Flags) -> int:

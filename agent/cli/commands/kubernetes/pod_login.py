@@ -48,7 +48,7 @@ class ServerPool:
 
 
 class PodLogin:
-    """The login of one Pod, and the search for its proxy."""
+    """Logs in one Pod and looks up its proxy."""
 
     def __init__(
         self,
@@ -69,26 +69,26 @@ class PodLogin:
         self._service = service
         self._number = number
         self._identities: set[str] = set()
-        """The services that the token may be."""
+        """The token's service identities."""
         self._has_renewed = False
         self.token = ""
 
     @property
     def pending_step(self) -> str:
-        """Describes the condition that must become true next."""
+        """A description of the condition being waited for."""
         if self._auth_method and not self.token:
             return "the Pod's service account may log in"
         return "the Pod is in the catalog; if it stays out, `kubectl describe pod` says why"
 
     def attempt(self) -> dict[str, Any] | None:
-        """Return the proxy's row with central defaults; None: it is not registered yet. Raises ApiError, Problem."""
+        """Return the proxy's row with central defaults; None if not registered yet. Raises ApiError, Problem."""
         if self._auth_method and not self.token:
             try:
                 self.token = self._log_in()
             except ApiError as error:
                 if ACL_DISABLED not in str(error):
                     raise
-                self._auth_method = ""  # Manifests cannot know that of servers that run elsewhere.
+                self._auth_method = ""  # Manifests cannot know whether external servers use ACLs.
         pod = self._pod
         query_filter = f'Kind != "" and Meta["pod-uid"] == "{pod.uid}"'
         if self._service:
@@ -110,10 +110,10 @@ class PodLogin:
         return registration
 
     def _renew_early_token(self, registration: dict[str, Any]) -> None:
-        """Log in once more if the token may lack rights.
+        """Log in again if the token may lack permissions.
 
-        They come before the registration, but perhaps after the login: a Pod may be several services, and a gateway
-        has a role, too.
+        Permissions are set up before the registration, but possibly after the login: a Pod may have several services,
+        and a gateway also has a role.
         """
         service = (registration.get("Proxy") or {}).get("DestinationServiceName")
         is_early = service not in self._identities if service else registration.get("Kind", "").endswith("-gateway")
@@ -123,7 +123,7 @@ class PodLogin:
             self._servers.request("POST", "/v1/acl/logout", early_token)
 
     def _log_in(self) -> str:
-        """Log in; returns the token. Its metadata lets the controller delete it after the Pod's end."""
+        """Log in; returns the token. Its metadata lets the controller delete it once the Pod is gone."""
         pod = self._pod
         meta = {"pod": f"{pod.namespace}/{pod.name}", "pod-uid": pod.uid, "proxy": str(self._number)}
         body = {"AuthMethod": self._auth_method, "BearerToken": self._credential(), "Meta": meta}

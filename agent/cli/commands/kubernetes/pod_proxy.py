@@ -1,4 +1,4 @@
-"""`kubernetes proxy`: becomes the Envoy of a Pod. Kept small, since it runs in every Pod until Envoy replaces it."""
+"""`kubernetes proxy`: starts a Pod's Envoy. Kept small, since it runs in every Pod until Envoy replaces it."""
 
 import functools
 import json
@@ -19,12 +19,12 @@ from model.go.errors import go_text
 READY_PORT = 21000
 ADMIN_PORT = 19000
 RETRY_INTERVAL = 0.5
-"""The initial seconds between two attempts, growing to the maximum below."""
+"""Initial seconds between attempts; grows to the maximum below."""
 MAX_RETRY_INTERVAL = 5.0
 
 
 def run(flags: Flags) -> int:
-    """Log in as the Pod's service account, wait until the Pod is in the catalog, and become its Envoy."""
+    """Log in as the Pod's service account, wait until the Pod is in the catalog, then exec its Envoy."""
     pod = current_pod()
     if not flags["servers"]:
         return fail("-servers must be set: this command is for Pods that lictor has changed")
@@ -66,7 +66,7 @@ def run(flags: Flags) -> int:
     except BootstrapError as error:
         return fail(f"Error: the proxy's settings are invalid: {error}")
     words = list(flags.arguments)
-    # A successor runs in another Pod.
+    # No hot restart: the replacement runs in another Pod.
     for option, *value in (["--disable-hot-restart"], ["--drain-time-s", "5"]):
         if option not in words:
             words += [option, *value]
@@ -109,9 +109,9 @@ def _wait_for_registration(login: PodLogin) -> dict[str, Any]:
 
 
 def await_proxy(flags: Flags) -> int:
-    """Wait until the proxy with this number and those before it run.
+    """Wait until the proxy with this number and all lower-numbered ones are running.
 
-    There is no timeout: a Pod that started without its proxy would have no network, and replace Pods that work.
+    There is no timeout: a Pod that started without its proxy would have no network, yet replace working Pods.
     """
     for number in range(flags["number"] + 1):
         while not any(_is_ready(f"{host}:{READY_PORT + number}") for host in ("127.0.0.1", "[::1]")):

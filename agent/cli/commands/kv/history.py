@@ -49,7 +49,7 @@ def _preview(encoded: str | None) -> str:
 
 
 def rollback(flags: Flags) -> int:
-    """Give a key, or all keys with a prefix, the values that they had at an index."""
+    """Restore a key, or all keys with a prefix, to their values at an index."""
     key = parse_key(flags, optional=flags["recurse"])
     if not flags["index"]:
         return fail("Error! Missing -index: `lictor kv history` shows the indexes")
@@ -70,7 +70,7 @@ def rollback(flags: Flags) -> int:
 
 
 def _restore(api: ApiClient, name: str, old: dict[str, Any] | None, cas: int) -> bool:
-    """Give a key its old content, or delete it; returns False if its index is no longer `cas`."""
+    """Restore a key's old content, or delete it; returns False if its index is no longer `cas`."""
     if not fits_path(name):
         content = {"Value": old["Value"], "Flags": old["Flags"]} if old is not None else {}
         return transact(api, Verb="delete-cas" if old is None else "cas", Key=name, Index=cas, **content)
@@ -81,7 +81,10 @@ def _restore(api: ApiClient, name: str, old: dict[str, Any] | None, cas: int) ->
 
 
 def _read_keys(api: ApiClient, key: str, recurse: bool, index: int | None) -> dict[str, dict[str, Any]]:
-    """Return a key, or those with a prefix, now or at an index. If no path names it, a shorter prefix is read."""
+    """Return a key, or all keys with a prefix, now or at an index.
+
+    If the name cannot be used in a URL path, a shorter prefix is read.
+    """
     prefix = key
     while not fits_path(prefix):
         prefix = prefix[:-1]

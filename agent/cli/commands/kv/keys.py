@@ -20,7 +20,7 @@ from model.go.errors import go_text
 
 T = TypeVar("T")
 MAX_LIMIT_WAIT = 120
-"""Seconds for which one request of many waits for a rate limit."""
+"""Maximum seconds that each request of a bulk operation waits on a rate limit."""
 MAX_INPUT = 1 << 29
 """The maximum bytes read from a file or standard input."""
 _EXPORTED_FIELDS = (
@@ -45,7 +45,7 @@ def parse_key(flags: Flags, optional: bool = False) -> str:
 def query_keys(api: ApiClient, key: str, params: dict[str, Any]) -> Any:
     """Return the rows of a query for keys; None when there are none. Raises ApiError."""
     status, body, _ = api.request("GET", f"/v1/{'kv-history' if params.get('at') else 'kv'}/{key}", params)
-    if status == 404 and not (body and params.get("at")):  # With a text, the agent does not know the history.
+    if status == 404 and not (body and params.get("at")):  # With a body, the history is unavailable.
         return None
     if status != 200:
         raise error_from_response(status, body)
@@ -53,7 +53,7 @@ def query_keys(api: ApiClient, key: str, params: dict[str, Any]) -> Any:
 
 
 def fits_path(key: str) -> bool:
-    """Return whether a URL can name a key. The agent redirects unclean paths, and refuses control characters."""
+    """Return whether a key can be used in a URL. The agent redirects unclean paths, and rejects control characters."""
     *folders, name = key.split("/")
     has_controls = any(character < " " or character == "\x7f" for character in key)
     return not has_controls and name not in (".", "..") and not {"", ".", ".."}.intersection(folders)
@@ -64,7 +64,7 @@ def _encode_transaction(operation: dict[str, Any]) -> bytes:
 
 
 def transact(api: ApiClient, **operation: Any) -> bool:
-    """Change any key by a transaction; return False if its index did not match. Raises ApiError."""
+    """Change an arbitrary key in a transaction; returns False if its index did not match. Raises ApiError."""
     status, body, _ = api.request("PUT", "/v1/txn", {}, _encode_transaction(operation))
     if status == 409 and b"index is stale" in body:
         return False
@@ -74,7 +74,7 @@ def transact(api: ApiClient, **operation: Any) -> bool:
 
 
 def retry_while_limited(send: Callable[[], T]) -> T:
-    """Repeat a request that a rate limit refuses, after the time that the server names. Raises ApiError."""
+    """Retry a rate-limited request after the delay that the server specifies. Raises ApiError."""
     waited = 0
     while True:
         try:
@@ -91,7 +91,7 @@ def retry_while_limited(send: Callable[[], T]) -> T:
 
 
 def _write_values(*parts: bytes) -> None:
-    """Write keys and values as they are for a script, and as text for a terminal."""
+    """Write keys and values: raw for a script, as text for a terminal."""
     if sys.stdout.isatty():
         print(b"".join(parts).decode("utf-8", "surrogateescape"), end="")
     else:
@@ -271,7 +271,7 @@ def import_(flags: Flags) -> int:
 
 
 def _check_import(api: ApiClient, pairs: list[tuple[str, int, bytes, float | None]]) -> None:
-    """Raise CommandError for a key that the agent is known to refuse."""
+    """Raise CommandError for a key that the agent is known to reject."""
     try:
         settings = api.get("/v1/agent/self").get("DebugConfig") or {}
     except ApiError as error:

@@ -18,7 +18,7 @@ from model.go.errors import go_text
 KILL_AFTER = 5.0
 """Seconds between SIGTERM and SIGKILL for a child whose lock is lost."""
 RELEASE_TIMEOUT = 10.0
-"""Seconds for releasing the lock; after that, it is released when the session expires."""
+"""Timeout in seconds for releasing the lock; after that, it is released when the session expires."""
 CHILD_FAILED_EXIT_CODE = 2
 
 
@@ -89,7 +89,7 @@ class _LockedCommand:
             await self._release_lock()
 
     async def _wait_or_stop(self, task: "asyncio.Task[bool]") -> None:
-        """Wait for a task, or for a signal to stop."""
+        """Wait for a task, or for a stop signal."""
         stop_task = asyncio.get_running_loop().create_task(self._stop.wait())
         try:
             await asyncio.wait({task, stop_task}, return_when=asyncio.FIRST_COMPLETED)
@@ -155,7 +155,7 @@ class _LockedCommand:
 
 
 async def _terminate(child: Process, exit_task: "asyncio.Task[int]", group: int | None) -> None:
-    """Terminate the child with its process group, if it is not in ours (None); kill it after a timeout."""
+    """Terminate the child and its process group (None if it shares ours); kill it after a timeout."""
 
     def send(number: int) -> None:
         with contextlib.suppress(ProcessLookupError):

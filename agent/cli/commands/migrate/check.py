@@ -1,4 +1,4 @@
-"""`migrate check`: examines a running Consul and its files for differences to lictor, or the other way round."""
+"""`migrate check`: checks a running Consul and its files for incompatibilities with lictor, or vice versa."""
 
 from __future__ import annotations
 
@@ -33,13 +33,13 @@ _RETURN_TITLES = {
     UNKNOWN: "Could not be checked",
 }
 _VERDICTS = ("Nothing needs a change.", "Not everything could be checked.", "Some settings need a change first.")
-"""By exit code."""
+"""Indexed by exit code."""
 _UNSUPPORTED_STATUSES = (404, 500)
 """The status codes of features that a Consul version lacks."""
 
 
 def check(flags: Flags) -> int:
-    """Collect and print findings; the exit code tells whether a migration is possible."""
+    """Collect and print findings; the exit code indicates whether a migration is possible."""
     if flags["format"] not in ("pretty", "json"):
         return fail(f"Unknown format: {flags['format']}\n\nAvailable formats are: json, pretty")
     if flags["back"] or flags["snapshot"]:
@@ -76,7 +76,7 @@ def check(flags: Flags) -> int:
 
 
 def _check_return(flags: Flags) -> int:
-    """Print what a return to Consul would lose; the exit code is 2 if that includes a restriction."""
+    """Print what migrating back to Consul would lose; the exit code is 2 if that includes a restriction."""
     if flags.arguments or flags["data-dir"] or (flags["offline"] and not flags["snapshot"]):
         return fail("-back checks a running cluster or a -snapshot, and no other files")
     losses = _find_losses(flags)
@@ -167,7 +167,7 @@ def _for_each(check_row: Callable[[Any], Iterable[Finding]]) -> Callable[[Any], 
 
 
 def _check_files(names: list[str], config_format: str) -> list[Finding]:
-    """Check configuration files as an agent of lictor would."""
+    """Check configuration files as a lictor agent would."""
     if not names:
         return []
     from agent.config.settings import ConfigError
@@ -185,7 +185,7 @@ def _check_files(names: list[str], config_format: str) -> list[Finding]:
 
 
 def _judge_warning(warning: str) -> Finding:
-    """Return the finding for an agent's warning; settings of Consul Enterprise that divide a cluster must go."""
+    """Return the finding for an agent's warning; Enterprise settings that partition a cluster must be removed."""
     match = re.match(r"configuration key (segments?|partition) ", warning)
     if match is not None:
         return Finding(MUST, match[1], "is set in the configuration files", migration_findings.ENTERPRISE_ADVICE)

@@ -30,7 +30,7 @@ _ROW_TYPES: dict[int, tuple[type[Wire], str]] = {
     CommandType.AUTOPILOT: (AutopilotConfig, "autopilot"),
     CommandType.KVS: (DirEntry, "key {0.key}"),
 }
-"""By the type of a record, its struct and its name in findings."""
+"""Maps each record type to its struct and its name in findings."""
 _RESTRICTION_ADVICE = "Consul may allow what lictor refuses. Replace the setting, or remove what it protects."
 _FATAL_ADVICE = "Do not restore this file in Consul. Save a new snapshot with lictor 0.7 or later."
 
@@ -65,7 +65,7 @@ def check_snapshot(state: BinaryIO) -> Iterator[Finding]:
     for key, names in spellings.items():
         if len(names) > 1:
             yield _describe_collision(key[0], names, key in restricting)
-    if is_enabled(gates, RESTRICT_PROXY_CODE):  # New clusters have it, and Consul has nothing to replace it with.
+    if is_enabled(gates, RESTRICT_PROXY_CODE):  # New clusters enable it, and Consul has no equivalent.
         text = "Consul accepts Lua, Wasm and raw Envoy configuration from every token that may write the service"
         yield Finding(DIFFERS, f"feature gate {RESTRICT_PROXY_CODE}", text, "Review who has service:write.")
     if documents:
@@ -73,9 +73,9 @@ def check_snapshot(state: BinaryIO) -> Iterator[Finding]:
 
 
 def _restricts(entry: Any) -> bool:
-    """Return whether Consul may allow more if another entry took the place of this one."""
+    """Return whether Consul might allow more access if another entry replaced this one."""
     if kind_of(entry) == "service-defaults":
-        # Without its protocol, permissions of intentions have no requests to match; extensions may authorize.
+        # Without the protocol, intention permissions have no requests to match; extensions may enforce authorization.
         return bool(entry.envoy_extensions or entry.mutual_tls_mode or entry.protocol not in ("", "tcp"))
     return kind_of(entry) not in ("service-resolver", "service-splitter")
 

@@ -1,4 +1,4 @@
-"""`operator feature …`: the datacenter's switches for single features."""
+"""`operator feature …`: manages the datacenter's feature gates."""
 
 import json
 from typing import Any

@@ -1,4 +1,4 @@
-"""`limit`: slows down a caller, a method, keys or a service on all servers, with `rate-limit` entries."""
+"""`limit`: rate-limits a caller, a method, keys or a service on all servers, with `rate-limit` entries."""
 
 import json
 import math
@@ -15,11 +15,11 @@ from model.go.time import GoTime
 
 PATH = "/v1/config/rate-limit"
 _MATCHES = {"caller": "Caller", "method": "Method", "key": "Key", "service": "Service"}
-"""The fields of a match by their flags."""
+"""Maps flags to the fields of a match."""
 
 
 def limit(flags: Flags) -> int:
-    """Set, end or list limits."""
+    """Set, remove or list limits."""
     if problem := check_argument_count(flags):
         raise CommandError(problem)
     check_format(flags)

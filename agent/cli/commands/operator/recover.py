@@ -81,7 +81,7 @@ Before you continue
 
 
 def _lock_directory(data_dir: Path) -> int:
-    """Acquire the lock of a running agent. Raises BlockingIOError, OSError."""
+    """Acquire the lock that a running agent would hold. Raises BlockingIOError, OSError."""
     lock = os.open(data_dir / "lock", os.O_RDWR | os.O_CLOEXEC)
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)

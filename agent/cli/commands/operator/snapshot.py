@@ -64,7 +64,7 @@ def save(flags: Flags) -> int:
 
 
 def _append_to_name(file: Path, flags: Flags) -> Path:
-    """Return the file with the parts of -append-filename before its extension, always in the same order."""
+    """Return the file name with the -append-filename parts before its extension, always in the same order."""
     wanted = {word.strip() for value in flags["append-filename"] for word in value.split(",")} - {""}
     for word in sorted(wanted.difference(_NAME_PARTS)):
         print(f"Warning: -append-filename ignores {word!r}; it knows {', '.join(_NAME_PARTS)}.", file=sys.stderr)

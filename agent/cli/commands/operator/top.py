@@ -1,4 +1,4 @@
-"""`top`: who causes the load of the servers now."""
+"""`top`: shows which callers are currently loading the servers."""
 
 import json
 import shutil
@@ -11,16 +11,16 @@ from agent.cli.flags import Flags, check_argument_count, check_format, fail, for
 from agent.cli.terminal import printable, shorten
 
 INTERVAL = 2.0
-"""Seconds between two looks."""
+"""Seconds between refreshes."""
 ONCE_ROWS = 20
-"""Rows that are printed without a terminal."""
+"""Number of rows printed when the output is not a terminal."""
 MAX_CELL = 100
 _CLEAR = b"\x1b[H\x1b[J"
 _HINT = "Slow one down: lictor limit -caller=CALLER -key=PREFIX"
 
 
 def top(flags: Flags) -> int:
-    """Print the load, again and again on a terminal."""
+    """Print the load; on a terminal, keep refreshing it."""
     if problem := check_argument_count(flags):
         return fail(problem)
     check_format(flags)
@@ -40,7 +40,7 @@ def top(flags: Flags) -> int:
             except ApiError as error:
                 if error.status:
                     raise
-                lines = str(error).splitlines()  # An agent in trouble may respond again.
+                lines = str(error).splitlines()  # A struggling agent may recover.
             write_bytes(_CLEAR, *(f"{printable(line)[: size.columns]}\n".encode() for line in lines))
             time.sleep(INTERVAL)
     except KeyboardInterrupt:

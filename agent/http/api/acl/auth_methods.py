@@ -1,4 +1,4 @@
-"""Auth methods, binding rules, login and logout (/v1/acl/…): tokens for credentials from elsewhere."""
+"""Auth methods, binding rules, login and logout (/v1/acl/…): exchange external credentials for tokens."""
 
 from typing import Any
 
@@ -155,13 +155,13 @@ async def login(request: ApiRequest) -> Any:
     """Log in: exchange a credential for a token. The request needs no token."""
     auth = await request.body(ACLLoginParams, prefix="Failed to decode request body: ", limit=SMALL_BODY)
     agent = request.agent
-    # Not `request.call`, which would add a token: who logs in has none that counts.
+    # Not `request.call`, which would add a token: a login needs none.
     return await agent.delegate.call("ACL.Login", ACLLoginRequest(auth=auth, datacenter=request.datacenter))
 
 
 @acl_route("GET", "/v1/internal/ui/oidc-auth-methods", Operation(query=READ, answer=list[ACLAuthMethodListStub]))
 async def oidc_methods(request: ApiRequest) -> Any:
-    """The auth methods with which people log in in a browser; without a token, too."""
+    """The auth methods for browser logins; needs no token."""
     return await request.answer(
         "ACL.OIDCAuthMethods",
         ACLAuthMethodListRequest(**read_options(request)),

@@ -1,4 +1,4 @@
-"""/v1/acl: tokens, policies, roles, the bootstrap; and which accesses a token has."""
+"""/v1/acl: tokens, policies, roles, bootstrapping, and permission checks."""
 
 from functools import partial
 from typing import Any
@@ -45,7 +45,7 @@ _INVALID_REQUEST_ERRORS = ("Invalid ACL resource requested", "Invalid access lev
 
 
 class BootstrapRequest(Wire, frozen=True):
-    """What the first token is made of."""
+    """The body of a bootstrap request."""
 
     bootstrap_secret: str = ""
 
@@ -360,7 +360,7 @@ def _decode_authorizations(raw: bytes) -> list[ACLAuthorizationRequest]:
 
 
 class PolicyText(Wire, frozen=True):
-    """Rules that somebody is writing."""
+    """ACL rules that are being edited."""
 
     rules: str = ""
 

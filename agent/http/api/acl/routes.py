@@ -1,4 +1,4 @@
-"""Routes of access control: they return an error while it is off."""
+"""ACL routes, which return an error while ACLs are disabled."""
 
 import functools
 from collections.abc import Callable
@@ -15,7 +15,7 @@ OFF = {401: "ACLs are off.", 403: "The token lacks permission, or does not exist
 
 
 def acl_route(methods: str, path: str, operation: Operation, prefix: bool = False) -> Callable[[Handler], Handler]:
-    """Register a handler as `route` does; it only runs while access control is on."""
+    """Register a handler as `route` does; it only runs while ACLs are enabled."""
 
     def register(handler: Handler) -> Handler:
         @functools.wraps(handler)
@@ -39,7 +39,7 @@ def acl_route(methods: str, path: str, operation: Operation, prefix: bool = Fals
 
 
 def read_options(request: ApiRequest) -> dict[str, Any]:
-    """Return the options of a read; the lists of access control have no filter."""
+    """Return the options of a read; ACL lists do not support filters."""
     options = request.query_options()
     options.pop("filter", None)
     return options

@@ -1,4 +1,4 @@
-"""/v1/acl/templated-policy…: the policies that are made of a template and its variables."""
+"""/v1/acl/templated-policy…: policies generated from a template and its variables."""
 
 from typing import Any
 
@@ -57,7 +57,7 @@ async def read_template(request: ApiRequest) -> Any:
     prefix=True,
 )
 async def preview(request: ApiRequest) -> Any:
-    """The policy that a template makes of variables; nothing is written."""
+    """The policy that a template generates from the given variables; nothing is written."""
     await request.require("acl", "read")
     template = _find_template(request)
     prefix = "Failed to decode request body: "

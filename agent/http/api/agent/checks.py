@@ -1,4 +1,4 @@
-"""/v1/agent/checks, /v1/agent/check: the checks of this agent, and being told their results."""
+"""/v1/agent/checks, /v1/agent/check: this agent's checks, and updates of their status."""
 
 from typing import Any
 
@@ -18,7 +18,7 @@ NO_CHECK = "There is no such check."
 
 
 class CheckDefinition(CheckType, frozen=True):
-    """A check as /v1/agent/check/register takes it."""
+    """The body of /v1/agent/check/register."""
 
     id: str = ""
     service_id: str = ""

@@ -1,4 +1,4 @@
-"""/v1/agent: this agent itself, its host, its members, and what can be done to it."""
+"""/v1/agent: this agent itself, its host, its members, and operations on it."""
 
 import asyncio
 import contextlib
@@ -39,7 +39,7 @@ async def version(request: ApiRequest) -> Any:
 
 @route("GET", "/v1/agent/host", Operation(answer=dict[str, Any]))
 async def host(request: ApiRequest) -> Any:
-    """The machine."""
+    """Information about the host."""
     await request.require("operator", "read")
     return host_info()
 
@@ -100,8 +100,8 @@ async def force_leave(request: ApiRequest) -> ApiResponse:
     wan = request.has("wan")
     pool = delegate.wan_members() if wan else [delegate.gossip.local]
     done = delegate.force_leave(request.rest, request.has("prune"), wan=wan)
-    if not done and all(member.name != request.rest for member in pool):  # A living member stays.
-        shown_name = "" if wan else request.rest  # As recorded: Consul omits a WAN member's name.
+    if not done and all(member.name != request.rest for member in pool):  # A live member is left unchanged.
+        shown_name = "" if wan else request.rest  # As in recordings of Consul: a WAN member's name is omitted.
         raise HttpError(500, f"agent: No node found with name '{shown_name}'")
     return ApiResponse()
 

@@ -11,12 +11,12 @@ from gossip.options import PoolOptions
 from model.go.durations import SECOND, format_duration
 
 HIDDEN = "hidden"
-"""What stands for a secret, whether there is one or not."""
+"""The placeholder for a secret, shown even if the secret is not set."""
 _SECRET_WORDS = ("key", "secret", "token", "password")
 
 
 def debug_config(config: Config, node_id: str) -> dict[str, Any]:
-    """Return the configuration that an agent runs with, except what lictor has no setting for."""
+    """Return an agent's running configuration, omitting what lictor has no setting for."""
     return {
         **_addresses(config),
         **_acl(config),
@@ -363,9 +363,9 @@ def without_secrets(value: Any) -> Any:
 
 
 def _is_secret(name: str) -> bool:
-    """Return whether a setting of this name may hold a secret. Types of keys do not; headers may be credentials."""
+    """Return whether a setting of this name may hold a secret. Key types do not; headers may be credentials."""
     lower = name.lower().replace("_", "")
-    if lower in ("privatekeytype", "privatekeybits", "key", "keyprefix"):  # The key of a watch is one of the KV store.
+    if lower in ("privatekeytype", "privatekeybits", "key", "keyprefix"):  # A watch's key is a KV key.
         return False
     return lower in ("header", "headers") or any(word in lower for word in _SECRET_WORDS)
 

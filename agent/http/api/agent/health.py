@@ -1,4 +1,4 @@
-"""/v1/agent/health: what the checks of a service here amount to, as a status code."""
+"""/v1/agent/health: the aggregated health of a local service, as a status code."""
 
 from functools import partial
 from typing import Any
@@ -86,7 +86,7 @@ async def health_by_id(request: ApiRequest) -> ApiResponse:
     prefix=True,
 )
 async def health_by_name(request: ApiRequest) -> Any:
-    """The worst health of a service's instances here, as a status code."""
+    """The worst health among a service's local instances, as a status code."""
     if not request.rest:
         raise HttpError(500, "Missing service Name")
     await request.require("service", "read", request.rest)

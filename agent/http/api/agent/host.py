@@ -1,7 +1,7 @@
 """The agent's machine, in the format of Go's gopsutil, which clients of /v1/agent/host expect.
 
-The parsers are pure: they get the contents of files in `/proc` and `/etc`. What a system does not have is zero or
-empty, and named under `Errors` if a whole section is missing.
+The parsers are pure: they get the contents of files in `/proc` and `/etc`. Unavailable values are zero or
+empty, and listed under `Errors` if a whole section is missing.
 """
 
 import os
@@ -147,7 +147,7 @@ def filesystem(mounts: str, path: str) -> str:
     for line in mounts.splitlines():
         words = line.split()
         if len(words) > 2 and words[1] == path:
-            kind = words[2]  # The last mount covers those before it.
+            kind = words[2]  # The last mount hides earlier ones.
     return "ext2/ext3" if kind in _EXT else kind
 
 

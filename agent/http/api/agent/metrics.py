@@ -1,4 +1,4 @@
-"""/v1/agent/metrics: what this process counted and measured."""
+"""/v1/agent/metrics: the metrics of this process."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""/v1/agent/monitor: the agent's log as it goes on."""
+"""/v1/agent/monitor: streams the agent's log."""
 
 from collections.abc import Awaitable, Callable
 
@@ -7,9 +7,9 @@ from agent.http.routing import TEXT, ApiRequest, ApiResponse, HttpError, route
 from agent.telemetry.logs import LEVELS, subscribe_logs
 
 LOOK = 5.0
-"""Seconds without a line after which it is checked whether the client is still there."""
+"""Seconds without a log line after which the client's connection is checked."""
 MONITORS = 64
-"""How many may watch at the same time."""
+"""Maximum number of concurrent monitors."""
 _open = 0
 
 

@@ -1,4 +1,4 @@
-"""The rights to register services and checks with this agent."""
+"""Authorizes the registration of services and checks with this agent."""
 
 from collections.abc import Sequence
 
@@ -15,14 +15,14 @@ from model.structs.catalog_rpc import DCSpecificRequest
 
 
 async def is_code_restricted(request: ApiRequest, authz: Authorizer, parts: Sequence[ExpandedService]) -> bool:
-    """Return whether the cluster forbids the code in some services to a token; asks it only if that matters."""
+    """Return whether the cluster forbids a token to register the code in these services; queried only if needed."""
     if authz.allowed("mesh", "write") or not any(code_of_proxy(part.service.proxy) for part in parts):
         return False
     args = DCSpecificRequest(datacenter=request.agent.config.datacenter)
     try:
         reply = await request.call("Operator.EnabledFeatures", args)
     except RpcError as error:
-        if error.contains(UNKNOWN_METHOD):  # Servers from before feature gates.
+        if error.contains(UNKNOWN_METHOD):  # Servers that predate feature gates.
             return False
         raise
     return RESTRICT_PROXY_CODE in (reply.names or ())
@@ -31,9 +31,9 @@ async def is_code_restricted(request: ApiRequest, authz: Authorizer, parts: Sequ
 def authorize_service(
     agent: AgentContext, authz: Authorizer, part: ExpandedService, restricts_code: bool
 ) -> ExpandedService:
-    """Return a service as it is registered: marked if it has unprivileged code.
+    """Return a service as it will be registered: marked if it has unprivileged code.
 
-    Raises RpcError unless a token may write it, and the service and checks that have its IDs now.
+    Raises RpcError unless the token may write it, and also the service and checks that currently have its IDs.
     """
     service, existing = part.service, agent.local.registered.get(part.service.id)
     for name in (*service_names(service), *([existing.service] if existing is not None else ())):

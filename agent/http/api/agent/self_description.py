@@ -15,7 +15,7 @@ from model.codec.wire import Wire
 from model.go.json import to_json
 
 BUILD_DATE = "1970-01-01T00:00:01Z"
-"""What Consul says of a build that was not given a date."""
+"""The build date that Consul reports when none was set."""
 
 
 class AgentMember(Wire, frozen=True):

@@ -115,7 +115,7 @@ def _expand(request: ApiRequest, definition: ServiceDefinition) -> list[Expanded
 
 
 async def commit_and_sync(request: ApiRequest, plan: Plan) -> ApiResponse:
-    """Make a change of the agent's services or checks, and respond once it has been sent to the catalog."""
+    """Commit a change to the agent's services or checks, and respond once it has been sent to the catalog."""
     await request.agent.registrations.commit(plan)
     await request.agent.local.wait_for_sync()
     return ApiResponse()

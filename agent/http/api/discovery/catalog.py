@@ -37,7 +37,7 @@ PASSING = Param("passing", "Only instances whose checks all pass.", "flag")
 
 
 def source(request: ApiRequest) -> QuerySource:
-    """Return the node of `?near=`, by the distance from which rows are sorted; `_agent` is this one."""
+    """Return the `?near=` node; rows are sorted by their distance from it. `_agent` means this node."""
     near = request.param("near")
     if not near:
         return QuerySource()

@@ -125,7 +125,7 @@ def _instance_row(row: CheckServiceNode) -> dict[str, Any]:
     prefix=True,
 )
 async def read(request: ApiRequest) -> ApiResponse:
-    """One query, what it finds (`/execute`), or how it reads after its template (`/explain`)."""
+    """A prepared query, its results (`/execute`), or its rendered template (`/explain`)."""
     name, _, verb = request.rest.rpartition("/")
     try:
         if name and verb == "execute":

@@ -1,6 +1,6 @@
 """/v1/kv-history, and /v1/operator/retention, which enables it.
 
-The history has a path of its own: agents of earlier releases would ignore a parameter, and return the present value.
+The history has a path of its own: agents of earlier releases would ignore a parameter and return the current value.
 """
 
 from typing import Any
@@ -79,7 +79,7 @@ async def retention(request: ApiRequest) -> Any:
 
 @route("PUT", "/v1/operator/retention", Operation(query=(DC, CAS), body=Retention, answer=bool))
 async def set_retention(request: ApiRequest) -> bool:
-    """Replace these settings; what the body leaves out is disabled."""
+    """Replace these settings; omitted ones are disabled."""
     settings = await request.body(Retention, limit=SMALL_BODY)
     settings = msgspec.structs.replace(settings, modify_index=_read_number(request, "cas", 0))
     args = RetentionSetRequest(retention=settings, cas=request.has("cas"), datacenter=request.datacenter)

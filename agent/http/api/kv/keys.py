@@ -101,7 +101,7 @@ def _compose_keys(request: ApiRequest, reply: IndexedKeyList) -> ApiResponse:
 
 @route("PUT", "/v1/kv/", Operation("{key}", (DC, FLAGS, CAS, ACQUIRE, RELEASE, TTL), VALUE, bool), prefix=True)
 async def write(request: ApiRequest) -> bool:
-    """Write a key, with `?cas`, `?acquire` or `?release` on a condition."""
+    """Write a key; `?cas`, `?acquire` and `?release` make the write conditional."""
     key = request.rest
     if not key:
         raise HttpError(400, "Missing key name")
@@ -137,7 +137,7 @@ def _parse_ttl(text: str) -> int:
 
 
 def _check_key(request: ApiRequest, key: str) -> None:
-    """Raise HttpError unless a key may be written; what exists can always be read, unlocked and deleted."""
+    """Raise HttpError unless a key may be written; existing keys can always be read, unlocked and deleted."""
     if request.agent.config.disable_kv_key_validation:
         return
     if key.strip(" ") != key:
@@ -147,7 +147,7 @@ def _check_key(request: ApiRequest, key: str) -> None:
 
 
 def shown_flags(request: ApiRequest) -> str:
-    """Return the query with its keys in order, as Go encodes it."""
+    """Return the query with its keys sorted, as Go encodes it."""
     pairs = [(key, value) for key in sorted(request.params) for value in request.params[key]]
     return urlencode(pairs, errors="surrogateescape")
 
@@ -213,7 +213,7 @@ def _parse_operations(raw: bytes, limit: int) -> list[TxnOp]:
 def _one_op(raw: Any, limit: int) -> TxnOp:
     """Parse one operation as clients write it: `{"KV": {"Verb", "Key", "Value", "Flags", "Index", "Session"}}` …
 
-    Of several members the key's counts, or else the first. Raises JsonError, HttpError 413 for a long value.
+    With several members, the KV one wins, or else the first. Raises JsonError, HttpError 413 for a long value.
     """
     if raw is None:
         return TxnOp()

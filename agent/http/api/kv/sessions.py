@@ -17,7 +17,7 @@ SEGMENT = Param("segment", "Only nodes of this network segment.")
 
 DEFAULT_LOCK_DELAY = 15 * SECOND
 SMALL_DELAY = 1000
-"""A lock delay below this counts seconds, in whatever unit it was given; negative ones do, too."""
+"""A lock delay below this value (including a negative one) is taken as seconds, whatever unit it was given in."""
 MIN_DELAY = -(1 << 63)
 SERF_HEALTH = "serfHealth"
 
@@ -35,7 +35,7 @@ async def create(request: ApiRequest) -> Any:
 
 
 _DECODED_TYPE = "struct { LockDelay interface {}; *structs.Alias }"
-"""What Consul reads a session into, as its errors name it."""
+"""The Go type that Consul decodes a session into, as it appears in error messages."""
 
 
 def _is_delay(value: Any) -> bool:
@@ -67,8 +67,8 @@ async def _parse_session(request: ApiRequest) -> Session:
 def _with_default_checks(session: Session, given: set[str]) -> Session:
     """Add the node's own health check, on which a session depends unless a list of its checks omits it.
 
-    `Checks` is the older field for the same. It names more checks and replaces none; but empty, it stands for none of
-    the node's. `given` has the names of the fields in the request, in lower case.
+    `Checks` is the older field. It adds checks and replaces none, but an empty list means no node checks.
+    `given` holds the lower-case names of the fields in the request.
     """
     if "checks" in given and not session.checks:
         return msgspec.structs.replace(session, checks=None, node_checks=[])

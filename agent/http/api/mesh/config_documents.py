@@ -1,4 +1,4 @@
-"""/v1/config-documents: documents of other meshes, of which configuration entries are made."""
+"""/v1/config-documents: documents of other meshes, which are translated to configuration entries."""
 
 from typing import Any
 
@@ -12,7 +12,7 @@ from model.structs.config_rpc import (
 )
 
 MAX_DOCUMENTS = 1 << 24
-"""Bytes of a body: all documents of a directory or of a Kubernetes cluster."""
+"""Maximum body size in bytes; a body holds all documents of a directory or a Kubernetes cluster."""
 _ENTRY = {"Kind": str, "Name": str}
 _BODY = {
     "Source": str,
@@ -45,7 +45,7 @@ async def list_documents(request: ApiRequest) -> ApiResponse:
 
 @route("PUT", "/v1/config-documents", Operation(query=(DC,), body=_BODY, answer=_RESPONSE))
 async def apply(request: ApiRequest) -> ApiResponse:
-    """Write documents of other meshes, and delete others."""
+    """Write and delete documents of other meshes."""
     raw = await request.raw_body(MAX_DOCUMENTS)
     args = ConfigDocumentsRequest(datacenter=request.datacenter, body=raw, token=request.token)
     reply: ConfigDocumentsResponse = await request.call("ConfigEntry.ApplyDocuments", args)

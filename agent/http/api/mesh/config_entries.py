@@ -23,7 +23,7 @@ from model.structs.config_rpc import (
 )
 
 _ENTRY_COST = 80
-"""Of the event loop's budget, for each entry in a list."""
+"""The cost of each listed entry, charged to the event loop's budget."""
 
 
 def entry_to_json(entry: Any) -> Any:
@@ -49,7 +49,7 @@ async def apply(request: ApiRequest) -> bool:
 
 
 def _split_path(request: ApiRequest) -> tuple[str, str | None]:
-    """Return the kind and the name in the path; a name may be empty, and is None if the path has no place for it."""
+    """Return the kind and the name in the path; the name may be empty, and is None if no slash follows the kind."""
     kind, slash, name = request.rest.partition("/")
     return kind, name if slash else None
 

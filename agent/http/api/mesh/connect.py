@@ -113,7 +113,7 @@ class AuthorizeRequest(Wire, frozen=True):
     "POST", "/v1/agent/connect/authorize", Operation(body=AuthorizeRequest, answer={"Authorized": bool, "Reason": str})
 )
 async def authorize(request: ApiRequest) -> ApiResponse:
-    """Whether the bearer of a certificate may connect to a service."""
+    """Whether the holder of a certificate may connect to a service."""
     body = await request.body(AuthorizeRequest, style="agent")
     if not body.target:
         raise HttpError(400, "Target service must be specified")
@@ -129,7 +129,7 @@ async def authorize(request: ApiRequest) -> ApiResponse:
     args = IntentionQueryRequest(
         match=IntentionQueryMatch(type="destination", entries=[entry]), datacenter=request.agent.config.datacenter
     )
-    if (usage := USAGE.get()) is not None:  # Proxies ask this: it counts as the caller's load, and is never limited.
+    if (usage := USAGE.get()) is not None:  # Called by proxies: counts as the caller's load, but is never limited.
         usage.name("Intention.Match", "", request.token)
     reply = await request.cached_call("Intention.Match", args, always=True)
     intentions = reply.matches[0] if reply.matches else ()
@@ -169,9 +169,9 @@ async def _require_proxy_access(request: ApiRequest) -> None:
     prefix=True,
 )
 async def proxy_state(request: ApiRequest) -> ApiResponse:
-    """The snapshot of a proxy that carries bytes, with its key, and the same as the first release's proxies read it.
+    """The snapshot of a TCP proxy, with its key; it also has the form that first-release proxies read.
 
-    With `?hash=` (the last answer's `X-Consul-ContentHash`) the answer waits until it is another.
+    With `?hash=` (the last response's `X-Consul-ContentHash`), blocks until the hash changes.
     """
     request.query_options()  # Rejects conflicting options.
     await _require_proxy_access(request)
@@ -196,7 +196,7 @@ async def proxy_state(request: ApiRequest) -> ApiResponse:
     ),
 )
 async def unregistered_proxy_state(request: ApiRequest) -> ApiResponse:
-    """The same for a proxy that is not registered and describes itself, as `connect proxy -service` does."""
+    """The snapshot of an unregistered proxy that describes itself, as `connect proxy -service` does."""
     description = await request.body(ProxyDescription, style="agent")
     if not description.service:
         raise HttpError(400, "Service must be specified")

@@ -1,4 +1,4 @@
-"""/v1/agent/connect/tap/: live requests to a service, as the Envoys that this agent configures tell of them."""
+"""/v1/agent/connect/tap/: live requests to a service, as reported by the Envoys that this agent configures."""
 
 from collections.abc import Awaitable, Callable
 
@@ -12,7 +12,7 @@ from model.go.durations import SECOND, DurationError, parse_duration
 from model.go.json import encode_json
 
 LOOK = 2.0
-"""Seconds without a request after which it is looked whether the client is there, and may still see them."""
+"""Seconds without a request after which the client's connection and permissions are rechecked."""
 
 
 @route(

@@ -1,4 +1,4 @@
-"""/v1/operator: Raft's configuration, autopilot, and how much there is."""
+"""/v1/operator: Raft's configuration, autopilot, and usage counts."""
 
 import asyncio
 from typing import Any
@@ -36,7 +36,7 @@ from model.structs.operator import (
 POLICY_INDEX = Param("cas", "Only if `PolicyIndex` is still this; 0 means in any case.", "number")
 GLOBAL = Param("global", "Count in all datacenters.", "flag")
 _UNHEALTHY = 429
-"""The status by which a load balancer or script sees that a server is not well."""
+"""The status that signals an unhealthy server to a load balancer or script."""
 
 
 @route(
@@ -120,7 +120,7 @@ async def autopilot(request: ApiRequest) -> Any:
 
 @route("PUT", "/v1/operator/autopilot/configuration", Operation(query=(DC, CAS), body=AutopilotConfig, answer=bool))
 async def set_autopilot(request: ApiRequest) -> bool:
-    """Change autopilot's settings; what the body leaves out gets its default."""
+    """Change autopilot's settings; omitted ones get their defaults."""
     try:
         config = parse_autopilot(await request.raw_body(SMALL_BODY))
     except JsonError as error:
@@ -134,7 +134,7 @@ async def set_autopilot(request: ApiRequest) -> bool:
 
 @read_route("/v1/operator/features", Operation(query=READ, answer=list[FeatureGate]))
 def feature_gates(request: ApiRequest) -> Asked:
-    """The feature gates: switches of the datacenter for single features."""
+    """The datacenter's feature gates."""
     args = FeatureGateQuery(**request.query_options())
     return Asked("Operator.FeatureGates", args, lambda reply: request.json(reply.features or [], reply))
 

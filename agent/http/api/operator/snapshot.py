@@ -1,4 +1,4 @@
-"""/v1/snapshot: the whole state as an archive, out and in."""
+"""/v1/snapshot: saves and restores the whole state as an archive."""
 
 import io
 import tempfile
@@ -12,7 +12,7 @@ from rpc.snapshot_stream import RESTORE, SAVE
 ARCHIVE = Raw("application/x-gzip", "The archive.")
 
 MAX_ARCHIVE = 1 << 30
-"""Bytes of an archive that the API takes."""
+"""Maximum archive size that the API accepts, in bytes."""
 _CHUNK = 256 << 10
 _IN_MEMORY = 4 << 20
 
@@ -43,7 +43,7 @@ async def restore(request: ApiRequest) -> ApiResponse:
     """Restore a snapshot, which replaces the state of all servers."""
     args = _snapshot_request(request, RESTORE)
     if args.datacenter == request.agent.config.datacenter:
-        await request.require("acl", "write")  # Before an archive of any size is read.
+        await request.require("acl", "write")  # Checked before reading a possibly huge archive.
     with tempfile.SpooledTemporaryFile(max_size=_IN_MEMORY) as archive:
         await request.body_into(archive, MAX_ARCHIVE)
         archive.seek(0)

@@ -1,4 +1,4 @@
-"""/v1/internal/ui: what the web UI asks for."""
+"""/v1/internal/ui: endpoints for the web UI."""
 
 from typing import Annotated, Any
 
@@ -232,7 +232,7 @@ def _connected_services(
     decisions: dict[str, IntentionDecisionSummary] | None,
     explain: bool,
 ) -> list[dict[str, Any]]:
-    """Return rows of the services at the other ends of calls, if they have instances; proxies only add to a row."""
+    """Return rows for the services at the other end of calls, if they have instances; proxies only add to a row."""
     rows = []
     for name, summary in summarize(instances or ()).items():
         if summary.instances and name in (sources or {}) and name in (decisions or {}):

@@ -1,7 +1,7 @@
-"""/v1/internal/ui/follow: many reads in one answer that does not end; each is told again when it changes.
+"""/v1/internal/ui/follow: many reads in one streaming response; each result is sent again when it changes.
 
-A browser opens six connections to an agent for all of its pages together, and a blocking query holds one of them. So
-the UI's pages share one such response, whatever they follow.
+A browser opens only six connections to an agent across all of its pages, and each blocking query occupies one. So the
+UI's pages share a single such stream for everything they follow.
 """
 
 import asyncio
@@ -16,34 +16,34 @@ from agent.http.routing import TEXT, ApiRequest, ApiResponse, HttpError, route
 from agent.http.transport.client_limits import Bodies, accepts_gzip
 
 MOST = 100
-"""Reads in one answer."""
+"""Maximum reads in one stream."""
 MOST_OF_ONE, MOST_OPEN = 1000, 4000
-"""Reads that are followed at the same time, by one client address and by all together."""
+"""Maximum reads followed at once, per client address and in total."""
 READ = re.compile(r"/v1/[!-~]*")
-"""A path as it stands in the first line of a request."""
+"""A path as it appears in the request line."""
 INDEX = re.compile(r"index=([0-9]{1,20})")
 WAIT = "5m"
 REST, MOST_REST = 0.1, 2.0
-"""Seconds between two answers of a read, at first and while it changes all the time: nobody reads faster."""
+"""Seconds between two updates of a read: initially, and while it changes constantly. Users cannot read faster."""
 QUIET = 2.0
-"""Seconds without a change after which the next one is told at once again."""
+"""Seconds without a change after which the next change is sent immediately again."""
 AGAIN = 10.0
-"""Seconds after which a read is repeated whose answer has no index to wait for."""
+"""Polling interval in seconds for a read whose response has no index to block on."""
 SOON, LATE = 0.5, 8.0
-"""Seconds after which a read that failed is tried again, at first and after many failures."""
+"""Initial and maximum seconds before a failed read is retried."""
 ALIVE = 20.0
-"""Seconds between two empty lines, by which both ends know that the other is there."""
+"""Seconds between keep-alive (empty) lines."""
 IN_THREAD = 64 << 10
-"""Bytes from which on compressing would hold the event loop."""
+"""Size in bytes from which compression would block the event loop."""
 
 Ask = Callable[[str], Awaitable[tuple[int, bytes, int]]]
-"""A read of the agent's API by its path: status, body, and index (0 for none)."""
+"""Reads a path of the agent's API; returns the status, the body and the index (0 for none)."""
 Tell = Callable[[int, int, bytes], Awaitable[None]]
-"""Takes an answer's status, index and body."""
+"""Receives a response's status, index and body."""
 _open = Counter[str]()
-"""How many reads are followed, by the address of the client."""
+"""The number of followed reads, by client address."""
 _untaken = Bodies()
-"""Answers that wait until their client has taken those before them."""
+"""Responses queued until their client has read the earlier ones."""
 
 
 @route(
@@ -69,9 +69,9 @@ _untaken = Bodies()
 async def follow(request: ApiRequest) -> ApiResponse:
     """Follow several reads: each is sent now, and again after every change."""
     if "Accept-Language" in request.headers and "X-Requested-With" not in request.headers:
-        # Pages of other sites can link here, and show this in frames: each would cause the agent much work.
+        # Other sites could link here or embed this in frames, and each request would cause the agent a lot of work.
         raise HttpError(403, "In browsers this is for the pages of the UI only.")
-    await request.authorizer()  # Reject a deleted token at once, and not for each read.
+    await request.authorizer()  # Reject a deleted token once, rather than for each read.
     reads = request.params.get("read", [])
     if not reads:
         raise HttpError(400, "Missing query parameter: read")
@@ -118,7 +118,7 @@ class Packer:
 
 
 async def tell_all(reads: list[str], ask: Ask, write: Callable[[bytes], Awaitable[None]], client: str = "") -> None:
-    """Write the lines for some reads until the client is gone, or too many unsent bytes are queued for it."""
+    """Write the lines for the given reads until the client is gone, or too many unsent bytes are queued for it."""
     lock = asyncio.Lock()
 
     async def send(data: bytes) -> None:
@@ -149,7 +149,7 @@ async def tell_all(reads: list[str], ask: Ask, write: Callable[[bytes], Awaitabl
 
 
 async def keep_telling(read: str, ask: Ask, tell: Tell) -> None:
-    """Send the response of one read, and each changed one after it. An index in the read counts as known already."""
+    """Send a read's response, and again whenever it changes. An index in the read is treated as already seen."""
     path, _, query = read.partition("?")
     parts = [part for part in query.split("&") if part]
     index_match = next(filter(None, map(INDEX.fullmatch, parts)), None)
@@ -163,8 +163,8 @@ async def keep_telling(read: str, ask: Ask, tell: Tell) -> None:
         elapsed = time.monotonic() - started
         failed = status not in (200, 404)
         response = status, hash(body)
-        # Changed permissions change the response but not the index. The response that the client has is unknown here:
-        # after a whole wait, it is sent again.
+        # Permission changes alter the response but not the index. Which response the client has is unknown here, so it
+        # is sent again after a full wait.
         is_unchanged = (
             response == last_sent if last_sent else not failed and index and index == last_index and elapsed <= QUIET
         )

@@ -1,6 +1,6 @@
-"""/v1/internal/ui/check: whether this agent, its host and its cluster are well, like `lictor check`.
+"""/v1/internal/ui/check: diagnoses this agent, its host and its cluster, like `lictor check`.
 
-All probes run at once, each with a time-out; `agent.diagnostics.checkup` judges what they find.
+All probes run concurrently, each with a timeout; `agent.diagnostics.checkup` evaluates their results.
 """
 
 import asyncio
@@ -32,9 +32,9 @@ from model.structs.catalog_rpc import ChecksInStateRequest, DCSpecificRequest, S
 from model.structs.operator import RaftStats
 
 PROBE_TIMEOUT = 4.0
-"""Seconds for each probe."""
+"""Timeout for each probe, in seconds."""
 MAX_PROBED = 20
-"""Members that are pinged, besides the servers."""
+"""Maximum number of members to ping, besides the servers."""
 ANSWER = {
     "Healthy": bool,
     "Findings": [{"Result": str, "Subject": str, "Text": str, "Advice": str}],
@@ -45,7 +45,7 @@ _turn: asyncio.Semaphore | None = None
 
 @route("GET", "/v1/internal/ui/check", Operation(query=_PARAMETERS, answer=ANSWER))
 async def check(request: ApiRequest) -> dict[str, object]:
-    """Whether the agent, its host and its cluster are well, and how to cure what is not."""
+    """Diagnose the agent, its host and its cluster, and suggest fixes."""
     global _turn
     agent = request.agent
     await request.require("agent", "read", agent.config.node_name)
@@ -84,7 +84,7 @@ async def collect_facts(
 ) -> Facts:
     """Probe everything at once. `sidecars` has the service of each registered sidecar.
 
-    `may_name`: whether the reason for which there is no leader may name servers.
+    `may_name`: whether the explanation for a missing leader may name servers.
     """
     config = agent.config
     others = [member for member in members if member.name != config.node_name and member.status is Status.ALIVE]
@@ -174,7 +174,7 @@ async def _find_proxy_code_gate(request: ApiRequest) -> bool | None:
 async def _call_server(agent: AgentContext, member: Member) -> float | str | None:
     """Return the seconds by which a server's clock is ahead, or why its RPC port does not respond.
 
-    None for clients, and for servers that do not tell their time.
+    None for clients, and for servers that do not report their time.
     """
     server = parse_server(member)
     if server is None:
@@ -204,7 +204,7 @@ async def _resolve(name: str) -> str:
 
 
 def _read_certificates(config: Config) -> list[Certificate]:
-    """Read the ends of the certificates that files give this agent."""
+    """Read the expiry times of the certificates that this agent loads from files."""
     tls = config.tls
     files = dict.fromkeys(item.cert_file for item in (tls.internal_rpc, tls.https, tls.grpc) if item.cert_file)
     return [_read_certificate(path) for path in files]

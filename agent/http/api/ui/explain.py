@@ -19,7 +19,7 @@ from model.errors import PERMISSION_DENIED, UNKNOWN_METHOD, RpcError
 from model.go.regexp import RegexpError
 
 SECONDS = 20.0
-"""For a whole explanation."""
+"""Timeout for a whole explanation."""
 AT_ONCE = 4
 MOST_HEADERS = 50
 _turns: asyncio.Semaphore | None = None
@@ -50,7 +50,7 @@ class OwnRoutes:
         self.token = request.token
 
     def end(self) -> None:
-        """Refuse further requests: the explanation is no longer needed, and its thread is to be freed."""
+        """Reject further requests, to free the thread of an explanation that is no longer needed."""
         self._deadline = 0.0
         if self._pending is not None:
             self._pending.cancel()
@@ -110,7 +110,7 @@ class OwnRoutes:
     ),
 )
 async def proxy_reports(request: ApiRequest) -> Any:
-    """What agents report about the proxies of a service; those of agents that do not respond are missing."""
+    """The agents' reports on a service's proxies; unresponsive agents are omitted."""
     service, nodes, endpoints = request.param("service"), request.params.get("node", []), request.params.get("endpoint")
     if not service:
         raise HttpError(400, "Missing query parameter: service")
@@ -121,7 +121,7 @@ async def proxy_reports(request: ApiRequest) -> Any:
     try:
         return request.json(await inspector.collect_from(datacenter, service, nodes, request.token))
     except RpcError as error:
-        if not error.contains(UNKNOWN_METHOD):  # Servers there are older.
+        if not error.contains(UNKNOWN_METHOD):  # That datacenter's servers may be older.
             raise
         return request.json([])
 

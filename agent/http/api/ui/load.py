@@ -1,4 +1,4 @@
-"""/v1/internal/ui/load: who causes the load of the servers, like `lictor top`; also while there is no leader."""
+"""/v1/internal/ui/load: the servers' load by caller, like `lictor top`; works even without a leader."""
 
 import asyncio
 
@@ -12,7 +12,7 @@ from model.errors import UNKNOWN_METHOD, RpcError
 from model.structs.operator import LoadReport, LoadRequest
 
 TIMEOUT = 4.0
-"""Seconds for each server's response."""
+"""Timeout for each server's response, in seconds."""
 ANSWER = {
     "CPU": float,
     "RequestsPerSecond": float,
@@ -43,7 +43,7 @@ _PARAMETERS = (
     Operation(query=_PARAMETERS, answer=ANSWER, statuses={404: "There is no such server."}),
 )
 async def load(request: ApiRequest) -> dict[str, object]:
-    """Who causes the load of the servers: callers, with their shares of the last seconds."""
+    """The servers' load by caller, with each caller's share over the last few seconds."""
     agent, name = request.agent, request.param("server")
     if request.datacenter != agent.config.datacenter:
         raise HttpError(400, f"ask an agent in {request.datacenter}: this one sees only the servers of its datacenter")

@@ -1,4 +1,4 @@
-"""/v1/internal/ui/metrics-proxy: passes the UI's questions about metrics on to where `ui_config` says."""
+"""/v1/internal/ui/metrics-proxy: forwards the UI's metrics queries to the backend in `ui_config`."""
 
 import asyncio
 import posixpath
@@ -14,9 +14,9 @@ from http_client.request import Request
 from http_client.response import ExchangeError
 
 TIMEOUT = 60.0
-"""Seconds until the backend must have begun to answer, and again until it has ended."""
+"""Timeout in seconds for the backend to start its response, and again to finish it."""
 MAX_BODY = 32 << 20
-"""Bytes of an answer that are passed on."""
+"""Maximum bytes of a response that are forwarded."""
 _DROPPED_HEADERS = frozenset(
     (
         *("connection", "content-encoding", "content-length", "date", "keep-alive", "proxy-authenticate"),
@@ -24,7 +24,7 @@ _DROPPED_HEADERS = frozenset(
     )
 )
 _AGENT_HEADERS = frozenset(("authorization", "cookie", "host", "x-consul-token", "accept-encoding"))
-"""Headers of the client that are none of the backend's business."""
+"""Client headers that are not forwarded to the backend."""
 
 
 def proxied_url(proxy: MetricsProxy, rest: str) -> str | None:

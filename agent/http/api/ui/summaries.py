@@ -7,7 +7,7 @@ from model.structs.catalog import CheckServiceNode, GatewayService, HealthCheck,
 
 _EXTERNAL_SOURCE = "external-source"
 MAX_REASON = 200
-"""Characters of a check's output in a row; the service's page has all of it."""
+"""Maximum characters of a check's output in a row; the service's page shows all of it."""
 
 
 class Summary:
@@ -42,7 +42,7 @@ class Summary:
         self.checks.update({(check.node, check.check_id): check for check in checks})
 
     def row(self, explain: bool = False) -> dict[str, Any]:
-        """Return the service's row for the UI; `explain` adds the reason for which it is not passing."""
+        """Return the service's row for the UI; `explain` adds the reason why it is not passing."""
         statuses = [check.status for check in self.checks.values()]
         passing, warning = statuses.count("passing"), statuses.count("warning")
         return {
@@ -68,7 +68,7 @@ class Summary:
 
 
 def explain_health(checks: Iterable[HealthCheck]) -> str:
-    """Return the name and output of the worst check; "" when all pass. Aliases only repeat what others say."""
+    """Return the name and output of the worst check; "" when all pass. Aliases only mirror other checks."""
     failing = [check for check in checks if check.status != "passing"]
     if not failing:
         return ""
@@ -80,8 +80,8 @@ def explain_health(checks: Iterable[HealthCheck]) -> str:
 def summarize(instances: Iterable[CheckServiceNode], gateways: Iterable[GatewayService] = ()) -> dict[str, Summary]:
     """Return a summary for each service by name, in order.
 
-    A proxy counts for itself, and its checks for the service that it is a proxy for. `gateways` are the links of
-    gateways to services.
+    A proxy has its own summary, and its checks also count towards the service it represents. `gateways` are the
+    links from gateways to services.
     """
     summaries: dict[str, Summary] = {}
     gateways = list(gateways)

@@ -1,4 +1,4 @@
-"""/v1/internal/ui/text-check: whether a text that somebody is writing is right, and what it says."""
+"""/v1/internal/ui/text-check: validates and parses a text that is being edited."""
 
 from collections.abc import Callable
 from typing import Any
@@ -19,7 +19,7 @@ PARSERS: dict[str, Callable[[str], Any]] = {
 
 
 class Text(Wire, frozen=True):
-    """What is judged."""
+    """The text to validate."""
 
     text: str = ""
 
