@@ -65,7 +65,7 @@ NEAR = Param("near", "Sort by distance from this node; `_agent` is the agent ask
 NODE_META = Param("node-meta", "`key:value` that the node must have.", many=True)
 CACHED = Param("cached", "The agent may answer from its cache; see `Cache-Control`.", "flag")
 PEER = Param("peer", "Cluster that the instances were imported from.")
-MERGE = Param("merge-central-config", "Accepted; configuration entries are not merged in yet.", "flag")
+MERGE = Param("merge-central-config", "Merge `proxy-defaults` and `service-defaults` into proxies.", "flag")
 CAS = Param("cas", "Only if the entry's ModifyIndex is still this; 0: only if there is none.", "number")
 NOTE = Param("note", "Text that becomes the check's output.")
 HASH = Param("hash", "Wait until the answer's hash is another one than this.")
