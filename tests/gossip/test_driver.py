@@ -1,7 +1,6 @@
 """Members on real sockets: join, user events, failure, refutation, leave, rejoin."""
 
 import asyncio
-from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -14,6 +13,7 @@ from gossip.core import LOCAL, Settings, Status, UserEvent
 from gossip.driver import Gossip, JoinError
 from gossip.transport import Transport
 from rpc.addresses import has_ipv6
+from tests.support.waiting import until_async
 
 FAST = replace(LOCAL, probe_interval=0.05, probe_timeout=0.05, gossip_interval=0.03, propagate_delay=0.1)
 
@@ -36,12 +36,6 @@ def status(gossip: Gossip, name: str) -> Status:
     return found.status if found else Status.NONE
 
 
-async def until(condition: Callable[[], object], seconds: float = 60) -> None:
-    async with asyncio.timeout(seconds):
-        while not condition():
-            await asyncio.sleep(0.01)
-
-
 async def test_members_find_each_other_fail_and_leave(tmp_path: Path) -> None:
     a, b = await member("a", 1), await member("b", 2, tmp_path / "local.snapshot")
     c, d = await member("c", 3), await member("d", 4)
@@ -49,35 +43,35 @@ async def test_members_find_each_other_fail_and_leave(tmp_path: Path) -> None:
     assert await b.join([at(a)]) == 1
     assert await c.join([at(b)]) == 1
     assert await d.join([at(a), "127.0.0.9:1"]) == 1
-    await until(lambda: all(len(one.members()) == 4 for one in pool))
+    await until_async(lambda: all(len(one.members()) == 4 for one in pool))
     assert {parse_server(one).name for one in a.members()} == {"a", "b", "c", "d"}  # type: ignore[union-attr]
 
     seen: list[UserEvent] = []
     d.on_event(lambda event: seen.append(event) if isinstance(event, UserEvent) else None)
     a.fire("deploy", b"v2")
-    await until(lambda: seen)
+    await until_async(lambda: seen)
     assert (seen[0].name, seen[0].payload) == ("deploy", b"v2")
 
     b.set_tags({**b.local.tags, "bootstrap": "1"})
-    await until(lambda: all(one.core.member("b").tags.get("bootstrap") for one in pool))  # type: ignore[union-attr]
+    await until_async(lambda: all(one.core.member("b").tags.get("bootstrap") for one in pool))  # type: ignore[union-attr]
 
     await d.stop()  # No leave message: it has failed.
-    await until(lambda: all(status(one, "d") is Status.FAILED for one in (a, b, c)))
+    await until_async(lambda: all(status(one, "d") is Status.FAILED for one in (a, b, c)))
     assert a.force_leave("d")
-    await until(lambda: all(status(one, "d") is Status.LEFT for one in (a, b, c)))
+    await until_async(lambda: all(status(one, "d") is Status.LEFT for one in (a, b, c)))
 
     await c.leave()
     await c.stop()
-    await until(lambda: all(status(one, "c") is Status.LEFT for one in (a, b)))
+    await until_async(lambda: all(status(one, "c") is Status.LEFT for one in (a, b)))
 
     port = b.local.port
     await b.stop()
-    await until(lambda: status(a, "b") is Status.FAILED)
+    await until_async(lambda: status(a, "b") is Status.FAILED)
     settings = Settings("b", "127.0.0.2", port, b._settings.tags, FAST)
     again = Gossip(settings, "127.0.0.2", tmp_path / "local.snapshot")
     await again.start()
     assert await again.rejoin() == 1
-    await until(lambda: status(a, "b") is Status.ALIVE and len(again.members()) >= 2)
+    await until_async(lambda: status(a, "b") is Status.ALIVE and len(again.members()) >= 2)
     await again.stop()
     await a.stop()
 
@@ -85,11 +79,11 @@ async def test_members_find_each_other_fail_and_leave(tmp_path: Path) -> None:
 async def test_an_accusation_is_refuted() -> None:
     a, b = await member("a", 1), await member("b", 2)
     await b.join([at(a)])
-    await until(lambda: len(a.members()) == 2)
+    await until_async(lambda: len(a.members()) == 2)
     node = a.core.pool.nodes["b"]
     before = node.incarnation
     a.core.table.on_suspect({"Node": "b", "From": "a", "Incarnation": node.incarnation})
-    await until(lambda: a.core.pool.nodes["b"].incarnation > before)
+    await until_async(lambda: a.core.pool.nodes["b"].incarnation > before)
     assert status(a, "b") is Status.ALIVE
     await a.stop()
     await b.stop()
@@ -114,7 +108,7 @@ async def test_garbage_on_either_socket_is_harmless() -> None:
         writer.write(junk + b"\x06\x83")
         writer.close()
     assert await b.join([at(a)]) == 1
-    await until(lambda: len(a.members()) == 2)
+    await until_async(lambda: len(a.members()) == 2)
     assert a.core.counters.malformed > 0
     udp.close()
     await a.stop()
@@ -137,12 +131,12 @@ def test_an_unsendable_member_address_does_not_affect_others() -> None:
         try:
             assert await odd.join([at(a)]) == 1
             assert await b.join([at(a)]) == 1
-            await until(lambda: all(len(one.members()) == 3 for one in (a, b)))
-            await until(lambda: status(a, "odd") is Status.FAILED and status(b, "odd") is Status.FAILED)
+            await until_async(lambda: all(len(one.members()) == 3 for one in (a, b)))
+            await until_async(lambda: status(a, "odd") is Status.FAILED and status(b, "odd") is Status.FAILED)
             seen: list[UserEvent] = []
             b.on_event(lambda event: seen.append(event) if isinstance(event, UserEvent) else None)
             a.fire("deploy", b"")
-            await until(lambda: seen)
+            await until_async(lambda: seen)
             assert status(a, "b") is status(b, "a") is Status.ALIVE
             assert failures == []
         finally:
@@ -171,9 +165,9 @@ def test_members_on_the_wildcard_address_use_ipv4_and_ipv6(first: tuple[str, str
             for gossip in (a, b):
                 await gossip.start()
             assert await b.join([f"[{a.local.address}]:{a.local.port}"]) == 1
-            await until(lambda: len(a.members()) == 2)
+            await until_async(lambda: len(a.members()) == 2)
             for gossip in (a, b):  # Only replies over UDP update the coordinate.
-                await until(partial(gossip.core.coordinate, second[0] if gossip is a else first[0]))
+                await until_async(partial(gossip.core.coordinate, second[0] if gossip is a else first[0]))
         finally:
             await asyncio.gather(a.stop(), b.stop())
 
@@ -187,6 +181,6 @@ async def test_blocked_udp_is_reported(monkeypatch: pytest.MonkeyPatch, caplog: 
     try:
         await asyncio.gather(a.start(), b.start())
         await b.join([at(a)])
-        await until(lambda: "Was able to connect to b over TCP but UDP probes failed" in caplog.text)
+        await until_async(lambda: "Was able to connect to b over TCP but UDP probes failed" in caplog.text)
     finally:
         await asyncio.gather(a.stop(), b.stop())

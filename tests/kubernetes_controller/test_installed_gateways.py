@@ -29,9 +29,9 @@ from kubernetes_controller.client.objects import (
 from kubernetes_controller.cluster import ClusterApi
 from kubernetes_controller.installed_gateways import InstalledGateways, compose_instance
 from mesh.identity.agent_ca import create_authority
-from tests.kubernetes_controller.peering.test_sync import until
 from tests.kubernetes_controller.pods.test_identities import Servers, made, pod
 from tests.support.process import denying
+from tests.support.waiting import until_async
 
 ENDPOINT = Endpoint(["10.1.0.5"], target_ref=Reference("Pod", "lictor", "p"))
 
@@ -114,14 +114,14 @@ async def test_permissions_follow_the_entry_and_end_with_the_gateway(tmp_path: P
         registered.set()
         task = asyncio.create_task(gateways.run(registered))
         link("db", "mail")
-        await until(lambda: "mail" in rules())
+        await until_async(lambda: "mail" in rules())
         link("db")
-        await until(lambda: rules() == '{"service": {"db": {"policy": "write"}}}')
+        await until_async(lambda: rules() == '{"service": {"db": {"policy": "write"}}}')
         link("*")
-        await until(lambda: "service_prefix" in rules())
+        await until_async(lambda: "service_prefix" in rules())
         await gateways.compose_registrations(("lictor", "gw"), None, [], lambda _: None)
         link()
-        await until(lambda: rules() == "none")
+        await until_async(lambda: rules() == "none")
         assert agent.json("GET", "/v1/acl/roles") == agent.json("GET", "/v1/acl/binding-rules") == []
         task.cancel()
         await cluster.close()

@@ -1,7 +1,6 @@
 """Locks and semaphores against the real endpoints: exclusion, hand-over, loss, and keys of other uses."""
 
 import asyncio
-from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -10,6 +9,7 @@ from kv.client import LOCK_FLAG, Lock, LockError, Semaphore, Timing, parse_holde
 from model.structs.kv import DirEntry
 from model.structs.session import Session
 from tests.server.endpoints.fake import FakeServer
+from tests.support.waiting import until_async
 
 FAST = Timing(wait=10.0, retry=0.01, renew=0.01)
 
@@ -66,17 +66,11 @@ async def api() -> Api:
     return Api(server)
 
 
-async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(60):
-        while not condition():
-            await asyncio.sleep(0.001)
-
-
 async def test_a_lock_is_handed_over(api: Api) -> None:
     first, second = Lock(api, "l", b"1", timing=FAST), Lock(api, "l", b"2", timing=FAST)
     assert await first.acquire() and first.is_held
     waiting = asyncio.create_task(second.acquire())
-    await until(lambda: api.server.store.watches.waiting_reads >= 2)
+    await until_async(lambda: api.server.store.watches.waiting_reads >= 2)
     assert not waiting.done()
     await first.release()
     assert await asyncio.wait_for(waiting, 60)
@@ -145,7 +139,7 @@ async def test_a_semaphore_admits_holders_up_to_its_limit(api: Api) -> None:
     users = [Semaphore(api, "s/", 2, timing=FAST) for _ in range(3)]
     assert await users[0].acquire() and await users[1].acquire()
     waiting = asyncio.create_task(users[2].acquire())
-    await until(lambda: api.server.store.watches.waiting_reads >= 3)
+    await until_async(lambda: api.server.store.watches.waiting_reads >= 3)
     assert not waiting.done()
     await users[0].release()
     assert await asyncio.wait_for(waiting, 60)
@@ -163,7 +157,7 @@ async def test_a_dead_holder_frees_its_slot(api: Api) -> None:
     first, second = Semaphore(api, "s", 1, timing=FAST), Semaphore(api, "s", 1, timing=FAST)
     assert await first.acquire()
     waiting = asyncio.create_task(second.acquire())
-    await until(lambda: api.server.store.watches.waiting_reads >= 2)
+    await until_async(lambda: api.server.store.watches.waiting_reads >= 2)
     holder = parse_holders((await api.get("s/.lock"))[0].value)[1][0]  # type: ignore[union-attr,arg-type]
     await api.server.call("Session.Apply", op="destroy", session=Session(id=holder))
     assert await asyncio.wait_for(waiting, 60)
@@ -228,7 +222,7 @@ async def test_a_renewal_that_fails_is_soon_tried_again(api: Api, monkeypatch: p
     lock = Lock(api, "l")
     monkeypatch.setattr(asyncio, "sleep", slept)
     assert await lock.acquire()
-    await until(lambda: not outcomes)
+    await until_async(lambda: not outcomes)
     assert lock.is_held and [pause for pause in pauses if pause >= 1][:4] == [7.5, 1.0, 1.0, 7.5]
     await lock.release()
 

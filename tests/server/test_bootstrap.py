@@ -2,7 +2,7 @@
 
 import asyncio
 import re
-from typing import Any, cast
+from typing import cast
 
 import pytest
 
@@ -13,6 +13,7 @@ from model.structs.operator import RaftStats
 from server.bootstrap import Bootstrap, PeerReport, find_mismatch, find_obstacle
 from server.raft.driver import RaftNode
 from server.raft.node_config import Server
+from tests.support.waiting import until_async
 
 
 def info(number: int, expect: int = 3, bootstrap: bool = False) -> ServerInfo:
@@ -89,17 +90,11 @@ def begins(raft: NewRaft, others: Others, expect: int = 3) -> Bootstrap:
     return made
 
 
-async def _until(condition: Any) -> None:
-    async with asyncio.timeout(60):
-        while not condition():
-            await asyncio.sleep(0.001)
-
-
 async def test_one_server_bootstraps_and_records_all_disks() -> None:
     first, second, others = NewRaft(1), NewRaft(2), Others([])
     waiting = begins(second, others)
     begins(first, others)
-    await _until(lambda: first.first)
+    await until_async(lambda: first.first)
     assert {server.id: server.disk for server in first.first} == {"s1": "disk1", "s2": "disk2", "s3": "disk3"}
     assert not second.first
     waiting.stop()
@@ -109,10 +104,10 @@ async def test_one_server_bootstraps_and_records_all_disks() -> None:
 async def test_an_existing_cluster_prevents_bootstrap_and_is_remembered(expect: int) -> None:
     raft, others = NewRaft(1), Others(["10.0.0.2:8300"])
     looking = begins(raft, others, expect)
-    await _until(lambda: looking.survivors)
+    await until_async(lambda: looking.survivors)
     assert looking.survivors == ["10.0.0.3:8300", "10.0.0.2:8300"]
     asked = others.asked
-    await _until(lambda: others.asked > asked)  # It keeps polling until it is admitted.
+    await until_async(lambda: others.asked > asked)  # It keeps polling until it is admitted.
     assert raft.is_new
     looking.stop()
 
@@ -122,9 +117,9 @@ async def test_a_server_that_joins_during_the_poll_is_not_overlooked() -> None:
     looking = Bootstrap(cast("RaftNode", raft), 3, others, lambda: list(pool))
     others.slow.clear()
     looking.check()
-    await _until(lambda: others.asked)
+    await until_async(lambda: others.asked)
     pool.append(info(3))
     looking.check()
     others.slow.set()
-    await _until(lambda: raft.first)
+    await until_async(lambda: raft.first)
     assert len(raft.first) == 3

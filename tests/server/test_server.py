@@ -1,7 +1,6 @@
 """Three servers and a client in one process, on real sockets."""
 
 import asyncio
-from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
@@ -18,12 +17,7 @@ from server.raft.engine_host import EmbeddedEngine
 from server.raft.protocol.confchange import MembershipChange
 from server.server import Server
 from server.server_config import ServerConfig
-
-
-async def until(condition: Callable[[], object], seconds: float = 60) -> None:
-    async with asyncio.timeout(seconds):
-        while not condition():
-            await asyncio.sleep(0.02)
+from tests.support.waiting import until_async
 
 
 def config(number: int, folder: Path | None) -> ServerConfig:
@@ -59,17 +53,17 @@ async def test_a_cluster_elects_replicates_and_outlives_its_leader(tmp_path: Pat
     first = servers[0].gossip.local
     for server in servers[1:]:
         await server.join([f"{first.address}:{first.port}"])
-    await until(lambda: any(server.raft.is_leader for server in servers))
+    await until_async(lambda: any(server.raft.is_leader for server in servers))
     identity = "c0000000-0000-0000-0000-000000000000"
     client = Client(ClientConfig("c1", identity, bind="127.0.0.30", advertise="127.0.0.30", gossip_port=0, fast=True))
     await client.start()
     await client.join([f"{first.address}:{first.port}"])
-    await until(lambda: len(client.router.servers) == 3)
+    await until_async(lambda: len(client.router.servers) == 3)
     follower = next(server for server in servers if not server.raft.is_leader)
     await follower.call("KVS.Apply", put("a", b"1"))
     assert await get(client, "a") == b"1"
     assert await get(follower, "a", require_consistent=True) == b"1"
-    await until(lambda: follower.fsm.store.kv.entries.get("a"))
+    await until_async(lambda: follower.fsm.store.kv.entries.get("a"))
     assert await get(follower, "a", allow_stale=True) == b"1"
 
     async def nodes() -> set[str]:
@@ -102,7 +96,9 @@ async def test_a_cluster_elects_replicates_and_outlives_its_leader(tmp_path: Pat
 
     again = Server(config(servers.index(rest[0]), tmp_path))
     await again.start()
-    await until(lambda: again.raft.last_index > 0)  # All data is still there, although there is no quorum to serve it.
+    await until_async(
+        lambda: again.raft.last_index > 0
+    )  # All data is still there, although there is no quorum to serve it.
     await again.stop()
 
 
@@ -143,26 +139,26 @@ async def test_a_server_accepts_a_leader_whose_removal_was_never_committed(
         first = servers[0].gossip.local
         for server in servers[1:]:
             await server.join([f"{first.address}:{first.port}"])
-        await until(lambda: any(server.raft.is_leader and server.raft.ready_for_reads for server in servers))
+        await until_async(lambda: any(server.raft.is_leader and server.raft.ready_for_reads for server in servers))
         old = next(server for server in servers if server.raft.is_leader)
         new, third = (server for server in servers if server is not old)
         assert isinstance(old.raft._engine_host, EmbeddedEngine)
         engine = old.raft._engine_host.engine
         core, transport = engine.core, engine._transport
-        await until(lambda: core.configuration_index <= core.commit)
+        await until_async(lambda: core.configuration_index <= core.commit)
         for server in (new, third):
-            await until(lambda server=server: server.raft.applied_index >= core.configuration_index)
+            await until_async(lambda server=server: server.raft.applied_index >= core.configuration_index)
         enqueue, transport.enqueue = transport.enqueue, lambda message: None  # type: ignore[method-assign]
         core.propose_change([MembershipChange("remove", new.config.node_id)])
         assert new.config.node_id not in core.configuration.members()
-        await until(lambda: new.raft.is_leader or third.raft.is_leader)
+        await until_async(lambda: new.raft.is_leader or third.raft.is_leader)
         if third.raft.is_leader:
             await third.call("KVS.Apply", put("before", b"1"))
             await third.raft.transfer_leadership(new.config.node_id)
-        await until(lambda: new.raft.is_leader and new.raft.ready_for_reads)
+        await until_async(lambda: new.raft.is_leader and new.raft.ready_for_reads)
         await new.call("KVS.Apply", put("after", b"2"))
         transport.enqueue = enqueue  # type: ignore[method-assign]
-        await until(lambda: old.fsm.store.kv.entries.get("after"), 10)
+        await until_async(lambda: old.fsm.store.kv.entries.get("after"), 10)
         assert new.config.node_id in core.configuration.members()
     finally:
         for server in servers:
@@ -187,14 +183,14 @@ async def test_no_write_fails_while_leadership_is_handed_over(tmp_path: Path) ->
         for server in servers[1:]:
             await server.join([f"{first.address}:{first.port}"])
         async with asyncio.TaskGroup() as group:
-            await until(lambda: all(server.raft.leader for server in servers))
+            await until_async(lambda: all(server.raft.leader for server in servers))
             writers = [group.create_task(keep_writing(server, name)) for name, server in enumerate(3 * servers)]
             for _ in range(5):
-                await until(lambda before=len(written): len(written) > before + 20)
+                await until_async(lambda before=len(written): len(written) > before + 20)
                 await next(server for server in servers if server.raft.is_leader).raft.transfer_leadership()
             for writer in writers:
                 writer.cancel()
-        await until(lambda: all(server.fsm.store.kv.entries.get(key) for server in servers for key in written))
+        await until_async(lambda: all(server.fsm.store.kv.entries.get(key) for server in servers for key in written))
     finally:
         for server in servers:
             await server.stop()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 from dataclasses import replace
 
 import pytest
@@ -14,6 +13,7 @@ from gossip.core import LOCAL, Member, Settings, Status
 from gossip.driver import Gossip, JoinError
 from gossip.options import PoolOptions
 from server.wan import WanConfig, WanPool, median
+from tests.support.waiting import until_async
 
 FAST = replace(LOCAL, probe_interval=0.05, probe_timeout=0.05, gossip_interval=0.03, propagate_delay=0.1)
 
@@ -41,12 +41,6 @@ class Neighbourhood:
             await pool.stop()
 
 
-async def until(condition: Callable[[], object], seconds: float = 60) -> None:
-    async with asyncio.timeout(seconds):
-        while not condition():
-            await asyncio.sleep(0.01)
-
-
 def at(pool: WanPool) -> str:
     return f"{pool.gossip.local.address}:{pool.gossip.local.port}"
 
@@ -58,13 +52,13 @@ async def test_neighbours_are_joined_and_routes_follow_membership() -> None:
         c = await town.server("c", "dc2", 3, rpc=9300)
         assert await c.gossip.join([at(a)]) == 1
         a._wake.set()  # As a new member of dc1's own pool would.
-        await until(lambda: all(len(pool.servers()) == 3 for pool in (a, b, c)))
+        await until_async(lambda: all(len(pool.servers()) == 3 for pool in (a, b, c)))
         assert a.find_missing() == [] and {info.name for info in c.servers()} == {"a.dc1", "b.dc1", "c.dc2"}
         assert a.route("DC2") == ["127.0.64.3:9300"] and a.route("dc9") == []
         assert sorted(c.route("dc1")) == ["127.0.64.1:8300", "127.0.64.2:8300"]
         assert a.datacenters() == ["dc1", "dc2"] and c.datacenters() == ["dc2", "dc1"]
         await c.stop()
-        await until(lambda: a.route("dc2") == [])
+        await until_async(lambda: a.route("dc2") == [])
         assert a.datacenters() == ["dc1", "dc2"]
     finally:
         await town.stop()
@@ -80,7 +74,7 @@ async def test_datacenters_are_sorted_by_median_rtt() -> None:
         ]
         for other in others:
             await other.gossip.join([at(a)])
-        await until(lambda: len(a.servers()) == 4)
+        await until_async(lambda: len(a.servers()) == 4)
         core = a.gossip.core
         core.pool.coordinates = {"x.far": Coordinate((0.5,) + (0.0,) * 7), "y.near": Coordinate((0.1,) + (0.0,) * 7)}
         core.pool.update_coordinate = lambda *_: None  # type: ignore[method-assign]

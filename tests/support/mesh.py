@@ -7,7 +7,6 @@ import os
 import subprocess
 import sys
 import threading
-import time
 from collections import Counter
 from contextlib import ExitStack
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -127,17 +126,3 @@ def answers(port: int, count: int, path: str = "/") -> Counter[str]:
     finally:
         connection.close()
     return found
-
-
-def until(condition: Any, seconds: float = 60) -> Any:
-    """Wait until a condition holds and return it."""
-    deadline = time.monotonic() + seconds
-    while True:
-        try:
-            found = condition()
-        except (OSError, http.client.HTTPException):
-            found = None
-        if found or time.monotonic() > deadline:
-            assert found, "waited too long"
-            return found
-        time.sleep(0.1)

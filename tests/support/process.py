@@ -13,11 +13,12 @@ import socket
 import subprocess
 import sys
 import tempfile
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
+
+from tests.support.waiting import until
 
 if TYPE_CHECKING:
     from tests.support.fork_client import Process
@@ -132,18 +133,12 @@ class Agent:
 
     def until(self, condition: Any, seconds: float = 60) -> Any:
         """Wait until a condition holds and return it; the log is part of the failure."""
-        deadline = time.monotonic() + seconds
-        while time.monotonic() < deadline:
-            if self.process is not None and self.process.poll() is not None:
-                break
-            try:
-                found = condition()
-                if found:
-                    return found
-            except (OSError, AssertionError, KeyError, IndexError, http.client.HTTPException):
-                pass
-            time.sleep(0.05)
-        raise AssertionError(f"waited too long; the agent said:\n{self.log.read_text()[-3000:]}")
+        return until(
+            condition,
+            seconds,
+            logs=lambda: f"the agent's log:\n{self.log.read_text()[-3000:]}",
+            has_failed=lambda: self.process is not None and self.process.poll() is not None and "the agent has exited",
+        )
 
     def ready(self) -> None:
         """Wait for a leader."""

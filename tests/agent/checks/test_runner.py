@@ -20,6 +20,7 @@ from model.structs.catalog import CheckType, HealthCheck, Node, NodeService, Nod
 from model.structs.catalog_rpc import IndexedHealthChecks, IndexedNodeServiceList
 from rpc.caller import Caller
 from tests.agent.checks.counterparts import a_check
+from tests.support.waiting import until_async
 
 Seen = list[tuple[str, str, str]]
 
@@ -72,20 +73,13 @@ async def world() -> Any:
     await runner.close()
 
 
-async def until(condition: Any) -> None:
-    """Wait until a condition holds."""
-    async with asyncio.timeout(60):
-        while not condition():
-            await asyncio.sleep(0.01)
-
-
 async def test_a_ttl_check_expires_unless_it_is_updated(world: Any) -> None:
     runner, seen, _ = world
     runner.add("t", a_check(Interval="", TTL="300ms"), "passing")
     assert runner.is_ttl("t")
     assert runner.update_ttl("t", "warning", "a longer output") == ("a longer o ... (captured 10 of 15 bytes)", 0.3)
     assert seen == [("t", "warning", "a longer o ... (captured 10 of 15 bytes)")]
-    await until(lambda: len(seen) == 2)
+    await until_async(lambda: len(seen) == 2)
     assert seen[1] == ("t", "critical", "TTL expired (last output before timeout follows): was fine")
     runner.remove("t")
     assert not runner.is_ttl("t")
@@ -94,7 +88,7 @@ async def test_a_ttl_check_expires_unless_it_is_updated(world: Any) -> None:
 async def test_the_remaining_ttl_is_honoured(world: Any) -> None:
     runner, seen, _ = world
     runner.add("t", a_check(Interval="", TTL="1h"), "passing", remaining_ttl=0.05)
-    await until(lambda: seen)
+    await until_async(lambda: seen)
     assert seen == [("t", "critical", "TTL expired (last output before timeout follows): was fine")]
 
 
@@ -150,19 +144,19 @@ async def test_no_check_runs_more_often_than_once_a_second(world: Any, monkeypat
 async def test_an_alias_follows_a_local_service(world: Any) -> None:
     runner, seen, around = world
     runner.add("a", from_json(CheckType, {"AliasService": "web"}), "critical")
-    await until(lambda: seen)
+    await until_async(lambda: seen)
     assert seen.pop() == ("a", "critical", "Service web could not be found on node ")
     around.services["web"] = NodeService(id="web")
     around.changed.set()
-    await until(lambda: seen)
+    await until_async(lambda: seen)
     assert seen.pop() == ("a", "passing", "No checks found.")
     around.checks = [HealthCheck(check_id="a", service_id="web", status="critical")]
     around.changed.set()
-    await until(lambda: seen)
+    await until_async(lambda: seen)
     assert seen.pop() == ("a", "passing", "No checks found.")  # The alias ignores itself.
     around.checks.append(HealthCheck(check_id="b", name="disk", service_id="web", status="warning", output="full"))
     around.changed.set()
-    await until(lambda: seen)
+    await until_async(lambda: seen)
     assert seen.pop() == ("a", "warning", 'Aliased check "disk" failing: full')
 
 
@@ -172,19 +166,19 @@ async def test_a_failing_node_check_fails_a_service_alias(world: Any) -> None:
     here = [HealthCheck(check_id="_node_maintenance", name="Node Maintenance Mode", status="critical", output="reboot")]
     around.checks = [*here, HealthCheck(check_id="c", service_id="web", status="passing")]
     runner.add("a", from_json(CheckType, {"AliasService": "web"}), "critical")
-    await until(lambda: seen)
+    await until_async(lambda: seen)
     assert seen.pop() == ("a", "critical", 'Aliased check "Node Maintenance Mode" failing: reboot')
     # Aliases of different services, which are checks of the node themselves, must not hold each other down.
     around.checks = [around.checks[1], HealthCheck(check_id="b", type="alias", status="critical")]
     around.changed.set()
-    await until(lambda: seen)
+    await until_async(lambda: seen)
     assert seen.pop() == ("a", "passing", "All checks passing.")
 
     serf = HealthCheck(check_id="serfHealth", name="Serf Health Status", status="critical", output="failed")
     well = HealthCheck(check_id="c", service_id="web", status="passing")
     around.remote = IndexedHealthChecks(health_checks=[well, serf], index=7)
     runner.add("far", from_json(CheckType, {"AliasNode": "far", "AliasService": "web"}), "critical")
-    await until(lambda: seen)
+    await until_async(lambda: seen)
     assert seen.pop() == ("far", "critical", 'Aliased check "Serf Health Status" failing: failed')
 
 
@@ -193,7 +187,7 @@ async def test_an_alias_of_this_node_by_name_or_id_uses_local_state(world: Any) 
     around.checks = [HealthCheck(check_id="n", name="mem", status="critical", output="none")]
     runner.add("a", from_json(CheckType, {"AliasNode": "hERE"}), "critical")
     runner.add("b", from_json(CheckType, {"AliasNode": "an-id"}), "critical")
-    await until(lambda: len(seen) == 2)
+    await until_async(lambda: len(seen) == 2)
     assert {output for _, _, output in seen} == {'Aliased check "mem" failing: none'}
     assert not around.asked
 
@@ -201,7 +195,7 @@ async def test_an_alias_of_this_node_by_name_or_id_uses_local_state(world: Any) 
 async def test_an_alias_that_names_this_node_counts_its_serf_check(world: Any) -> None:
     runner, seen, _ = world
     runner.add("a", from_json(CheckType, {"AliasNode": "here"}), "critical")
-    await until(lambda: seen)
+    await until_async(lambda: seen)
     assert seen.pop() == ("a", "passing", "All checks passing.")
 
 
@@ -212,18 +206,18 @@ async def test_an_alias_of_another_node_waits_for_its_changes(world: Any) -> Non
     others = [HealthCheck(status="warning"), HealthCheck(service_id="web", status="critical")]
     around.remote = IndexedHealthChecks(health_checks=[*others, check], index=7)
     runner.add("a", from_json(CheckType, {"AliasNode": "far", "AliasService": "db"}), "critical")
-    await until(lambda: seen)
+    await until_async(lambda: seen)
     assert seen.pop() == ("a", "critical", 'Aliased check "disk" failing: full')
-    await until(lambda: len(around.asked) == 2)
+    await until_async(lambda: len(around.asked) == 2)
     assert (around.asked[1].node, around.asked[1].min_query_index, around.asked[1].allow_stale) == ("far", 7, True)
     around.remote = IndexedHealthChecks(health_checks=[], index=8)
     around.services.clear()
     around.remote_changed.set()
-    await until(lambda: seen)
+    await until_async(lambda: seen)
     assert seen.pop() == ("a", "critical", "Service db could not be found on node far")
     around.remote = RpcError("No cluster leader")
     around.remote_changed.set()
-    await until(lambda: seen)
+    await until_async(lambda: seen)
     assert seen.pop() == ("a", "critical", "Failed to watch the aliased service: No cluster leader")
 
 
@@ -231,7 +225,7 @@ async def test_an_alias_of_an_unknown_node_is_critical(world: Any) -> None:
     runner, seen, around = world
     around.remote_node = None
     runner.add("a", from_json(CheckType, {"AliasNode": "nowhere"}), "critical")
-    await until(lambda: seen)
+    await until_async(lambda: seen)
     assert seen.pop() == ("a", "critical", "Node nowhere could not be found")
 
 

@@ -2,7 +2,7 @@
 
 import asyncio
 import math
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
@@ -14,6 +14,7 @@ from model.structs.catalog import NodeService
 from model.structs.catalog_rpc import ServiceSpecificRequest
 from server.query.dispatch import dispatch
 from tests.server.endpoints.fake import FakeServer
+from tests.support.waiting import until_async
 
 METHOD = "Health.ServiceNodes"
 
@@ -56,12 +57,6 @@ class World:
         return reply
 
 
-async def until(condition: Callable[[], bool]) -> None:
-    async with asyncio.timeout(60):
-        while not condition():
-            await asyncio.sleep(0.001)
-
-
 @pytest.fixture
 async def world() -> AsyncIterator[World]:
     made = World()
@@ -76,7 +71,7 @@ async def test_frequent_requests_are_watched_and_reflect_changes(world: World) -
         assert await world.read() is reply
     assert world.asked == 1
     await world.register("n2")
-    await until(lambda: not reply.is_valid)
+    await until_async(lambda: not reply.is_valid)
     assert await world.nodes() == ["n1", "n2"]
     assert world.asked == 1
 
@@ -127,10 +122,10 @@ async def test_unused_watches_are_dropped(world: World) -> None:
     world.now += KEEP_FOLLOWED + 1
     reply.used = True  # DNS sets only this flag.
     await world.register("n2")
-    await until(lambda: not reply.is_valid)
+    await until_async(lambda: not reply.is_valid)
     assert len(world.cache) == 1
     world.now += KEEP_FOLLOWED + 1
     await world.register("n3")
-    await until(lambda: not len(world.cache))
-    await until(lambda: world.server.store.watches.waiting_reads == 0)
+    await until_async(lambda: not len(world.cache))
+    await until_async(lambda: world.server.store.watches.waiting_reads == 0)
     assert world.cache._bytes == 0

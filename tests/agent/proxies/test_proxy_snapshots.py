@@ -26,6 +26,7 @@ from model.structs.connect import CARoot, IndexedCARoots, IssuedCert
 from rpc.long_poll import Follower
 from server.query.dispatch import dispatch
 from tests.mesh.snapshot.world import TAIL, TRUST, World
+from tests.support.waiting import until_async
 
 
 class Agent(World):
@@ -66,12 +67,6 @@ class Agent(World):
         return await dispatch(self.server, method, args)
 
 
-async def until(condition: Callable[[], bool]) -> None:
-    async with asyncio.timeout(60):
-        while not condition():
-            await asyncio.sleep(0.01)
-
-
 async def test_a_snapshot_follows_the_cluster() -> None:
     agent = Agent()
     await agent.put("web", "10.0.0.2")
@@ -81,13 +76,13 @@ async def test_a_snapshot_follows_the_cluster() -> None:
         assert kept.snapshot.endpoints == {f"web.{TAIL}": (Endpoint("10.0.0.2", 21000),)}
         before = kept.snapshot
         await agent.put("web", "10.0.0.3")
-        await until(lambda: kept.snapshot.endpoints[f"web.{TAIL}"] == (Endpoint("10.0.0.3", 21000),))  # type: ignore[union-attr]
+        await until_async(lambda: kept.snapshot.endpoints[f"web.{TAIL}"] == (Endpoint("10.0.0.3", 21000),))  # type: ignore[union-attr]
         assert kept.snapshot.clusters == before.clusters
         await agent.put("client", "10.0.0.1", Upstreams=[])
-        await until(lambda: not kept.snapshot.endpoints)  # type: ignore[union-attr]
+        await until_async(lambda: not kept.snapshot.endpoints)  # type: ignore[union-attr]
         del agent.services["client-sidecar-proxy"]
         agent.on_change[0]("client-sidecar-proxy")
-        await until(lambda: kept.snapshot is None)
+        await until_async(lambda: kept.snapshot is None)
     assert not agent.keeper._followers, "nobody needs anything any longer"
     agent.keeper.close()
 
@@ -191,7 +186,7 @@ async def test_nothing_is_lost_while_servers_are_unreachable(monkeypatch: pytest
         assert await kept.wait(0, 60) and kept.snapshot is not None
         assert "inconsistent protocols" in kept.snapshot.problems[0]
         del agent.broken["DiscoveryChain.Get"]
-        await until(lambda: not kept.snapshot.problems)  # type: ignore[union-attr]
+        await until_async(lambda: not kept.snapshot.problems)  # type: ignore[union-attr]
     agent.keeper.close()
 
 
@@ -251,7 +246,7 @@ async def test_unused_snapshots_are_dropped(monkeypatch: pytest.MonkeyPatch) -> 
     await agent.put("client", "10.0.0.1")
     with agent.keeper.track("client-sidecar-proxy") as kept:
         assert await kept.wait(0, 60)
-    await until(lambda: not agent.keeper._followers)
+    await until_async(lambda: not agent.keeper._followers)
     assert agent.keeper.is_registered("client-sidecar-proxy") and not agent.keeper.is_registered("client")
 
 

@@ -1,7 +1,7 @@
 """An agent merges central defaults into its proxies, holds new ones back until they are known, and follows changes."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
@@ -11,6 +11,7 @@ from agent.services.local_state import LocalState
 from model.errors import RpcError
 from model.structs.catalog import ConnectProxyConfig, MeshGatewayConfig, Node, NodeService
 from model.structs.config_rpc import ServiceConfigRequest, ServiceConfigResponse
+from tests.support.waiting import until_async
 
 
 class Cluster:
@@ -55,18 +56,12 @@ def proxy(name: str = "web") -> NodeService:
     return NodeService(kind="connect-proxy", id="p", service="p", proxy=config)
 
 
-async def until(condition: Callable[[], bool]) -> None:
-    async with asyncio.timeout(60):
-        while not condition():
-            await asyncio.sleep(0.01)
-
-
 async def test_a_proxy_is_shown_with_its_defaults_and_follows_them(cluster: Cluster, local: LocalState) -> None:
     local.put_service(proxy())
     assert local.services["p"].proxy.mesh_gateway.mode == ""
-    await until(lambda: local.services["p"].proxy.mesh_gateway.mode == "local")
+    await until_async(lambda: local.services["p"].proxy.mesh_gateway.mode == "local")
     cluster.change("remote")
-    await until(lambda: local.services["p"].proxy.mesh_gateway.mode == "remote")
+    await until_async(lambda: local.services["p"].proxy.mesh_gateway.mode == "remote")
     assert local.registered["p"] == proxy()
 
 
@@ -81,9 +76,9 @@ async def test_a_change_right_after_another_one_waits_for_no_timer(cluster: Clus
 
 async def test_registering_again_refetches_the_defaults(cluster: Cluster, local: LocalState) -> None:
     local.put_service(proxy())
-    await until(lambda: len(cluster.asked) > 1)
+    await until_async(lambda: len(cluster.asked) > 1)
     local.put_service(proxy("db"))
-    await until(lambda: local.services["p"].proxy.mesh_gateway.mode == "local")
+    await until_async(lambda: local.services["p"].proxy.mesh_gateway.mode == "local")
     assert cluster.asked[-1].name == "db"
     local.remove_service("p")
     asked = len(cluster.asked)
@@ -96,8 +91,8 @@ async def test_a_proxy_is_released_unchanged_if_no_defaults_arrive(cluster: Clus
     cluster.failing = 1
     local.put_service(proxy())
     assert local.is_held("p")
-    await until(lambda: not local.is_held("p"))
-    await until(lambda: local.services["p"].proxy.mesh_gateway.mode == "local")
+    await until_async(lambda: not local.is_held("p"))
+    await until_async(lambda: local.services["p"].proxy.mesh_gateway.mode == "local")
 
 
 async def test_other_services_are_unaffected(cluster: Cluster, local: LocalState) -> None:

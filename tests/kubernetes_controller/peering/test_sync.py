@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Iterator
 from typing import Any, cast
 
 import msgspec
@@ -18,6 +18,7 @@ from kubernetes_controller.documents.watches import FINALIZER, Documents
 from kubernetes_controller.peering.sync import PeeringSync
 from mesh.documents.consul import GROUP
 from tests.support.process import Agent, dev_agent, free_ports
+from tests.support.waiting import until_async
 
 
 class ApiServer:
@@ -102,12 +103,6 @@ async def controller(server: ApiServer, agent: Agent, enabled: bool = True) -> A
         await cluster.close()
 
 
-async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(60):
-        while not condition():
-            await asyncio.sleep(0.01)
-
-
 def has_peer(agent: Agent, peer: str) -> bool:
     return agent.request("GET", f"/v1/peering/{peer}")[0] == 200
 
@@ -121,15 +116,15 @@ async def test_a_new_controller_ends_what_was_deleted_meanwhile_and_nothing_else
     agent.json("POST", "/v1/peering/token", {"PeerName": "by-hand"})
     stays, goes, refused = map(server.accept, ("stays", "goes", "by-hand"))
     async with controller(server, agent):
-        await until(lambda: all(map(server.condition, (stays, goes, refused))))
+        await until_async(lambda: all(map(server.condition, (stays, goes, refused))))
     assert [server.condition(path)["status"] for path in (stays, goes, refused)] == ["True", "True", "False"]
     token = server.objects[secret_of("stays")]
     server.objects[stays]["status"] = {}
     await server.delete(goes)
     await server.delete(refused)
     async with controller(server, agent):
-        await until(lambda: not has_peer(agent, "goes") and secret_of("goes") not in server.objects)
-        await until(lambda: server.condition(stays))
+        await until_async(lambda: not has_peer(agent, "goes") and secret_of("goes") not in server.objects)
+        await until_async(lambda: server.condition(stays))
     assert has_peer(agent, "stays") and has_peer(agent, "by-hand") and server.objects[secret_of("stays")] is token
 
 
@@ -137,11 +132,11 @@ async def test_the_oldest_document_for_a_peer_wins(agent: Agent) -> None:
     server = ApiServer()
     first, second = server.accept("twice", "z"), server.accept("twice", "a")
     async with controller(server, agent):
-        await until(lambda: server.condition(first) and server.condition(second))
+        await until_async(lambda: server.condition(first) and server.condition(second))
         assert server.condition(second)["message"] == "PeeringAcceptor z/twice is for this peer"
         earlier = agent.json("GET", "/v1/peering/twice")["ID"]
         await server.delete(first)
-        await until(lambda: server.condition(second)["status"] == "True")
+        await until_async(lambda: server.condition(second)["status"] == "True")
         assert agent.json("GET", "/v1/peering/twice")["ID"] != earlier
         assert secret_of("twice", "a") in server.objects and secret_of("twice", "z") not in server.objects
 
@@ -153,10 +148,10 @@ async def test_a_peering_of_consul_k8s_is_kept_and_ends_with_its_document(agent:
     await server.apply(secret_of("former"), {"metadata": metadata, "data": {"data": token}})
     path = server.accept("former", finalizers=[FINALIZER])
     async with controller(server, agent):
-        await until(lambda: server.condition(path))
+        await until_async(lambda: server.condition(path))
         assert server.objects[secret_of("former")]["data"] == {"data": token}
         await server.merge(path, {"metadata": {"deletionTimestamp": "now"}})
-        await until(lambda: not server.objects[path]["metadata"]["finalizers"])
+        await until_async(lambda: not server.objects[path]["metadata"]["finalizers"])
         assert not has_peer(agent, "former") and secret_of("former") not in server.objects
 
 
@@ -164,5 +159,5 @@ async def test_documents_report_that_peering_is_disabled(agent: Agent) -> None:
     server = ApiServer()
     path = server.accept("early")
     async with controller(server, agent, enabled=False):
-        await until(lambda: server.condition(path))
+        await until_async(lambda: server.condition(path))
     assert "add -peering" in server.condition(path)["message"] and not has_peer(agent, "early")

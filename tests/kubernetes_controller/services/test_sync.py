@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 from typing import Any, cast
 
 import pytest
@@ -31,6 +30,7 @@ from kubernetes_controller.services.mesh_services import MeshServices
 from kubernetes_controller.services.registrations import Options
 from kubernetes_controller.services.sync import Informers, ServiceSync
 from tests.kubernetes_controller.pods.test_identities import ApiServer, free, made
+from tests.support.waiting import until_async
 
 NAMES = "kubernetes.io/service-name"
 
@@ -124,12 +124,6 @@ class Cluster:
         self.sources.slices._store(about.key, EndpointSlice(about, endpoints))
 
 
-async def until(condition: Callable[[], bool]) -> None:
-    async with asyncio.timeout(60):
-        while not condition():
-            await asyncio.sleep(0.01)
-
-
 @pytest.mark.parametrize("trouble", ["refused", "away"])
 def test_pods_that_are_gone_leave_the_catalog_whatever_happens(trouble: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sync, "COMPARE_INTERVAL", 0.05)
@@ -156,21 +150,21 @@ def test_pods_that_are_gone_leave_the_catalog_whatever_happens(trouble: str, mon
         )
         cluster.run("a", "b")
         task = asyncio.ensure_future(work.run())
-        await until(lambda: catalog.pods == {"a", "b"})
+        await until_async(lambda: catalog.pods == {"a", "b"})
         del catalog.rows["a-virtual", "a-web-sidecar-proxy"]  # Removed externally.
-        await until(lambda: catalog.pods == {"a", "b"})
+        await until_async(lambda: catalog.pods == {"a", "b"})
         if trouble == "refused":
             catalog.refused = "c-web-sidecar"
             cluster.run("b", "c", "d")
-            await until(lambda: catalog.pods == {"b", "d"})
+            await until_async(lambda: catalog.pods == {"b", "d"})
         else:
             catalog.away = True
             cluster.run("b", "c")
-            await until(lambda: bool(cast(WorkQueue[Any], work._queue)._failure_counts))
+            await until_async(lambda: bool(cast(WorkQueue[Any], work._queue)._failure_counts))
             catalog.away = False
-            await until(lambda: catalog.pods == {"b", "c"})
+            await until_async(lambda: catalog.pods == {"b", "c"})
         cluster.run()
-        await until(lambda: catalog.rows.keys() == others.keys())
+        await until_async(lambda: catalog.rows.keys() == others.keys())
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)
 
@@ -194,17 +188,17 @@ def test_changes_during_a_catalog_read_are_not_lost(monkeypatch: pytest.MonkeyPa
 
         cluster.run("a")
         task = asyncio.ensure_future(work.run())
-        await until(lambda: catalog.pods == {"a"})
+        await until_async(lambda: catalog.pods == {"a"})
         catalog.answering.clear()
         catalog.reading.clear()
         reading = asyncio.ensure_future(work._read_catalog())
         await catalog.reading.wait()
         cluster.run("a", ready=False)
-        await until(lambda: status() == "critical")
+        await until_async(lambda: status() == "critical")
         catalog.answering.set()
         await reading
         cluster.run("a")
-        await until(lambda: status() == "passing")
+        await until_async(lambda: status() == "passing")
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)
 
@@ -232,7 +226,9 @@ def test_tokens_that_no_proxy_uses_are_deleted(monkeypatch: pytest.MonkeyPatch) 
             cluster.sources, api, cast(EventRecorder, None), Options(), Defaults(), names, "here", meshed()
         )
         task = asyncio.ensure_future(work.run())
-        await until(lambda: catalog.tokens.keys() == {"beside", "other", "once more", "somebody's", "evil", "unheard"})
+        await until_async(
+            lambda: catalog.tokens.keys() == {"beside", "other", "once more", "somebody's", "evil", "unheard"}
+        )
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)
 
@@ -272,7 +268,7 @@ def test_a_canary_pod_gets_no_warning_while_only_its_own_slice_lists_it() -> Non
         about = Metadata("greeter-v1-1", "shop", labels={NAMES: "greeter-v1"})
         cluster.sources.slices._store(about.key, EndpointSlice(about, endpoints))
         task = asyncio.ensure_future(work.run())
-        await until(lambda: bool(told.said))
+        await until_async(lambda: bool(told.said))
         assert [name for _, name, _ in told.said] == ["stranger-0"]
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)
@@ -288,14 +284,14 @@ def test_a_pod_is_warned_when_another_namespaces_pod_has_its_place() -> None:
         work = ServiceSync(cluster.sources, api, events, Options(), Defaults(), free(), "here", meshed())
         cluster.run("web-0")
         task = asyncio.ensure_future(work.run())
-        await until(lambda: catalog.pods == {"web-0"})
+        await until_async(lambda: catalog.pods == {"web-0"})
         about = Metadata("web", "staging", resource_version="1", labels={NAMES: "web"})
         pod = Metadata("web-0", "staging", uid="other", annotations={STATUS: "injected"})
         cluster.sources.services._store(about.key, Service(about))
         cluster.sources.pods._store(pod.key, Pod(pod, PodSpec("web-0", "web"), PodStatus("Running", "10.0.0.1")))
         endpoint = Endpoint(["10.1.0.2"], Conditions(True), target_ref=Reference("Pod", "staging", "web-0"))
         cluster.sources.slices._store(about.key, EndpointSlice(about, [endpoint]))
-        await until(lambda: bool(said))
+        await until_async(lambda: bool(said))
         text = "a Pod of the namespace 'shop' on its node is called 'web-0-web', too"
         assert said[0] == ("staging", "web-0", text)
         task.cancel()
@@ -322,16 +318,16 @@ def test_a_pod_without_a_service_is_in_the_mesh_under_its_accounts_name(monkeypa
         change("Pending", "early")
         task = asyncio.ensure_future(work.run())
         there = {("n-virtual", f"early-migrate{proxy}") for proxy in ("", "-sidecar-proxy")}
-        await until(lambda: catalog.rows.keys() == there)
+        await until_async(lambda: catalog.rows.keys() == there)
         change("Succeeded", "early")
-        await until(lambda: not catalog.rows)
+        await until_async(lambda: not catalog.rows)
         change("Running")
-        await until(lambda: [row["Status"] for row in catalog.rows.values()] == ["passing"] * 2)
+        await until_async(lambda: [row["Status"] for row in catalog.rows.values()] == ["passing"] * 2)
         cluster.sources.services._store(("shop", "migrate"), Service(Metadata("migrate", "shop")))
         about = Metadata("migrate-1", "shop", labels={NAMES: "migrate"})
         endpoint = Endpoint(["10.1.0.9"], target_ref=Reference("Pod", "shop", "migrate-x"))
         cluster.sources.slices._store(about.key, EndpointSlice(about, [endpoint]))
-        await until(lambda: set(work._owners.values()) == {("shop", "migrate")} and len(catalog.rows) == 2)
+        await until_async(lambda: set(work._owners.values()) == {("shop", "migrate")} and len(catalog.rows) == 2)
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)
 

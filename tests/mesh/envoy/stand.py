@@ -25,6 +25,7 @@ from tests.mesh.envoy.control_plane import ControlPlane
 from tests.mesh.envoy.fields import unknown_fields
 from tests.mesh.snapshot.world import TRUST, World
 from tests.support.process import free_ports
+from tests.support.waiting import until
 
 DEADLINE = 60.0
 
@@ -184,11 +185,11 @@ class Stand(World):
 
     async def until(self, what: Callable[[], Any], wanted: Callable[[Any], bool]) -> Any:
         """Repeat something until its outcome is as wanted."""
-        end = time.monotonic() + DEADLINE
-        while True:
-            found = await asyncio.to_thread(what)
-            if wanted(found):
-                return found
-            if time.monotonic() > end:
-                raise AssertionError(f"still {found}\n{self.logs()}")
-            await asyncio.sleep(0.05)
+        outcomes: list[Any] = []
+
+        def is_wanted() -> bool:
+            outcomes.append(what())
+            return wanted(outcomes[-1])
+
+        await asyncio.to_thread(until, is_wanted, DEADLINE, logs=lambda: f"{outcomes[-1]}\n{self.logs()}", ignore=())
+        return outcomes[-1]

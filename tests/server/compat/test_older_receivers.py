@@ -1,7 +1,5 @@
 """No agent sends a write to a server that would drop a part of it."""
 
-import asyncio
-from collections.abc import Callable
 from contextlib import AsyncExitStack
 from typing import Any
 
@@ -21,6 +19,7 @@ from model.structs.intentions import IntentionHTTPHeaderPermission as Header
 from model.structs.txn import TxnCheckOp, TxnOp, TxnRequest
 from server.server import Server
 from server.server_config import ServerConfig
+from tests.support.waiting import until_async
 
 DNS = [acl.ACLTemplatedPolicy(template_name="builtin/dns")]
 CHECK = HealthCheck(definition=HealthCheckDefinition(session_name="leader"))
@@ -54,12 +53,6 @@ def test_a_write_is_refused_below_the_format_that_it_needs(args: Wire, log_forma
     check_receiver(args, lambda: None)
 
 
-async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(60):
-        while not condition():
-            await asyncio.sleep(0.02)
-
-
 async def test_a_follower_and_a_client_do_not_forward_new_fields_to_an_older_leader() -> None:
     addresses: dict[str, Any] = {"bind": "127.0.0.1", "advertise": "127.0.0.1", "gossip_port": 0, "fast": True}
     ids = [f"{number}0000000-0000-0000-0000-000000000000" for number in range(3)]
@@ -73,11 +66,11 @@ async def test_a_follower_and_a_client_do_not_forward_new_fields_to_an_older_lea
             stack.push_async_callback(agent.stop)
         seed = [f"{leader.gossip.local.address}:{leader.gossip.local.port}"]
         await client.join(seed)
-        await until(lambda: client.router.servers)
+        await until_async(lambda: client.router.servers)
         with pytest.raises(RpcError, match=r"^entries with ValidateClusters need newer servers: upgrade all servers"):
             await client.call("ConfigEntry.Apply", newer)
         await follower.join(seed)
-        await until(lambda: follower.raft.leader is not None)
+        await until_async(lambda: follower.raft.leader is not None)
         with pytest.raises(RpcError, match="entries with ValidateClusters need newer servers: upgrade all servers"):
             await follower.call("ConfigEntry.Apply", newer)
         assert await follower.call("ConfigEntry.Apply", upsert(Kind="mesh"))

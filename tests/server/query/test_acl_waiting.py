@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from typing import Any
 
 import msgspec
@@ -14,16 +14,10 @@ from model.go.durations import SECOND
 from model.structs.kv import DirEntry, KeyRequest
 from server.query.dispatch import dispatch
 from tests.server.endpoints.acl_server import ROOT, AclServer, acl_server
+from tests.support.waiting import until_async
 
 READ = 'key_prefix "a" { policy = "read" }'
 WAIT = 600 * SECOND
-
-
-async def until(condition: Callable[[], Any]) -> None:
-    deadline = time.monotonic() + 60
-    while not condition():
-        assert time.monotonic() < deadline
-        await asyncio.sleep(0.005)
 
 
 class World:
@@ -61,7 +55,7 @@ async def world() -> World:
 
 
 async def _waits(world: World, task: asyncio.Task[Any]) -> None:
-    await until(lambda: world.server.store.watches.waiting_reads == 1 or task.done())
+    await until_async(lambda: world.server.store.watches.waiting_reads == 1 or task.done())
     assert not task.done()
 
 
@@ -136,7 +130,7 @@ async def kept(world: World) -> AsyncIterator[Kept]:
 async def test_the_cache_drops_denied_entries_and_notifies_waiters(world: World, kept: Kept) -> None:
     reply = await kept.fresh()
     task = asyncio.get_running_loop().create_task(kept.fresh(index=reply.index))
-    await until(lambda: world.server.store.watches.waiting_reads == 1)
+    await until_async(lambda: world.server.store.watches.waiting_reads == 1)
     await world.revoke()
     with pytest.raises(RpcError, match="ACL not found"):
         await asyncio.wait_for(task, 60)

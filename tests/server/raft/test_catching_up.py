@@ -21,8 +21,9 @@ from server.raft.storage.log import MemoryStorage
 from server.raft.storage.snapshot import MemorySnapshots
 from server.raft.transport import Transport
 from tests.server.raft.protocol.test_core import VOTERS, core, heartbeat
-from tests.server.raft.test_driver import Lines, until
+from tests.server.raft.test_driver import Lines
 from tests.server.raft.test_lost_disks import cluster, node
+from tests.support.waiting import until_async
 
 
 def entries(first: int, last: int) -> list[Entry]:
@@ -56,7 +57,7 @@ async def test_entries_do_not_overtake_a_snapshot_that_waits_for_the_disk() -> N
         engine.receive(m.AppendEntries("c", "a", 1, 4, 1, entries(5, 12), 12))
         await asyncio.sleep(4 * COMMIT_DELAY)
         storage.may_finish.set()
-        await until(lambda: any(isinstance(event, link.EntriesCommitted | link.EngineFailed) for event in events))
+        await until_async(lambda: any(isinstance(event, link.EntriesCommitted | link.EngineFailed) for event in events))
     finally:
         storage.may_finish.set()
         await engine.stop()
@@ -78,7 +79,7 @@ async def test_no_entry_is_applied_after_a_snapshot_that_is_gone() -> None:
     applier.enqueue(SnapshotMeta(60, 1))
     applier.enqueue(Entry(61, 1, m.COMMAND, b"x"))
     applier.apply_pending()
-    await until(lambda: failures or fsm.lines)
+    await until_async(lambda: failures or fsm.lines)
     await applier.close()
     assert not fsm.lines and isinstance(failures[0], CorruptLog)
 
@@ -109,7 +110,7 @@ async def test_the_first_heartbeat_is_only_known_to_be_newer_than_the_start(monk
     engine = await start_engine(MemoryStorage(), events)
     now += 60.0
     engine.receive(m.Heartbeat("c", "a", 1, 0, 1, 5))
-    await until(lambda: any(isinstance(event, link.EngineStats) for event in events))
+    await until_async(lambda: any(isinstance(event, link.EngineStats) for event in events))
     await engine.stop()
     assert next(event for event in events if isinstance(event, link.EngineStats)).leader_commit_at == 100.0
 

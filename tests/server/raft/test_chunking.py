@@ -11,7 +11,8 @@ from server.raft import driver
 from server.raft.chunking import ChunkReassembler, split
 from server.raft.errors import ProposalRejected
 from server.raft.protocol import messages as m
-from tests.server.raft.test_driver import Host, cluster, the_leader, until
+from tests.server.raft.test_driver import Host, cluster, the_leader
+from tests.support.waiting import until_async
 
 
 @given(st.binary(max_size=200), st.integers(0, 2**63), st.integers(1, 40))
@@ -63,14 +64,14 @@ async def test_a_large_command_reaches_every_server_and_survives_a_restart(
         leader.node.propose(large), *(leader.node.propose(b"small %d" % n) for n in range(30))
     )
     assert first and leader.fsm.lines.count(large) == 1
-    await until(lambda: all(host.fsm.lines == leader.fsm.lines for host in hosts))
+    await until_async(lambda: all(host.fsm.lines == leader.fsm.lines for host in hosts))
     expected = leader.fsm.lines
     for host in hosts:
         await host.stop()
     for host in hosts:
         await host.start()
     await the_leader(hosts)
-    await until(lambda: all(host.fsm.lines == expected for host in hosts))
+    await until_async(lambda: all(host.fsm.lines == expected for host in hosts))
     for host in hosts:
         await host.stop()
 
@@ -79,14 +80,14 @@ async def test_a_leaders_unfinished_command_is_dropped_and_blocks_no_snapshot(tm
     host = Host("a", tmp_path / "a", {})
     await host.start()
     await host.node.bootstrap([driver.Server("a", "x")])
-    await until(lambda: host.node.ready_for_reads)
+    await until_async(lambda: host.node.ready_for_reads)
     first, second = split(b"unfinished", 1, 5)
     await host.node._propose(first, m.CHUNK, 10)
     await host.node.snapshot()
     assert host.node._snapshotter.index == 0  # It would lack the first chunk.
     await host.stop()
     await host.start()
-    await until(lambda: host.node.ready_for_reads)
+    await until_async(lambda: host.node.ready_for_reads)
     with pytest.raises(ProposalRejected):
         await host.node._propose(second, m.CHUNK, 10)
     assert host.fsm.lines == []

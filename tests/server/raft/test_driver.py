@@ -16,6 +16,7 @@ from server.raft.engine_host import EmbeddedEngine
 from server.raft.errors import LeadershipLost, NotLeader, ProposalTimeout, Stopped
 from server.raft.node_config import RaftConfig, Server
 from server.raft.protocol.core import Raft
+from tests.support.waiting import until_async
 
 FAST = RaftConfig(heartbeat=0.03, election=0.15, snapshot_threshold=50, snapshot_interval=0, trailing_logs=10)
 
@@ -98,12 +99,6 @@ class Host:
         await self.node.stop()
 
 
-async def until(condition: Callable[[], object], seconds: float = 60) -> None:
-    async with asyncio.timeout(seconds):
-        while not condition():
-            await asyncio.sleep(0.01)
-
-
 async def cluster(folder: Path, size: int = 3) -> list[Host]:
     addresses: dict[str, str] = {}
     hosts = [Host(f"s{number}", folder / f"s{number}", addresses) for number in range(size)]
@@ -119,7 +114,7 @@ def leader_of(hosts: list[Host]) -> Host | None:
 
 
 async def the_leader(hosts: list[Host]) -> Host:
-    await until(lambda: leader_of(hosts))
+    await until_async(lambda: leader_of(hosts))
     found = leader_of(hosts)
     assert found is not None
     return found
@@ -129,14 +124,14 @@ async def test_a_single_server_leads_at_once_and_keeps_its_state(tmp_path: Path)
     host = Host("a", tmp_path / "a", {})
     await host.start()
     await host.node.bootstrap([Server("a", "x")])
-    await until(lambda: host.node.ready_for_reads)
+    await until_async(lambda: host.node.ready_for_reads)
     assert await host.node.propose(b"one") == 1
     with pytest.raises(RpcError, match="bad command"):
         await host.node.propose(b"bad")
     assert await asyncio.gather(*(host.node.propose(b"%d" % n) for n in range(100))) == list(range(2, 102))
     await host.stop()
     await host.start()
-    await until(lambda: host.node.ready_for_reads)
+    await until_async(lambda: host.node.ready_for_reads)
     assert host.fsm.lines[0] == b"one" and len(host.fsm.lines) == 101
     assert await host.node.propose(b"more") == 102
     await host.stop()
@@ -151,16 +146,16 @@ async def test_three_servers_survive_the_loss_of_the_leader(tmp_path: Path) -> N
         await follower.node.propose(b"no")
     assert refused.value.leader_address == leader.addresses[leader.name]
     assert await leader.node.read_barrier() >= 200
-    await until(lambda: follower.fsm.lines == leader.fsm.lines)
+    await until_async(lambda: follower.fsm.lines == leader.fsm.lines)
 
     await leader.stop()
     rest = [host for host in hosts if host is not leader]
     second = await the_leader(rest)
     for n in range(200, 320):
         await second.node.propose(b"%d" % n)
-    await until(lambda: second.core.log.base_index > 0)  # The log before the snapshot is gone.
+    await until_async(lambda: second.core.log.base_index > 0)  # The log before the snapshot is gone.
     await leader.start()
-    await until(lambda: leader.fsm.lines == second.fsm.lines)
+    await until_async(lambda: leader.fsm.lines == second.fsm.lines)
     assert len(leader.fsm.lines) == 320
 
     for host in hosts:
@@ -169,7 +164,7 @@ async def test_three_servers_survive_the_loss_of_the_leader(tmp_path: Path) -> N
         await host.start()
     third = await the_leader(hosts)
     await third.node.propose(b"last")
-    await until(lambda: all(host.fsm.lines == third.fsm.lines for host in hosts))
+    await until_async(lambda: all(host.fsm.lines == third.fsm.lines for host in hosts))
     assert len(third.fsm.lines) == 321
     for host in hosts:
         await host.stop()
@@ -177,7 +172,7 @@ async def test_three_servers_survive_the_loss_of_the_leader(tmp_path: Path) -> N
 
 async def test_large_and_slow_commands_are_prepared_by_a_thread_and_keep_their_place(tmp_path: Path) -> None:
     (host,) = hosts = await cluster(tmp_path, 1)
-    await until(lambda: leader_of(hosts))
+    await until_async(lambda: leader_of(hosts))
     commands = [b"before", b"x" * LARGE_COMMAND, b"between", b"y" * LARGE_COMMAND, b"slow", b"after"]
     assert await asyncio.gather(*map(host.node.propose, commands)) == [1, 2, 3, 4, 5, 6]
     assert host.fsm.lines == commands
@@ -193,7 +188,7 @@ async def test_without_a_quorum_nothing_is_acknowledged(tmp_path: Path) -> None:
             await host.stop()
     with pytest.raises((ProposalTimeout, LeadershipLost)):
         await leader.node.propose(b"lost", timeout=1)
-    await until(lambda: not leader.node.is_leader)
+    await until_async(lambda: not leader.node.is_leader)
     assert b"lost" not in leader.fsm.lines
     await leader.stop()
 
@@ -205,10 +200,10 @@ async def test_a_server_joins_and_leaves(tmp_path: Path) -> None:
     newcomer = Host("s9", tmp_path / "s9", leader.addresses)
     await newcomer.start()
     await leader.node.add_server(Server("s9", newcomer.addresses["s9"]))
-    await until(lambda: newcomer.fsm.lines == [b"one"])
+    await until_async(lambda: newcomer.fsm.lines == [b"one"])
     assert len(leader.node.servers) == 4
     await leader.node.transfer_leadership("s9")
-    await until(lambda: newcomer.node.is_leader and newcomer.node.ready_for_reads)
+    await until_async(lambda: newcomer.node.is_leader and newcomer.node.ready_for_reads)
     await newcomer.node.remove_server(leader.name)
     await newcomer.node.propose(b"two")
     assert leader.name not in {server.id for server in newcomer.node.servers}
@@ -246,7 +241,7 @@ async def test_a_server_that_alone_cannot_apply_a_command_stops_before_diverging
     host = Host("a", tmp_path / "a", {})
     await host.start()
     await host.node.bootstrap([Server("a", "x")])
-    await until(lambda: host.node.ready_for_reads)
+    await until_async(lambda: host.node.ready_for_reads)
     later = [asyncio.create_task(host.node.propose(command)) for command in (b"broken", b"next")]
     assert all(isinstance(error, Stopped) for error in await asyncio.gather(*later, return_exceptions=True))
     assert host.node.failed is not None

@@ -14,7 +14,8 @@ from server.raft.driver import RaftNode
 from server.raft.engine_host import SubprocessEngine
 from server.raft.errors import LeadershipLost, NotLeader
 from server.raft.node_config import RaftConfig, Server
-from tests.server.raft.test_driver import Host, Lines, cluster, the_leader, until
+from tests.server.raft.test_driver import Host, Lines, cluster, the_leader
+from tests.support.waiting import until_async
 
 DEFAULT = RaftConfig(heartbeat=0.1, election=0.6)
 
@@ -50,7 +51,7 @@ async def test_a_leader_keeps_leading_while_its_server_is_stalled(tmp_path: Path
     time.sleep(2.5)  # noqa: ASYNC251 - nobody gets a turn for longer than three election time-outs
     assert await leader.node.propose(b"two") == 2
     assert leader.node.stats()["term"] == term
-    await until(lambda: all(host.fsm.lines == [b"one", b"two"] for host in hosts))
+    await until_async(lambda: all(host.fsm.lines == [b"one", b"two"] for host in hosts))
     for host in hosts:
         await host.stop()
 
@@ -63,7 +64,7 @@ async def test_an_engine_that_is_killed_comes_back_with_all_that_was_acknowledge
     host = Apart("a", tmp_path / "a", {})
     await host.start()
     await host.node.bootstrap([Server("a", "x")])
-    await until(lambda: host.node.ready_for_reads)
+    await until_async(lambda: host.node.ready_for_reads)
     done = 0
     for _ in range(3):
         assert host.process._process is not None
@@ -73,13 +74,13 @@ async def test_an_engine_that_is_killed_comes_back_with_all_that_was_acknowledge
         results = await writing
         assert all(isinstance(result, int | LeadershipLost) for result in results)
         done += sum(isinstance(result, int) for result in results)
-        await until(lambda: not host.node.is_leader)
-        await until(lambda: host.node.ready_for_reads)
+        await until_async(lambda: not host.node.is_leader)
+        await until_async(lambda: host.node.ready_for_reads)
     assert await host.node.propose(b"last") > done
     lines = host.fsm.lines
     await host.stop()
     await host.start()
-    await until(lambda: host.node.ready_for_reads)
+    await until_async(lambda: host.node.ready_for_reads)
     assert host.fsm.lines == lines
     await host.stop()
 
@@ -97,9 +98,9 @@ async def test_a_server_that_hangs_hands_over_leadership(tmp_path: Path) -> None
     await asyncio.sleep(0.5)
     assert second.node.is_leader  # The hung server does not campaign.
     other_end.receive = hear
-    await until(lambda: engine.core.may_lead)
+    await until_async(lambda: engine.core.may_lead)
     await second.node.transfer_leadership(leader.name)
-    await until(lambda: leader.node.is_leader)
+    await until_async(lambda: leader.node.is_leader)
     with pytest.raises(NotLeader):
         await second.node.propose(b"no")
     for host in hosts:

@@ -9,16 +9,10 @@ import uvloop
 from rpc.streams import send
 from server.raft.protocol.messages import Message, VoteReply
 from server.raft.transport import Transport
+from tests.support.waiting import until_async
 
 RESET = b"\x01\0\0\0\0\0\0\0"
 """`struct linger`: closing the socket resets the connection, as the kernel does for a killed process."""
-
-
-async def _until(condition: object, seconds: float = 60) -> None:
-    assert callable(condition)
-    async with asyncio.timeout(seconds):
-        while not condition():
-            await asyncio.sleep(0.01)
 
 
 def test_messages_arrive_after_the_peer_was_killed_and_restarted_while_idle() -> None:
@@ -55,7 +49,7 @@ def test_messages_arrive_after_the_peer_was_killed_and_restarted_while_idle() ->
             sender.send(VoteReply("b", "a", 2, True))
             return bool(received)
 
-        await _until(arrived)
+        await until_async(arrived)
         assert received[0] == VoteReply("b", "a", 2, True)
         server.close()
         await sender.close()
@@ -71,7 +65,7 @@ def test_sending_on_a_connection_that_has_ended_is_a_connection_error() -> None:
         connection, _ = listener.accept()
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET)
         connection.close()
-        await _until(writer.is_closing)
+        await until_async(writer.is_closing)
         with pytest.raises(ConnectionResetError):
             send(writer, b"x")
         listener.close()

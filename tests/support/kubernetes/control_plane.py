@@ -9,7 +9,6 @@ import signal
 import ssl
 import subprocess
 import sys
-import time
 import urllib.request
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
@@ -18,6 +17,7 @@ from typing import Any, TypeVar
 from tests.support.kubernetes.containers import DYING
 from tests.support.netns import PREFIX, Island, enter_named, sweep
 from tests.support.tools import ROOT, need_program, need_root
+from tests.support.waiting import NOT_READY, until
 
 T = TypeVar("T")
 
@@ -248,19 +248,15 @@ class ControlPlane:
 
     def until(self, condition: Callable[[], T], what: str, seconds: float = START_SECONDS) -> T:
         """Wait until a condition holds and return it. The logs are part of the failure."""
-        deadline = time.monotonic() + seconds
-        problem: object = ""
-        while time.monotonic() < deadline:
-            dead = [name for name, process in self._processes.items() if process.poll() is not None]
-            if dead:
-                raise AssertionError(f"{', '.join(dead)} ended while waiting until {what}\n{self.logs(*dead)}")
-            try:
-                if found := condition():
-                    return found
-            except (OSError, AssertionError, KeyError, IndexError, TypeError, ValueError) as error:
-                problem = error
-            time.sleep(0.1)
-        raise AssertionError(f"waited too long until {what}; last: {problem!r}\n{self.logs('kubelet')}")
+
+        def exited() -> list[str]:
+            return [name for name, process in self._processes.items() if process.poll() is not None]
+
+        def logs() -> str:
+            return self.logs(*exited() or ["kubelet"])
+
+        ignore = (*NOT_READY, TypeError)
+        return until(condition, seconds, what=what, logs=logs, has_failed=exited, ignore=ignore, interval=0.1)
 
     def logs(self, *names: str) -> str:
         """The end of the logs of processes and containers."""

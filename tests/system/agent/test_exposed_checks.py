@@ -8,8 +8,9 @@ import grpc
 import pytest
 from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 
-from tests.support.mesh import Mesh, ask, until
+from tests.support.mesh import Mesh, ask
 from tests.support.process import Agent, dev_agent, free_ports
+from tests.support.waiting import until
 
 
 @pytest.fixture(scope="module")

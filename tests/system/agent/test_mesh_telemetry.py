@@ -16,9 +16,10 @@ from urllib.request import urlopen
 import pytest
 
 from agent.telemetry.dashboard import compose_dashboard
-from tests.support.mesh import Mesh, Service, answers, ask, until
+from tests.support.mesh import Mesh, Service, answers, ask
 from tests.support.process import Agent, dev_agent, free_ports
 from tests.support.tools import need_program
+from tests.support.waiting import until
 
 TRACING = (
     "type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager.Tracing"

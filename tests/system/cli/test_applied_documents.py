@@ -10,8 +10,9 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
 from jwt.algorithms import RSAAlgorithm
 
-from tests.support.mesh import Mesh, answers, ask, until
+from tests.support.mesh import Mesh, answers, ask
 from tests.support.process import Agent, dev_agent, free_ports
+from tests.support.waiting import until
 
 CANARY = """
 apiVersion: networking.istio.io/v1

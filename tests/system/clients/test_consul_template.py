@@ -5,12 +5,12 @@ from __future__ import annotations
 import json
 import signal
 import subprocess
-import time
 from pathlib import Path
 
 import pytest
 
 from tests.support.process import Agent, dev_agent
+from tests.support.waiting import until
 from tests.system.clients.go_build import build
 
 PROGRAM = Path(__file__).with_name("consul_template")
@@ -74,30 +74,35 @@ def test_rendered_files_track_changes(tmp_path: Path, program: Path) -> None:
         with log.open("wb") as output:
             process = subprocess.Popen([program, f"-config={file}"], stdout=output, stderr=subprocess.STDOUT)
 
-        def until(*lines: str, without: str = "\0") -> None:
-            deadline = time.monotonic() + 60
-            text = ""
-            while time.monotonic() < deadline and process.poll() is None:
-                text = target.read_text() if target.exists() else ""
-                if set(lines) <= set(text.splitlines()) and without not in text:
-                    return
-                time.sleep(0.1)
-            raise AssertionError(f"waited for {lines} without {without!r}:\n{text}\n{log.read_text()[-3000:]}")
+        def wait_for_lines(*lines: str, without: str = "\0") -> None:
+            def is_rendered() -> bool:
+                text = target.read_text()
+                return set(lines) <= set(text.splitlines()) and without not in text
+
+            def logs() -> str:
+                return f"{target.read_text() if target.exists() else ''}\n{log.read_text()[-3000:]}"
+
+            until(
+                is_rendered,
+                what=f"{lines} without {without!r}",
+                logs=logs,
+                has_failed=lambda: process.poll() is not None,
+            )
 
         try:
-            until("key=10 default=7 exists=true", "flag a=on", "flag b=off", "tree flags/a", "tree deep/er/c")
-            until("web web-1 127.0.0.1:81 v1,x green", "web web-2 127.0.0.1:82 v2 green", "any web-2 passing")
-            until("service web", "service consul", "node node1", "here node1", "dc dc1", "root true")
+            wait_for_lines("key=10 default=7 exists=true", "flag a=on", "flag b=off", "tree flags/a", "tree deep/er/c")
+            wait_for_lines("web web-1 127.0.0.1:81 v1,x green", "web web-2 127.0.0.1:82 v2 green", "any web-2 passing")
+            wait_for_lines("service web", "service consul", "node node1", "here node1", "dc dc1", "root true")
             agent.json("PUT", "/v1/kv/app/limit", b"11")
             agent.json("DELETE", "/v1/kv/app/flags/b")
-            until("key=11 default=7 exists=true", without="flag b=")
+            wait_for_lines("key=11 default=7 exists=true", without="flag b=")
             agent.json("PUT", "/v1/agent/check/fail/web-2")
-            until("any web-2 critical", without="web web-2 127")
+            wait_for_lines("any web-2 critical", without="web web-2 127")
             agent.json("PUT", "/v1/kv/app/none", b"8")
             agent.json("PUT", "/v1/agent/service/deregister/web-1")
-            until("key=11 default=8 exists=true", without="web web-1")
+            wait_for_lines("key=11 default=8 exists=true", without="web web-1")
             register(agent, "web-3", 83, ["v3"])
-            until("web web-3 127.0.0.1:83 v3 green")
+            wait_for_lines("web web-3 127.0.0.1:83 v3 green")
         finally:
             stop(process)
 

@@ -8,7 +8,6 @@ import io
 import socket
 import subprocess
 import threading
-import time
 import urllib.request
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -16,6 +15,7 @@ from pathlib import Path
 
 from tests.support.process import Agent, dev_agent, free_ports
 from tests.support.tools import need_program
+from tests.support.waiting import until
 
 CONFIG = """
 global
@@ -108,18 +108,13 @@ def test_servers_follow_the_srv_records(tmp_path: Path) -> None:
         with log.open("wb") as output:
             process = subprocess.Popen([haproxy, "-W", "-db", "-f", str(file)], stdout=output, stderr=subprocess.STDOUT)
 
-        def until(backend: str, wanted: set[int]) -> None:
-            deadline = time.monotonic() + 60
-            found: object = None
-            while time.monotonic() < deadline and process.poll() is None:
-                try:
-                    found = up(control, backend)
-                except OSError as error:
-                    found = error
-                if found == wanted:
-                    return
-                time.sleep(0.1)
-            raise AssertionError(f"{backend}: {found}, not {wanted}\n{log.read_text()}")
+        def wait_for_servers(backend: str, wanted: set[int]) -> None:
+            until(
+                lambda: up(control, backend) == wanted,
+                what=f"{wanted} in {backend}",
+                logs=log.read_text,
+                has_failed=lambda: process.poll() is not None,
+            )
 
         def answer(*names: str) -> bool:
             """Whether exactly these instances soon serve the requests; HAProxy applies changes with a delay."""
@@ -130,19 +125,19 @@ def test_servers_follow_the_srv_records(tmp_path: Path) -> None:
             return found == set(names)
 
         try:
-            until("web", {first, second})
-            until("tagged", {second})
+            wait_for_servers("web", {first, second})
+            wait_for_servers("tagged", {second})
             agent.until(lambda: answer("one", "two"))
             agent.json("PUT", "/v1/agent/check/fail/one")
-            until("web", {second})
+            wait_for_servers("web", {second})
             agent.until(lambda: answer("two"))
             agent.json("PUT", "/v1/agent/check/pass/one")
-            until("web", {first, second})
+            wait_for_servers("web", {first, second})
             with instance(agent, "three", ["v2"]) as third:
-                until("web", {first, second, third})
-                until("tagged", {second, third})
+                wait_for_servers("web", {first, second, third})
+                wait_for_servers("tagged", {second, third})
                 agent.json("PUT", "/v1/agent/service/deregister/two")
-                until("web", {first, third})
+                wait_for_servers("web", {first, third})
                 agent.until(lambda: answer("one", "three"))
         finally:
             process.terminate()

@@ -12,7 +12,6 @@ import shutil
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -23,6 +22,7 @@ from tests.support.netns import Island
 from tests.support.process import Agent
 from tests.support.tools import ROOT as CHECKOUT
 from tests.support.tools import lacking, need_program
+from tests.support.waiting import until
 
 ROOT = "11111111-2222-3333-4444-555555555555"
 HOST = "10.9.0.1"
@@ -149,12 +149,9 @@ class Host:
         return self.agent.json(method, f"{path}{'&' if '?' in path else '?'}token={ROOT}", body)
 
     def until(self, true: Any, what: str) -> Any:
-        end = time.monotonic() + PATIENCE
-        while time.monotonic() < end:
-            if found := true():
-                return found
-            time.sleep(0.5)
-        raise AssertionError(f"not within {PATIENCE} s: {what}; {self.run('job', 'status', 'shop', check=False)}")
+        return until(
+            true, PATIENCE, what=what, logs=lambda: self.run("job", "status", "shop", check=False), interval=0.5
+        )
 
     def said(self) -> str:
         """The responses to the caller's latest calls."""

@@ -11,7 +11,6 @@ import signal
 import socket
 import subprocess
 import tempfile
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -23,6 +22,7 @@ import pytest
 from tests.support.cluster import start_all, three_servers
 from tests.support.process import Agent, free_ports
 from tests.support.tools import lacking, need_program, need_root
+from tests.support.waiting import until
 
 SCOPE = "orders"
 TTL = 10
@@ -180,19 +180,15 @@ def members(servers: list[Agent], count: int) -> Iterator[list[Member]]:
         shutil.rmtree(folder, ignore_errors=True)
 
 
-def until(what: str, condition: Callable[[], Any], made: list[Member], seconds: float = 120) -> Any:
+def wait_for_members(what: str, condition: Callable[[], Any], made: list[Member], seconds: float = 120) -> Any:
     """Wait until a condition holds, and return it; the logs are part of the failure."""
-    deadline = time.monotonic() + seconds
-    said: object = None
-    while time.monotonic() < deadline:
-        try:
-            if found := condition():
-                return found
-        except (OSError, AssertionError, KeyError, IndexError, subprocess.TimeoutExpired) as error:
-            said = error
-        time.sleep(0.1)
-    logs = "\n".join(f"--- {one.name}\n{one.log.read_text()[-2500:]}" for one in made if one.log.exists())
-    raise AssertionError(f"waited too long: {what} ({said})\n{logs}")
+
+    def logs() -> str:
+        return "\n".join(
+            f"--- {member.name}\n{member.log.read_text()[-2500:]}" for member in made if member.log.exists()
+        )
+
+    return until(condition, seconds, what=what, logs=logs, interval=0.1)
 
 
 def primary_by_dns(agent: Agent) -> set[int]:
@@ -211,58 +207,58 @@ def test_a_postgresql_cluster_survives_restart_switchover_and_failover(tmp_path:
     with three_servers(tmp_path, 41, session_ttl_min="1s") as servers, members(servers, 2) as made:
         first, second = made
         first.start()
-        until("the first becomes primary", lambda: first.status("/primary") == 200, made)
+        wait_for_members("the first becomes primary", lambda: first.status("/primary") == 200, made)
         table = "create table if not exists orders (number int primary key)"
         insert = "insert into orders values (1) on conflict do nothing; select number from orders"
-        until("it takes writes", lambda: first.sql(f"{table}; {insert}") == "1", made)
+        wait_for_members("it takes writes", lambda: first.sql(f"{table}; {insert}") == "1", made)
         second.start()
-        until("the second follows", lambda: second.sql("select number from orders") == "1", made)
-        until("the first is found by DNS", lambda: primary_by_dns(servers[2]) == {first.port}, made)
+        wait_for_members("the second follows", lambda: second.sql("select number from orders") == "1", made)
+        wait_for_members("the first is found by DNS", lambda: primary_by_dns(servers[2]) == {first.port}, made)
         wanted = {f"{SCOPE}/m0": ["demo", "master", "primary"], f"{SCOPE}/m1": ["demo", "replica"]}
 
         def registered() -> bool:
             rows = servers[1].json("GET", f"/v1/catalog/service/{SCOPE}")
             return {row["ServiceID"]: row["ServiceTags"] for row in rows} == wanted
 
-        until("both are registered", registered, made)
+        wait_for_members("both are registered", registered, made)
         expected = {f"service/{SCOPE}/{name}" for name in ("config", "initialize", "leader", "members/m0")}
         kept = lambda: expected <= set(servers[2].json("GET", f"/v1/kv/service/{SCOPE}/?keys"))  # noqa: E731
-        until("its keys are there", kept, made)
+        wait_for_members("its keys are there", kept, made)
 
         # All of lictor restarts; the cluster continues with its data.
         for server in servers:
             server.stop(signal.SIGKILL)
         start_all(servers)
-        until("somebody is primary again", lambda: any(one.status("/primary") == 200 for one in made), made)
+        wait_for_members("somebody is primary again", lambda: any(one.status("/primary") == 200 for one in made), made)
         first, second = made if made[0].status("/primary") == 200 else (made[1], made[0])
-        until(
+        wait_for_members(
             "it takes writes",
             lambda: first.sql("insert into orders values (2) on conflict do nothing; select 2") == "2",
             made,
         )
-        until("the other follows", lambda: second.sql("select max(number) from orders") == "2", made)
+        wait_for_members("the other follows", lambda: second.sql("select max(number) from orders") == "2", made)
 
-        until("the other may take over", lambda: second.status("/replica") == 200, made)
+        wait_for_members("the other may take over", lambda: second.status("/replica") == 200, made)
         asked = lambda: first.switch_to(second)[0] == 200  # noqa: E731
-        until("the other is primary", lambda: second.status("/primary") == 200 or (asked() and False), made)
-        until("the first follows", lambda: first.status("/replica") == 200, made)
+        wait_for_members("the other is primary", lambda: second.status("/primary") == 200 or (asked() and False), made)
+        wait_for_members("the first follows", lambda: first.status("/replica") == 200, made)
         first, second = second, first
-        until(
+        wait_for_members(
             "it takes writes",
             lambda: first.sql("insert into orders values (3) on conflict do nothing; select 3") == "3",
             made,
         )
-        until("all is copied", lambda: second.sql("select max(number) from orders") == "3", made)
+        wait_for_members("all is copied", lambda: second.sql("select max(number) from orders") == "3", made)
 
         first.kill()
-        until("the survivor is primary", lambda: second.status("/primary") == 200, made)
+        wait_for_members("the survivor is primary", lambda: second.status("/primary") == 200, made)
         last = "insert into orders values (4) on conflict do nothing; select count(*) from orders"
-        until("it takes writes", lambda: second.sql(last) == "4", made)
-        until("only the survivor is found", lambda: primary_by_dns(servers[0]) == {second.port}, made)
+        wait_for_members("it takes writes", lambda: second.sql(last) == "4", made)
+        wait_for_members("only the survivor is found", lambda: primary_by_dns(servers[0]) == {second.port}, made)
 
         def holds() -> bool:
             session = servers[0].json("GET", f"/v1/kv/service/{SCOPE}/leader")[0]["Session"]
             name = servers[0].json("GET", f"/v1/session/info/{session}")[0]["Name"]
             return bool(name == f"{SCOPE}-{second.name}")
 
-        until("the survivor holds the key of the leader", holds, made)
+        wait_for_members("the survivor holds the key of the leader", holds, made)

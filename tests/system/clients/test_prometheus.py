@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import subprocess
-import time
 import urllib.parse
 import urllib.request
 from collections.abc import Callable, Iterator
@@ -16,25 +15,11 @@ import pytest
 
 from tests.support.process import Agent, dev_agent, free_ports
 from tests.support.tools import need_program
+from tests.support.waiting import until
 from tests.system.clients.go_build import build
 
 PROGRAM = Path(__file__).with_name("prometheus")
 SERIES = 'count({job="lictor",__name__=~"consul_.+"})'
-
-
-def until(what: str, log: Path, condition: Callable[[], Any], seconds: float = 60) -> Any:
-    """Wait until a condition holds, and return it; the log is part of the failure."""
-    deadline = time.monotonic() + seconds
-    said: object = None
-    while time.monotonic() < deadline:
-        try:
-            said = condition()
-            if said:
-                return said
-        except (OSError, KeyError, IndexError) as error:
-            said = error
-        time.sleep(0.1)
-    raise AssertionError(f"waited too long: {what}; last: {said}\n{log.read_text()[-4000:]}")
 
 
 @contextmanager
@@ -67,7 +52,7 @@ class Discovery:
 
     def until(self, job: str, wanted: Callable[[dict[str, dict[str, str]]], Any]) -> None:
         """Wait until a job's targets are as wanted."""
-        until(job, self.log, lambda: wanted(self.targets(job)))
+        until(lambda: wanted(self.targets(job)), what=job, logs=lambda: self.log.read_text()[-4000:])
 
 
 @contextmanager
@@ -209,5 +194,5 @@ def test_prometheus_scrapes_the_agent(tmp_path: Path) -> None:
                 return float(json.loads(response.read())["data"]["result"][0]["value"][1])
 
         with process(log, program, f"--config.file={file}", *options):
-            until("the agent is up", log, lambda: asked('up{job="lictor"}') == 1)
-            until("its figures are there", log, lambda: asked(SERIES) >= 3)
+            until(lambda: asked('up{job="lictor"}') == 1, what="the agent is up", logs=log.read_text)
+            until(lambda: asked(SERIES) >= 3, what="its figures are there", logs=log.read_text)

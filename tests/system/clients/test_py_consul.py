@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import process
+from tests.support import process, waiting
 from tests.support.consul.archives import extract
 from tests.support.tools import need_namespaces, need_program
 from tests.system.clients.fetch import fetch, run
@@ -38,6 +38,8 @@ def unpack_suite(folder: Path) -> Path:
     root = folder / f"py_consul-{VERSION}"
     shutil.copy(Path(__file__).with_name("py_consul_conftest.py"), root / "conftest.py")
     shutil.copy(process.__file__, root / "lictor_process.py")
+    (root / "tests/support").mkdir()
+    shutil.copy(waiting.__file__, root / "tests/support")
     return root
 
 

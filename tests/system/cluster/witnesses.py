@@ -23,6 +23,7 @@ from dnslib import RCODE, DNSRecord
 
 from tests.support.load import exchange
 from tests.support.netns import Host
+from tests.support.waiting import until
 from tests.system.cluster.evidence import Evidence, Expiry, Sighting
 from tests.system.cluster.faults import RECOVERY
 
@@ -121,13 +122,12 @@ class Witnesses:
         return threading.Thread(target=run, daemon=True)
 
     def _until(self, attempt: Callable[[], Any]) -> Any:
-        deadline = time.monotonic() + RECOVERY
-        while time.monotonic() < deadline:
-            with self._host.inside(), contextlib.suppress(OSError):
-                if result := attempt():
-                    return result
-            time.sleep(0.05)
-        raise AssertionError(f"waited in vain; those who wait for changes last saw {self._last_seen}")
+
+        def attempt_on_host() -> Any:
+            with self._host.inside():
+                return attempt()
+
+        return until(attempt_on_host, RECOVERY, logs=lambda: f"watchers last saw {self._last_seen}", ignore=(OSError,))
 
     def _until_known(self, version: int, is_watched: bool = True) -> None:
         for agent in (*self._servers, self._client_agent):

@@ -5,13 +5,13 @@ from __future__ import annotations
 import contextlib
 import socket
 import threading
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 from tests.support.process import Agent, free_ports
+from tests.support.waiting import until
 
 ROOT = "10000000-0000-4000-8000-000000000001"
 DB = "30000000-0000-4000-8000-000000000003"
@@ -50,13 +50,6 @@ def answers(port: int, address: str = "127.0.0.1") -> bool:
         return False
 
 
-def _until(condition: Callable[[], bool], seconds: float = 60) -> None:
-    deadline = time.monotonic() + seconds
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
-
-
 def test_connections_need_an_intention_and_proxies_need_a_token(tmp_path: Path) -> None:
     behind, upstream, first, second = free_ports(4)
     acl = {"enabled": True, "default_policy": "deny", "tokens": {"initial_management": ROOT, "agent": ROOT}}
@@ -81,21 +74,21 @@ def test_connections_need_an_intention_and_proxies_need_a_token(tmp_path: Path) 
             agent.running("connect", "proxy", "-sidecar-for=db", f"-token={DB}"),
             agent.running("connect", "proxy", "-sidecar-for=web", f"-token={WEB}"),
         ):
-            _until(lambda: _listens(upstream) and _listens(first))
+            until(lambda: _listens(upstream) and _listens(first))
             agent.until(lambda: good("GET", "/v1/health/connect/db?passing"))
             assert not answers(upstream)
             allow = "/v1/connect/intentions/exact?source=web&destination=db"
             good("PUT", allow, {"Action": "allow"})
-            _until(lambda: answers(upstream))
+            until(lambda: answers(upstream))
             good("DELETE", allow)
-            _until(lambda: not answers(upstream))
+            until(lambda: not answers(upstream))
             _let_plain_callers_in_and_out(good, first, upstream)
         assert agent.cli("connect", "proxy", "-sidecar-for=db").returncode == 1
         with agent.running("connect", "proxy", "-sidecar-for=db", f"-token={WEB}") as refused:
             said: list[str] = []
             for stream in (refused.stdout, refused.stderr):
                 threading.Thread(target=lambda stream=stream: said.extend(stream), daemon=True).start()
-            _until(lambda: any("Permission denied" in line for line in said))
+            until(lambda: any("Permission denied" in line for line in said))
             assert not _listens(first)
             refused.kill()
     finally:
@@ -107,7 +100,7 @@ def _let_plain_callers_in_and_out(good: Callable[..., Any], public: int, upstrea
     good("PUT", "/v1/config", {"Kind": "mesh", "AllowEnablingPermissiveMutualTLS": True})
     plain = {"MutualTLSMode": "permissive", "EnvoyExtensions": [{"Name": "lictor/plain-callers"}]}
     good("PUT", "/v1/config", {"Kind": "service-defaults", "Name": "db", **plain})
-    _until(lambda: answers(public))
+    until(lambda: answers(public))
     assert not answers(upstream), "callers with TLS are judged as before"
     with socket.create_connection(("127.0.0.1", public), timeout=60) as kept:
         kept.sendall(b"hello")
@@ -116,7 +109,7 @@ def _let_plain_callers_in_and_out(good: Callable[..., Any], public: int, upstrea
         good("PUT", "/v1/config", {"Kind": "service-intentions", "Name": "db", "Sources": sources})
         with contextlib.suppress(ConnectionResetError):
             assert kept.recv(16) == b""
-    _until(lambda: answers(upstream))
+    until(lambda: answers(upstream))
     assert not answers(public)
 
 

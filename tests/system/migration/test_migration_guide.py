@@ -7,7 +7,6 @@ import os
 import re
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -16,6 +15,7 @@ import pytest
 
 from tests.support.netns import Host, Network
 from tests.support.tools import need_consul
+from tests.support.waiting import until
 
 GUIDE = Path(__file__).parents[3] / "docs" / "migration.md"
 BLOCKS = re.findall(r"^```sh\n(.*?)^```$", GUIDE.read_text(), re.DOTALL | re.MULTILINE)
@@ -90,13 +90,15 @@ class Machine:
 
     def until(self, script: str, true: Callable[[str], object]) -> str:
         """Run commands until their output is as expected."""
-        deadline = time.monotonic() + 120
-        said = ""
-        while time.monotonic() < deadline:
-            if true(said := self.run(script, check=False)):
-                return said
-            time.sleep(0.3)
-        raise AssertionError(f"{self.host.name}: {script} goes on saying {said!r}\n{self.log()}")
+        outputs = [""]
+
+        def is_expected() -> object:
+            outputs.append(self.run(script, check=False))
+            return true(outputs[-1])
+
+        what = f"{script} on {self.host.name}"
+        until(is_expected, 120, what=what, logs=lambda: f"{outputs[-1]}\n{self.log()}", ignore=(), interval=0.3)
+        return outputs[-1]
 
     def holds(self, key: str) -> None:
         """Wait until this server itself has a key, and knows a leader."""

@@ -30,6 +30,7 @@ from server.query.state_cache import MAX_BYTES, StateCache
 from server.raft.errors import NotLeader
 from tests.server.endpoints.fake import FakeServer
 from tests.server.endpoints.random_writes import NAMES, NODES, SERVICES, WRITE, write
+from tests.support.waiting import until_async
 
 
 class Line:
@@ -154,7 +155,7 @@ def test_a_response_computed_off_the_loop_equals_a_fresh_one(writes: list[tuple[
             for target in TARGETS:
                 line = world.ask(target)
                 assert line is not None
-                await until(world, lambda line=line: bool(line.answers))  # type: ignore[misc]
+                await until_async(lambda line=line: bool(line.answers))  # type: ignore[misc]
                 assert line.answers == [await world.fresh(target)], (target, one)
 
     with patch.object(state_cache, "compute_now", refuse):
@@ -206,12 +207,6 @@ async def put(world: World, key: str, value: bytes) -> None:
     await world.server.call("KVS.Apply", op="set", dir_ent=DirEntry(key=key, value=value))
 
 
-async def until(world: World, condition: Callable[[], bool]) -> None:
-    async with asyncio.timeout(60):
-        while not condition():
-            await asyncio.sleep(0.001)
-
-
 async def test_waiters_on_one_key_share_one_response() -> None:
     world = World()
     await put(world, "a", b"1")
@@ -221,7 +216,7 @@ async def test_waiters_on_one_key_share_one_response() -> None:
     made = world.replies.reads
     await put(world, "b", b"1")
     await put(world, "a", b"2")
-    await until(world, lambda: not world.server.store.watches.waiting_reads)
+    await until_async(lambda: not world.server.store.watches.waiting_reads)
     assert world.replies.reads == made + 1
     answers = [line.answers for line in lines if line is not None]
     assert answers == [[await world.fresh("/v1/kv/a")]] * 100
@@ -236,7 +231,7 @@ async def test_a_wait_times_out_with_the_current_response_and_never_early() -> N
     begin = loop.time()
     line = world.ask(f"/v1/kv/a?index={index}&wait=80ms")
     assert line is not None and not line.answers
-    await until(world, lambda: bool(line.answers))
+    await until_async(lambda: bool(line.answers))
     assert loop.time() - begin >= 0.08
     assert line.answers == [await world.fresh("/v1/kv/a")] and world.server.store.watches.waiting_reads == 0
 
@@ -253,7 +248,7 @@ async def test_a_past_index_returns_at_once_and_a_future_one_after_a_delay(
         assert line is not None and line.answers == [await world.fresh(f"/v1/kv/a?index={past}")]
     line = world.ask(f"/v1/kv/a?index={index + 1000}&wait=60s")
     assert line is not None and not line.answers
-    await until(world, lambda: bool(line.answers))
+    await until_async(lambda: bool(line.answers))
     assert line.answers == [await world.fresh("/v1/kv/a")]
 
 
@@ -282,7 +277,7 @@ async def test_a_response_that_outgrows_the_loop_budget_is_still_sent(monkeypatc
     line = world.ask(f"/v1/kv/a?index={index}&wait=60s", PACKED)
     assert line is not None and not line.answers
     await put(world, "a", b"x" * 3000)
-    await until(world, lambda: bool(line.answers))
+    await until_async(lambda: bool(line.answers))
     assert line.answers == [await world.fresh("/v1/kv/a", PACKED)] and line.task is None
 
 
@@ -291,14 +286,14 @@ async def test_a_long_response_is_computed_once_until_something_changes(
 ) -> None:
     world, children = await long_response(monkeypatch)
     lines = [world.ask("/v1/kv/a", PACKED) for _ in range(50)]
-    await until(world, lambda: all(line is not None and line.answers for line in lines))
+    await until_async(lambda: all(line is not None and line.answers for line in lines))
     assert len(children) == 1
     after = world.ask("/v1/kv/a", PACKED)
     assert after is not None and after.answers == [await world.fresh("/v1/kv/a", PACKED)]
     await put(world, "a", b"y" * 2000)
     changed = world.ask("/v1/kv/a", PACKED)
     assert changed is not None and not changed.answers
-    await until(world, lambda: bool(changed.answers))
+    await until_async(lambda: bool(changed.answers))
     assert changed.answers == [await world.fresh("/v1/kv/a", PACKED)] != after.answers and len(children) == 2
 
 
@@ -312,7 +307,7 @@ async def test_a_read_sees_a_write_while_an_older_response_is_being_computed(
     await asyncio.sleep(0)  # The child has its state.
     await put(world, "a", b"y" * 2000)
     late = [world.ask("/v1/kv/a", PACKED) for _ in range(5)]
-    await until(world, lambda: all(line is not None and line.answers for line in (early, *late)))
+    await until_async(lambda: all(line is not None and line.answers for line in (early, *late)))
     new = await world.fresh("/v1/kv/a", PACKED)
     assert [line.answers for line in late if line is not None] == [[new]] * 5 and len(children) == 2
 
@@ -327,7 +322,7 @@ async def test_a_restore_wakes_waiters_whatever_its_index() -> None:
     line = world.ask(f"/v1/kv/a?index={index}&wait=60s")
     assert line is not None and not line.answers
     world.server.fsm.restore(io.BytesIO(target.getvalue()))
-    await until(world, lambda: bool(line.answers))
+    await until_async(lambda: bool(line.answers))
     assert line.answers[0].startswith(b"HTTP/1.1 404") and world.server.store.watches.waiting_reads == 0
 
 
@@ -369,21 +364,21 @@ async def test_consistent_reads_share_a_proof_of_leadership_that_began_after_the
     await put(world, "a", b"1")
     monkeypatch.setattr(world.server.raft, "read_barrier", read_barrier)
     early, gone, other = (world.ask("/v1/kv/a?consistent") for _ in range(3))
-    await until(world, lambda: bool(proofs))
+    await until_async(lambda: bool(proofs))
     late = world.ask("/v1/kv/a?consistent")
     assert early and gone and other and late and not early.answers
     gone.task.cancel()
     await put(world, "a", b"2")
     proofs[0].set_result(0)
-    await until(world, lambda: len(proofs) == 2)
+    await until_async(lambda: len(proofs) == 2)
     assert early.answers == other.answers == [await world.fresh("/v1/kv/a")]
     assert not gone.answers and not late.answers
 
     proofs[1].set_exception(NotLeader())
-    await until(world, lambda: len(proofs) == 3)  # It has become a call like any other.
+    await until_async(lambda: len(proofs) == 3)  # It has become a call like any other.
     assert not late.answers
     proofs[2].set_result(0)
-    await until(world, lambda: bool(late.answers))
+    await until_async(lambda: bool(late.answers))
     assert late.answers == early.answers
 
 
@@ -396,7 +391,7 @@ async def test_waiters_see_a_loss_of_leadership_in_the_headers() -> None:
     raft = world.server.raft
     raft.is_leader, raft.known_leader, raft.last_contact = False, None, 1.5
     world.server.fsm.apply(50, 1, raft.commands[0][1].replace(b"\xa11", b"\xa12"))
-    await until(world, lambda: bool(line.answers))
+    await until_async(lambda: bool(line.answers))
     assert b"X-Consul-KnownLeader: false\r\nX-Consul-LastContact: 1500\r\n" in line.answers[0]
     raft.is_leader, raft.last_contact = True, 0.0
     again = world.ask("/v1/kv/a")
@@ -535,7 +530,7 @@ async def test_every_read_is_counted_and_timed_however_it_is_answered() -> None:
     line = world.ask(f"/v1/kv/a?index={index}&wait=60s")
     assert line is not None and (QUERIES.count, times.count) == (queries + 4, timed + 3)
     await put(world, "a", b"2")
-    await until(world, lambda: bool(line.answers))
+    await until_async(lambda: bool(line.answers))
     assert (QUERIES.count, times.count) == (queries + 4, timed + 4)
 
 

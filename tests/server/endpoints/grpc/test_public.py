@@ -1,7 +1,6 @@
 """The gRPC services for agentless clients: floods, callers that do not read, and lagging followers."""
 
 import asyncio
-from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any, cast
 
@@ -19,6 +18,7 @@ from server.endpoints.grpc.public import read_settled, stream
 from server.query.authorizer import ALLOW_ALL, Authorizer
 from server.query.context import Context
 from server.request_limits import RequestLimits
+from tests.support.waiting import until_async
 
 
 class FakeCall:
@@ -60,12 +60,6 @@ def fake_context(**more: Any) -> Any:
     return SimpleNamespace(acl=acl, raft=raft, limits=limits, fsm=fsm, request_limits=RequestLimits(), **more)
 
 
-async def until(condition: Callable[[], Any]) -> None:
-    async with asyncio.timeout(60):
-        while not condition():
-            await asyncio.sleep(0)
-
-
 async def test_login_flood_of_one_address_is_limited() -> None:
     go_on = asyncio.Event()
 
@@ -81,14 +75,14 @@ async def test_login_flood_of_one_address_is_limited() -> None:
     last, other = FakeCall("10.0.0.1:5"), FakeCall("10.0.0.2:5")
     last.ask(login)
     other.ask(login)
-    await until(lambda: last.status is not None)
+    await until_async(lambda: last.status is not None)
     assert last.status is Code.RESOURCE_EXHAUSTED
     assert other.status is None
     go_on.set()
-    await until(lambda: all(caller.status is Code.OK for caller in (*flood, other)))
+    await until_async(lambda: all(caller.status is Code.OK for caller in (*flood, other)))
     again = FakeCall("10.0.0.1:6")
     again.ask(login)
-    await until(lambda: again.status is Code.OK)
+    await until_async(lambda: again.status is Code.OK)
 
 
 async def test_caller_that_does_not_read_is_sent_the_newest_answer_only() -> None:
@@ -102,17 +96,17 @@ async def test_caller_that_does_not_read_is_sent_the_newest_answer_only() -> Non
 
     caller = FakeCall()
     handler = caller.ask(stream(context, "Test.Watch", read))
-    await until(lambda: watches.waiting_reads)
+    await until_async(lambda: watches.waiting_reads)
     caller.reads.clear()
     while state < 99:
         state += 1
         watches.fire([("row",)])
         await asyncio.sleep(0)
     caller.reads.set()
-    await until(lambda: len(caller.sent) > 1 and watches.waiting_reads)
+    await until_async(lambda: len(caller.sent) > 1 and watches.waiting_reads)
     assert caller.sent == [b"0", b"99"]
     handler.on_close()
-    await until(lambda: not watches.waiting_reads)
+    await until_async(lambda: not watches.waiting_reads)
 
 
 async def test_follower_retries_reads_of_rows_that_it_does_not_have_yet() -> None:
@@ -145,5 +139,5 @@ async def test_overlong_credential_is_rejected() -> None:
     login = login_calls(cast(Context, fake_context()))[f"{SERVICE}Login"]
     caller = FakeCall()
     caller.ask(login, string_field(1, "pods") + string_field(2, "x" * (65 << 10)))
-    await until(lambda: caller.status is not None)
+    await until_async(lambda: caller.status is not None)
     assert caller.status is Code.INVALID_ARGUMENT

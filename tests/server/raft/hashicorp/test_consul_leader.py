@@ -12,7 +12,8 @@ import pytest
 
 from server.raft.errors import ConfigurationError
 from tests.server.raft.hashicorp.fake_leader import FakeLeader, entry, members
-from tests.server.raft.test_driver import Host, until
+from tests.server.raft.test_driver import Host
+from tests.support.waiting import until_async
 
 MEMBERS = entry(1, members("a", "consul"), 5)
 
@@ -49,7 +50,7 @@ async def test_it_keeps_what_the_leader_sends_and_applies_what_is_committed(
     leader.append(0, MEMBERS, entry(2, b"\x02one"), entry(3, b"\x02two"), commit=2)
     problem, answer = await said(leader)
     assert (problem, answer["Success"], answer["Term"], answer["LastLog"]) == ("", True, 2, 3)
-    await until(lambda: host.fsm.lines == [b"\x02one"])
+    await until_async(lambda: host.fsm.lines == [b"\x02one"])
     assert host.node.follows_consul
     assert host.node.leader is not None
     assert host.node.leader.id == "consul"
@@ -82,11 +83,11 @@ async def test_a_snapshot_replaces_the_state_and_the_log_continues_after_it(
     leader.say(2, rest=state, SnapshotVersion=1, Size=len(state), **covers)
     problem, answer = await said(leader)
     assert (problem, answer["Success"]) == ("", True)
-    await until(lambda: host.fsm.lines == [b"\x02one", b"\x02two"])
+    await until_async(lambda: host.fsm.lines == [b"\x02one", b"\x02two"])
     leader = dial()
     leader.append(40, entry(41, b"\x02three"), commit=41)
     assert (await said(leader))[1]["Success"]
-    await until(lambda: host.fsm.lines[-1] == b"\x02three")
+    await until_async(lambda: host.fsm.lines[-1] == b"\x02three")
 
 
 async def test_an_unknown_entry_is_named_and_the_whole_request_is_rejected(
@@ -145,7 +146,7 @@ async def test_it_stands_for_election_only_on_an_operators_command(host: Host, d
     assert not host.node.is_leader
 
     await host.node.take_over()
-    await until(lambda: host.node.ready_for_reads)
+    await until_async(lambda: host.node.ready_for_reads)
     assert host.fsm.lines == [b"\x02one"]
     assert not host.node.follows_consul
     leader.append(2, entry(3), commit=2)

@@ -18,10 +18,11 @@ from typing import Any
 import dnslib
 import pytest
 
-from tests.support.mesh import Mesh, Service, ask, until
+from tests.support.mesh import Mesh, Service, ask
 from tests.support.netns import ports_of_its_own
 from tests.support.process import Agent, free_ports
 from tests.support.tools import need_program, need_root
+from tests.support.waiting import until
 
 
 class Cluster(Agent):

@@ -15,7 +15,8 @@ from tests.support.netns import Host, Network
 from tests.support.process import free_ports
 from tests.support.servers import PORTS, ServerInNamespace
 from tests.support.tools import lacking
-from tests.system.mesh.live.mesh import Mesh, until
+from tests.support.waiting import until
+from tests.system.mesh.live.mesh import Mesh
 
 PROGRAM = Path(__file__).with_name("program.py")
 
@@ -112,6 +113,6 @@ def running_hosts(folder: Path) -> Iterator[Hosts]:
             host.agent.ready()
         address = f"{east.host.address}:8443"
         east.start_gateway("gateway", "mesh", f"-address={address}", f"-wan-address={address}")
-        token = until(lambda: east.agent.json("POST", "/v1/peering/token", {"PeerName": "west"}), hosts.logs)
+        token = until(lambda: east.agent.json("POST", "/v1/peering/token", {"PeerName": "west"}), logs=hosts.logs)
         a.agent.json("POST", "/v1/peering/establish", {"PeerName": "east", **token})
         yield hosts

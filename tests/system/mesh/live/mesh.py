@@ -7,7 +7,7 @@ import signal
 import subprocess
 import time
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from socketserver import StreamRequestHandler
@@ -17,6 +17,7 @@ from urllib.parse import quote
 from tests.mesh.envoy.apps import HOST, HttpServer
 from tests.support.cluster import three_servers
 from tests.support.process import Agent, free_ports
+from tests.support.waiting import until
 
 
 class App(HttpServer):
@@ -136,21 +137,8 @@ def running_mesh(folder: Path, network: int, wan: int = -1, **settings: Any) -> 
         mesh = Mesh(servers, agent)
         try:
             agent.ready()
-            until(lambda: agent.json("GET", "/v1/catalog/node/host"), mesh.logs)
+            until(lambda: agent.json("GET", "/v1/catalog/node/host"), logs=mesh.logs)
             yield mesh
         finally:
             mesh.stop()
             agent.stop(signal.SIGKILL)
-
-
-def until(condition: Callable[[], Any], logs: Callable[[], str] = str, seconds: float = 90) -> Any:
-    """Wait until a condition holds, and return it."""
-    deadline, last = time.monotonic() + seconds, ""
-    while time.monotonic() < deadline:
-        try:
-            if found := condition():
-                return found
-        except (OSError, AssertionError, KeyError, IndexError, ValueError) as error:
-            last = f"{type(error).__name__}: {error}"
-        time.sleep(0.05)
-    raise AssertionError(f"waited too long; {last}\n{logs()}")

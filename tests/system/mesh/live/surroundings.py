@@ -14,7 +14,8 @@ from typing import Any
 
 from tests.mesh.envoy.apps import HOST
 from tests.support.process import Agent, free_ports
-from tests.system.mesh.live.mesh import Mesh, until
+from tests.support.waiting import until
+from tests.system.mesh.live.mesh import Mesh
 
 ROOT = "8f1c9a52-0a4c-4b3e-9d0e-2f7f64b1c0de"
 """The token that may do everything."""
@@ -71,7 +72,7 @@ def surroundings(folder: Path, mesh: Mesh, network: int, wan: int, *words: str) 
         _cluster(folder, "dc2", f"127.0.{network}.5", wan, **joined) as dc2,
         _cluster(folder, "east", f"127.0.{network}.6", -1) as east,
     ):
-        until(lambda: dc2.agent.json("GET", "/v1/agent/connect/ca/leaf/web"), dc2.logs)
+        until(lambda: dc2.agent.json("GET", "/v1/agent/connect/ca/leaf/web"), logs=dc2.logs)
         _serve(dc2, "web-dc2", {"version": "1"})
         east.write("service-defaults", "web", Protocol="http")
         _serve(east, "east", {})
@@ -83,7 +84,7 @@ def surroundings(folder: Path, mesh: Mesh, network: int, wan: int, *words: str) 
         mesh.agent.json("POST", "/v1/peering/establish", {"PeerName": "east", "PeeringToken": token})
         mesh.start_gateway("exit", "terminating", f"-address={HOST}:{free_ports(1)[0]}", *words)
         for place in ("dc=dc2", "peer=east"):
-            until(partial(mesh.agent.json, "GET", f"/v1/health/connect/web?passing&{place}"), east.logs)
+            until(partial(mesh.agent.json, "GET", f"/v1/health/connect/web?passing&{place}"), logs=east.logs)
         yield {"web-dc2": dc2, "east": east}
 
 

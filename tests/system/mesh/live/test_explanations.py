@@ -24,8 +24,9 @@ from tests.mesh.envoy.apps import HttpServer, envoy_binary
 from tests.support.netns import ports_of_its_own
 from tests.support.process import Agent, free_ports
 from tests.support.tools import lacking
+from tests.support.waiting import until
 from tests.system.mesh.live.caller import Caller
-from tests.system.mesh.live.mesh import App, Mesh, running_mesh, until
+from tests.system.mesh.live.mesh import App, Mesh, running_mesh
 
 BREAKAGES = int(os.environ.get("LICTOR_BREAKAGES", "8"))
 SEED = os.environ.get("LICTOR_MESH_SEED", "1")
@@ -199,7 +200,7 @@ def breakable_mesh(folder: Path) -> Iterator[Breaker]:
         breaker = Breaker(here, there)
         try:
             agent.ready()
-            until(lambda: agent.json("GET", "/v1/catalog/node/there"), there.logs)
+            until(lambda: agent.json("GET", "/v1/catalog/node/there"), logs=there.logs)
             for name in ("alt", "old"):
                 here.write("service-defaults", name, Protocol="http")
             there.apps["old"] = App("old")
@@ -272,7 +273,7 @@ def test_explanations_match_real_calls(tmp_path: Path) -> None:
     with breakable_mesh(tmp_path) as breaker:
         for name in names:
             breaker.repair()
-            until(lambda: not compare(breaker.here)[0] and call("/") == "yes", breaker.there.logs)
+            until(lambda: not compare(breaker.here)[0] and call("/") == "yes", logs=breaker.there.logs)
             chance = random.Random(name)
             for _ in range(chance.choice((1, 1, 2, 3))):
                 breaker.break_something(chance)

@@ -10,10 +10,10 @@ from contextlib import ExitStack, contextmanager
 
 import pytest
 
+from tests.support.waiting import until
 from tests.system.mesh.live.caller import Caller
 from tests.system.mesh.live.hosts import Hosts, running_hosts
 from tests.system.mesh.live.load import SteadyLoad
-from tests.system.mesh.live.mesh import until
 
 ENVOY = {"web": 5000, "pair": 5001, "solo": 5002, "line": 5003}
 """Where a caller with an Envoy reaches each service."""
@@ -50,7 +50,7 @@ def hosts(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Hosts]:
             wait_for(hosts, ENVOY[name], name)
             wait_for(hosts, BUILTIN[name], name)
         wait_for(hosts, ENVOY["pair"], "pair-b", "pair-c")
-        until(lambda: a.passes("spare", 1) and a.passes("spare-line", 1), hosts.logs)
+        until(lambda: a.passes("spare", 1) and a.passes("spare-line", 1), logs=hosts.logs)
         yield hosts
 
 
@@ -65,7 +65,7 @@ def ask(hosts: Hosts, port: int, count: int, path: str = "/") -> Counter[str]:
 
 
 def wait_for(hosts: Hosts, port: int, *senders: str) -> None:
-    until(lambda: ask(hosts, port, 6).keys() == set(senders), hosts.logs)
+    until(lambda: ask(hosts, port, 6).keys() == set(senders), logs=hosts.logs)
 
 
 @contextmanager
@@ -87,14 +87,14 @@ def lossless(hosts: Hosts, *ports: int, path: str = "/") -> Iterator[list[Steady
 def test_requests_fail_over_when_a_program_is_killed(name: str, port: int, other: str, hosts: Hosts) -> None:
     hosts.b.kill(name)
     if name != "line":  # A request on a connection that the sidecar thinks is open may have arrived.
-        until(lambda: not any(hosts.b.stats(name, "local_app.upstream_cx_active").values()), hosts.logs)
+        until(lambda: not any(hosts.b.stats(name, "local_app.upstream_cx_active").values()), logs=hosts.logs)
     assert ask(hosts, port, 20, f"/after-{name}") == {other: 20}
     assert hosts.c.output(other).count(f"/after-{name}\n") == 20
     if name == "line":
         assert ask(hosts, ENVOY["line"], 5) == {other: 5}
     hosts.b.start_program(name)
     if name != "web":  # That one is ejected for half a minute.
-        until(lambda: name in ask(hosts, port, 4), hosts.logs)
+        until(lambda: name in ask(hosts, port, 4), logs=hosts.logs)
 
 
 @pytest.mark.parametrize("path", ["/drop", "/forward/pair", "/forward/other"])
@@ -104,7 +104,7 @@ def test_requests_that_reached_a_program_are_not_retried(path: str, hosts: Hosts
 
 
 def test_no_request_is_lost_when_a_route_moves_to_a_peer_and_back(hosts: Hosts) -> None:
-    until(lambda: hosts.a.agent.json("GET", "/v1/health/connect/solo?peer=east&passing"), hosts.logs)
+    until(lambda: hosts.a.agent.json("GET", "/v1/health/connect/solo?peer=east&passing"), logs=hosts.logs)
     with lossless(hosts, ENVOY["solo"], BUILTIN["solo"]):
         hosts.a.write("service-resolver", "solo", Redirect={"Service": "solo", "Peer": "east"})
         wait_for(hosts, ENVOY["solo"], "solo-east")
@@ -117,7 +117,7 @@ def test_an_instance_that_returns_broken_is_ejected_at_once(hosts: Hosts) -> Non
     arguments = {"Failures": 3, "Interval": "200ms", "Time": "1s", "MaxPercent": 50}
     ejection = {"Name": "lictor/ejection", "Arguments": arguments}
     hosts.a.write("service-defaults", "pair", Protocol="http", EnvoyExtensions=[ejection])
-    until(lambda: '"base_ejection_time": "1s"' in json.dumps(hosts.a.asks("shop", "/config_dump")), hosts.logs)
+    until(lambda: '"base_ejection_time": "1s"' in json.dumps(hosts.a.asks("shop", "/config_dump")), logs=hosts.logs)
     wait_for(hosts, ENVOY["pair"], "pair-b", "pair-c")
 
     def tell(path: str) -> None:
@@ -145,7 +145,7 @@ def test_no_request_is_lost_when_the_upstreams_agent_restarts(hosts: Hosts) -> N
         wait_for(hosts, ENVOY["pair"], "pair-c")
         wait_for(hosts, ENVOY["line"], "spare-line")
         b.agent.start()
-        until(lambda: a.passes("solo", 1), hosts.logs)
+        until(lambda: a.passes("solo", 1), logs=hosts.logs)
         wait_for(hosts, ENVOY["pair"], "pair-b", "pair-c")
 
 
@@ -159,5 +159,5 @@ def test_no_request_is_lost_when_a_sidecar_is_drained(hosts: Hosts) -> None:
     done = b.cli("connect", "drain", f"-admin-bind=127.0.0.1:{b.admin['pair-b']}")
     assert done.returncode == 1 and "cannot reach the admin interface of Envoy" in done.stderr
     b.agent.json("PUT", "/v1/agent/leave")
-    until(lambda: hosts.a.agent.json("GET", "/v1/catalog/node/b") is None, hosts.logs)
+    until(lambda: hosts.a.agent.json("GET", "/v1/catalog/node/b") is None, logs=hosts.logs)
     assert hosts.a.agent.log.read_text().count("keeping it for its proxies") <= 1, "only when it was restarted"

@@ -4,8 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.mesh import Mesh, ask, until
+from tests.support.mesh import Mesh, ask
 from tests.support.process import dev_agent, free_ports
+from tests.support.waiting import until
 
 
 @pytest.mark.smoke

@@ -15,8 +15,9 @@ from tests.mesh.envoy.apps import envoy_binary
 from tests.support.netns import ports_of_its_own
 from tests.support.services.vault import ROOT_TOKEN, running_vault
 from tests.support.tools import lacking
+from tests.support.waiting import until
 from tests.system.mesh.live.load import SteadyLoad
-from tests.system.mesh.live.mesh import Mesh, running_mesh, until
+from tests.system.mesh.live.mesh import Mesh, running_mesh
 
 PORT = 5000
 OUTAGE = float(os.environ.get("LICTOR_OUTAGE", "10"))
@@ -34,9 +35,9 @@ def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Mesh]:
         made.serve("web2", "web", Meta={"version": "2"})
         upstreams = [{"DestinationName": "web", "LocalBindPort": PORT}]
         made.serve("shop", sidecar={"Proxy": {"Upstreams": upstreams}})
-        until(lambda: made.passes("web", 2), made.logs)
+        until(lambda: made.passes("web", 2), logs=made.logs)
         with SteadyLoad(PORT, rate=20) as load:
-            until(lambda: {"web1", "web2"} <= load.senders.keys(), made.logs)
+            until(lambda: {"web1", "web2"} <= load.senders.keys(), logs=made.logs)
         yield made
 
 
@@ -59,7 +60,7 @@ def test_no_request_fails_during_a_canary_rollout(mesh: Mesh) -> None:
         assert load.senders["web1"] == before, "all requests go to the new version"
         mesh.agent.json("DELETE", "/v1/config/service-splitter/web")
         mesh.agent.json("DELETE", "/v1/config/service-resolver/web")
-        until(lambda: load.senders["web1"] > before, mesh.logs)
+        until(lambda: load.senders["web1"] > before, logs=mesh.logs)
     no_failures(load, mesh)
 
 
@@ -76,7 +77,7 @@ def test_no_request_fails_during_a_root_rotation(kind: str, mesh: Mesh) -> None:
             active = mesh.agent.json("GET", "/v1/connect/ca/roots")["ActiveRootID"]
             return bool(active != roots["ActiveRootID"])
 
-        until(renewed, mesh.logs)
+        until(renewed, logs=mesh.logs)
         load.wait_for(300)
     no_failures(load, mesh)
 
@@ -141,7 +142,7 @@ def test_no_request_fails_when_one_envoy_replaces_another(name: str, mesh: Mesh)
 def test_retries_hide_the_death_of_an_envoy(mesh: Mesh) -> None:
     again = {"NumRetries": 3, "RetryOn": ["connect-failure", "reset"]}
     mesh.write("service-router", "web", Routes=[{"Destination": again}])
-    until(lambda: "connect-failure,reset" in str(mesh.asks("shop", "/config_dump")), mesh.logs)
+    until(lambda: "connect-failure,reset" in str(mesh.asks("shop", "/config_dump")), logs=mesh.logs)
     with SteadyLoad(PORT) as load:
         load.wait_for(30)
         mesh.envoys["web2"].kill()
@@ -149,7 +150,7 @@ def test_retries_hide_the_death_of_an_envoy(mesh: Mesh) -> None:
         load.wait_for(100)
         mesh.start_envoy("web2")
         before = load.senders["web2"]
-        until(lambda: load.senders["web2"] > before, mesh.logs)
+        until(lambda: load.senders["web2"] > before, logs=mesh.logs)
     begun = [one for one in load.failures if one.what.startswith("IncompleteRead")]
     assert len(begun) <= 4, "only an answer that is on its way breaks off, one for each caller at most"
     load.failures = [one for one in load.failures if one not in begun]

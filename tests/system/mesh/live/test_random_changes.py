@@ -28,8 +28,9 @@ from tests.mesh.envoy.issuer import issuer
 from tests.support.netns import ports_of_its_own
 from tests.support.process import free_ports
 from tests.support.tools import lacking
+from tests.support.waiting import until
 from tests.system.mesh.live.caller import Caller
-from tests.system.mesh.live.mesh import App, Mesh, running_mesh, until
+from tests.system.mesh.live.mesh import App, Mesh, running_mesh
 from tests.system.mesh.live.relay import Relay
 from tests.system.mesh.live.surroundings import ACCESS, ROOT, Rights, set_health, surroundings
 from tests.system.mesh.live.world import (
@@ -183,7 +184,7 @@ class Changes:
 
     def _another_leader(self, _: random.Random) -> str:
         status, _said = self.mesh.agent.request("PUT", "/v1/operator/raft/transfer-leader")
-        until(lambda: self.mesh.agent.json("PUT", "/v1/kv/there", b"x"), self.mesh.logs)
+        until(lambda: self.mesh.agent.json("PUT", "/v1/kv/there", b"x"), logs=self.mesh.logs)
         return f"another leader: {status}"
 
     def _another_root(self, _: random.Random) -> str:
@@ -273,7 +274,7 @@ def changing_mesh(folder: Path) -> Iterator[Changes]:
             # Their Envoys run beside this agent, but calls go to the instances that the catalog lists on other nodes.
             ports[name] = mesh.agent.json("GET", f"/v1/agent/service/{name}-sidecar-proxy")["Port"]
             mesh.agent.json("PUT", f"/v1/agent/service/maintenance/{name}-sidecar-proxy?enable=true")
-        until(lambda: (Caller(CALM).ask(), Caller(GATE).ask()) == ("calm", "503"), mesh.logs)
+        until(lambda: (Caller(CALM).ask(), Caller(GATE).ask()) == ("calm", "503"), logs=mesh.logs)
         signers = {"": lambda role: "", "forger": forge}
         changes = Changes(mesh, relay, ports, lambda bearer: signers.get(bearer, sign)(role=bearer))
         changes.far, changes.rights = far, rights
@@ -319,7 +320,7 @@ def run_one_by_one(changes: Changes, chance: random.Random) -> None:
             changes.one(chance)
             judge(changes)
             # A caller that alternates with another may reach only every second instance.
-            until(partial(watcher.hears_only, changes.world.answers("/")), changes.mesh.logs)
+            until(partial(watcher.hears_only, changes.world.answers("/")), logs=changes.mesh.logs)
         wrong = watcher.seen - before - changes.world.answers("/")
         assert not wrong or "restored" in changes.done[-1], f"{wrong}, though neither before nor after the last change"
 

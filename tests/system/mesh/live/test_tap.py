@@ -13,7 +13,8 @@ from tests.mesh.envoy.apps import ask, envoy_binary
 from tests.support.netns import ports_of_its_own
 from tests.support.process import dev_agent, free_ports
 from tests.support.tools import lacking
-from tests.system.mesh.live.mesh import Mesh, until
+from tests.support.waiting import until
+from tests.system.mesh.live.mesh import Mesh
 
 ROOT = "b1950ac4-59f7-4a2b-8be4-1d3f2a60e4c1"
 PORT = 5000
@@ -33,7 +34,7 @@ def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Mesh]:
             made.serve("web")
             upstreams = [{"DestinationName": "web", "LocalBindPort": PORT}]
             made.serve("shop", sidecar={"Proxy": {"Upstreams": upstreams}})
-            until(lambda: ask(PORT).status == 200, made.logs)
+            until(lambda: ask(PORT).status == 200, logs=made.logs)
             yield made
         finally:
             made.stop()
@@ -82,7 +83,7 @@ def test_nothing_is_logged_while_no_tap_is_open(mesh: Mesh) -> None:
         return first == written() == written()
 
     assert written() > 0
-    until(is_still, mesh.logs)
+    until(is_still, logs=mesh.logs)
 
 
 def test_unauthorized_and_invalid_taps_are_rejected(mesh: Mesh) -> None:

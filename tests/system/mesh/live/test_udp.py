@@ -13,8 +13,8 @@ import pytest
 
 from tests.mesh.envoy.apps import HOST
 from tests.support.tools import need_program
+from tests.support.waiting import until
 from tests.system.mesh.live.hosts import Hosts, MeshHost, running_hosts
-from tests.system.mesh.live.mesh import until
 
 DNS, SYSLOG, GAME, VOICE, FEW, AT_PEER = range(5000, 5006)
 MAX_SESSIONS = 5
@@ -95,7 +95,7 @@ def hosts(services: dict[str, Echo], tmp_path_factory: pytest.TempPathFactory) -
             with sender(hosts, GAME) as client:  # A session from before its sidecar listened stays with `spare`.
                 return ask(client) == "game"
 
-        until(reaches_game, hosts.logs)
+        until(reaches_game, logs=hosts.logs)
         yield hosts
 
 
@@ -119,7 +119,7 @@ def ask(client: socket.socket, seconds: float = 0.3) -> str:
 
 
 def wait_for(hosts: Hosts, client: socket.socket, name: str) -> None:
-    until(lambda: ask(client) == name, hosts.logs)
+    until(lambda: ask(client) == name, logs=hosts.logs)
 
 
 def run(hosts: Hosts, program: str, *words: str) -> str:
@@ -135,15 +135,15 @@ def explain(hosts: Hosts, service: str) -> tuple[str, str]:
 
 def test_dig_gets_answers_and_long_ones_by_tcp(hosts: Hosts) -> None:
     server = (f"@{HOST}", "-p", str(DNS))
-    until(lambda: run(hosts, "dig", *server, "+short", "+notcp", "db.example") == "192.0.2.7\n", hosts.logs)
+    until(lambda: run(hosts, "dig", *server, "+short", "+notcp", "db.example") == "192.0.2.7\n", logs=hosts.logs)
     long = run(hosts, "dig", *server, "long.example", "TXT")
     assert "Truncated, retrying in TCP mode" in long and long.count("x" * 200) == 8
-    until(lambda: explain(hosts, "dns")[0] == "yes", hosts.logs)
+    until(lambda: explain(hosts, "dns")[0] == "yes", logs=hosts.logs)
 
 
 def test_logger_needs_no_reply(hosts: Hosts, services: dict[str, Echo]) -> None:
     run(hosts, "logger", "--udp", "--server", HOST, "--port", str(SYSLOG), "--tag", "shop", "the shelf is empty")
-    until(lambda: services["syslog"].received[-1][0].endswith(b"the shelf is empty"), hosts.logs)
+    until(lambda: services["syslog"].received[-1][0].endswith(b"the shelf is empty"), logs=hosts.logs)
 
 
 def test_datagrams_keep_their_size_and_their_source_port(hosts: Hosts, services: dict[str, Echo]) -> None:
@@ -165,7 +165,7 @@ def test_an_intention_ends_open_sessions(hosts: Hosts, services: dict[str, Echo]
             with sender(hosts, VOICE) as another:
                 return (ask(client, 1), ask(another), len(services["voice"].received)) == ("", "", count)
 
-        until(is_denied, hosts.logs)
+        until(is_denied, logs=hosts.logs)
         hosts.a.agent.json("DELETE", "/v1/config/service-intentions/chat")
         wait_for(hosts, client, "voice")
 
@@ -184,7 +184,7 @@ def test_both_proxies_bound_their_sessions(hosts: Hosts) -> None:
 def test_a_session_fails_over_from_a_dead_program(hosts: Hosts, services: dict[str, Echo]) -> None:
     with sender(hosts, GAME) as client:
         wait_for(hosts, client, "game")
-        until(lambda: explain(hosts, "game")[0] == "yes", hosts.logs)
+        until(lambda: explain(hosts, "game")[0] == "yes", logs=hosts.logs)
         services["game"].stop()
         works, reason = explain(hosts, "game")
         assert works == "no" and "Nothing listens at the UDP port" in reason

@@ -11,8 +11,9 @@ from tests.mesh.envoy.apps import HOST, ask, envoy_binary
 from tests.support.netns import ports_of_its_own
 from tests.support.process import dev_agent, free_ports
 from tests.support.tools import lacking
+from tests.support.waiting import until
 from tests.system.mesh.live.load import SteadyLoad
-from tests.system.mesh.live.mesh import Mesh, until
+from tests.system.mesh.live.mesh import Mesh
 
 SHOP, BLOG = 5000, 5001
 """Where two services of the host call `web`."""
@@ -35,30 +36,30 @@ def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Mesh]:
             for name, port in (("shop", SHOP), ("blog", BLOG)):
                 upstreams = [{"DestinationName": "web", "LocalBindPort": port}]
                 made.serve(name, sidecar={"Proxy": {"Upstreams": upstreams}}, envoy=None)
-            until(lambda: ask(SHOP).status == 200, made.logs)
+            until(lambda: ask(SHOP).status == 200, logs=made.logs)
             yield made
         finally:
             made.stop()
 
 
 def test_each_service_has_its_own_identity(mesh: Mesh) -> None:
-    until(lambda: ask(BLOG).status == 403, mesh.logs)
+    until(lambda: ask(BLOG).status == 403, logs=mesh.logs)
     assert ask(SHOP).status == 200
     mesh.write("service-intentions", "web", Sources=[{"Name": "shop", "Action": "deny"}])
-    until(lambda: (ask(SHOP).status, ask(BLOG).status) == (403, 200), mesh.logs)
+    until(lambda: (ask(SHOP).status, ask(BLOG).status) == (403, 200), logs=mesh.logs)
     mesh.write("service-intentions", "web", Sources=[{"Name": "blog", "Action": "deny"}])
-    until(lambda: (ask(SHOP).status, ask(BLOG).status) == (200, 403), mesh.logs)
+    until(lambda: (ask(SHOP).status, ask(BLOG).status) == (200, 403), logs=mesh.logs)
 
 
 def test_adding_and_removing_services_does_not_disturb_others(mesh: Mesh) -> None:
     with SteadyLoad(SHOP) as load:
-        until(lambda: {"web1", "web2"} <= load.senders.keys(), mesh.logs)
+        until(lambda: {"web1", "web2"} <= load.senders.keys(), logs=mesh.logs)
         for _ in range(2):
             mesh.serve("other", envoy=None)
-            until(lambda: "other-sidecar-proxy~local_app" in str(mesh.stats("host", "local_app")), mesh.logs)
+            until(lambda: "other-sidecar-proxy~local_app" in str(mesh.stats("host", "local_app")), logs=mesh.logs)
             load.wait_for(60)
             mesh.agent.json("PUT", "/v1/agent/service/deregister/other")
-            until(lambda: "other-sidecar-proxy~local_app" not in str(mesh.stats("host", "local_app")), mesh.logs)
+            until(lambda: "other-sidecar-proxy~local_app" not in str(mesh.stats("host", "local_app")), logs=mesh.logs)
         before = load.senders["web1"]
         assert before
     assert not load.failures, load.failures
@@ -74,7 +75,7 @@ def test_metrics_tell_the_services_apart(mesh: Mesh) -> None:
 
 def test_a_tap_shows_the_requests_of_one_service(mesh: Mesh) -> None:
     with mesh.agent.running("connect", "tap", "-max=1", "web") as tap:
-        until(lambda: ask(SHOP, "/orders") and tap.poll() is not None, mesh.logs)
+        until(lambda: ask(SHOP, "/orders") and tap.poll() is not None, logs=mesh.logs)
         said, _ = tap.communicate()
     assert " shop → web" in said
     assert "GET /orders 200" in said
