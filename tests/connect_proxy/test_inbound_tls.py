@@ -16,9 +16,7 @@ from mesh.identity.spiffe import peered_sni, service_sni
 from mesh.snapshot.parts import FilterChain, Leaf, Listener, ServerTls, TcpProxy, TlsVersions, TrustBundle
 from mesh.snapshot.requests import Authorization, Rule, WeightedCluster
 from rpc.tls import Tls
-from tests.connect_proxy.test_proxy import DOMAIN, Authority, Mesh, mesh
-
-__all__ = ["mesh"]
+from tests.connect_proxy.mesh import DOMAIN, Authority, Mesh
 
 NEAR = service_sni("web", "dc1", DOMAIN)
 DOMAINS = {name: f"{number * 8}-2222-3333-4444-555555555555.consul" for name, number in (("east", "8"), ("west", "9"))}

@@ -17,7 +17,7 @@ from connect_proxy.channels import SocketChannel
 from connect_proxy.relay import READ_SIZE, Side
 from connect_proxy.session import MuxStream, Session
 from rpc.tls import Tls
-from tests.connect_proxy.test_proxy import Authority
+from tests.connect_proxy.mesh import Authority
 
 Ends = tuple[socket.socket, socket.socket]
 

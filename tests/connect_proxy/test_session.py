@@ -23,9 +23,7 @@ from connect_proxy.session import MuxStream, Session, alpn_offers
 from mesh.snapshot.parts import Cluster, Endpoint
 from rpc.tls import Tls
 from rpc.yamux import Yamux
-from tests.connect_proxy.test_proxy import Mesh, mesh
-
-__all__ = ["mesh"]  # The fixture.
+from tests.connect_proxy.mesh import Mesh
 
 
 def _sessions(running: Mesh) -> set[Session]:

@@ -9,7 +9,7 @@ import pytest
 from connect_proxy.listeners import Listeners
 from connect_proxy.metrics import compose_response
 from connect_proxy.source import MAX_INVALID_RESPONSES, AgentSource, SourceError
-from tests.connect_proxy.test_proxy import Authority, snapshot_of
+from tests.connect_proxy.mesh import Authority, snapshot_of
 
 CHUNKED = b"HTTP/1.1 200 OK\r\nX-Consul-ContentHash: %b\r\nTransfer-Encoding: chunked\r\n\r\n%x\r\n%b\r\n0\r\n\r\n"
 

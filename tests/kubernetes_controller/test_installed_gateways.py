@@ -29,7 +29,7 @@ from kubernetes_controller.client.objects import (
 from kubernetes_controller.cluster import ClusterApi
 from kubernetes_controller.installed_gateways import InstalledGateways, compose_instance
 from mesh.identity.agent_ca import create_authority
-from tests.kubernetes_controller.pods.test_identities import Servers, made, pod
+from tests.kubernetes_controller.pods.fakes import Servers, made, pod
 from tests.support.process import denying
 from tests.support.waiting import until_async
 

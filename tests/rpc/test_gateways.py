@@ -19,7 +19,7 @@ from rpc.incoming_connection import GOSSIP_PACKETS
 from rpc.pool import Pool
 from rpc.security import ACCEPTED_PROTOCOLS, DIALLED_PROTOCOLS, PACKETS_PROTOCOL, RPC_PROTOCOL, Security, TlsRules
 from rpc.snapshot_stream import send_request
-from tests.rpc.test_tls import STATE, Port
+from tests.rpc.server_port import STATE, Port
 
 NOBODY = "127.0.0.1:1"
 

@@ -11,10 +11,11 @@ from urllib.parse import parse_qs
 import pytest
 
 from agent.clouds import api_requests, aws, aws_account, google_account
+from agent.clouds.auto_join import find_addresses
 from agent.clouds.aws_account import find_credentials
 from agent.clouds.errors import CloudError
 from model.aws.regions import is_region, region_domain
-from tests.agent.clouds.test_auto_join import Cloud, find_addresses
+from tests.agent.clouds.fake_cloud import Cloud
 
 KEYS = {"AccessKeyId": "ASIAHERE", "SecretAccessKey": "s", "Token": "t"}
 

@@ -9,7 +9,7 @@ from agent.diagnostics.preinstall import HostFacts, KubernetesFacts, judge_host,
 from agent.diagnostics.snapshot_agents import ALIVE_CHECK, SAVING_CHECK, read_snapshot_agents
 from gossip.core import Status
 from model.structs.catalog import CheckServiceNode, HealthCheck
-from tests.agent.diagnostics.test_unavailability import CLIENT, server
+from tests.agent.diagnostics.members import CLIENT, server
 
 WELL: dict[str, Any] = {
     "node": "s1",

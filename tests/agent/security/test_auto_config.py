@@ -18,7 +18,7 @@ from model.codec.wire import pack
 from model.go.time import GoTime
 from model.structs.auto_config import AutoConfigAcl, AutoConfigResponse, AutoConfigSettings, AutoConfigTokens
 from model.structs.connect import IndexedCARoots, IssuedCert
-from tests.agent.security.test_leaf_certificates import DOMAIN, Servers
+from tests.agent.security.fake_servers import DOMAIN, Servers
 
 ASKS = 'auto_config { enabled = true server_addresses = ["127.0.0.1"] intro_token = "x" }'
 

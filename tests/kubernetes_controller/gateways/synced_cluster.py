@@ -19,8 +19,8 @@ from mesh.documents.state import StoredDocument, Submission
 from mesh.documents.translation import read_reference
 from mesh.identity.agent_ca import create_authority
 from model.go.json import to_json
-from tests.kubernetes_controller.gateways.test_gateways import INJECTION, Api
-from tests.kubernetes_controller.services.test_mesh_services import proxy
+from tests.kubernetes_controller.gateways.fake_api import INJECTION, Api
+from tests.kubernetes_controller.services.samples import proxy
 from tests.mesh.documents.fake_cluster import Written
 
 PAIR = create_authority(time.time(), 9)

@@ -22,7 +22,7 @@ from kubernetes_controller.client.objects import (
 from kubernetes_controller.gateways.backends import GATEWAY_ANNOTATION, Backends
 from kubernetes_controller.services.mesh_services import MeshServices
 from mesh.documents.names import Part, Place, Unresolved
-from tests.kubernetes_controller.services.test_mesh_services import proxy
+from tests.kubernetes_controller.services.samples import proxy
 
 WEB = Service(
     Metadata(name="web", namespace="shop"),

@@ -10,7 +10,7 @@ import pytest
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from kubernetes_controller.client.api import Access, KubernetesApi, KubernetesError
+from kubernetes_controller.client.api import KubernetesApi
 from kubernetes_controller.client.informer import Informer
 from kubernetes_controller.client.objects import Ingress, LoadBalancer, Metadata, Resource, Service, ServiceStatus
 from kubernetes_controller.gateways import deployments
@@ -19,36 +19,13 @@ from kubernetes_controller.gateways.backends import GATEWAY_ANNOTATION
 from kubernetes_controller.gateways.gateways import GatewayController, config_entry_name
 from kubernetes_controller.gateways.objects import CONTROLLER, Secret, gateway_object_name
 from kubernetes_controller.gateways.references import ReferenceGrants
-from kubernetes_controller.pods.injection import Injection
 from kubernetes_controller.services.mesh_services import MeshServices
 from mesh.documents.document import Problem, Reference
 from mesh.documents.translation import translate
 from mesh.identity.agent_ca import create_authority
+from tests.kubernetes_controller.gateways.fake_api import INJECTION, Api
 
 GROUP = "gateway.networking.k8s.io"
-INJECTION = Injection(image="lictor", servers="s")
-
-
-class Api:
-    """Accepts everything except objects with the label `bad`."""
-
-    access = Access("", None, lambda: "", "lictor")
-
-    def __init__(self) -> None:
-        self.applied: list[str] = []
-        self.deleted: list[str] = []
-        self.statuses: dict[str, Any] = {}
-
-    async def apply(self, path: str, body: dict[str, Any]) -> None:
-        if "bad" in body["metadata"]["labels"]:
-            raise KubernetesError(422, "Invalid", "bad is no label")
-        self.applied.append(path)
-
-    async def delete(self, path: str) -> None:
-        self.deleted.append(path)
-
-    async def merge(self, path: str, body: dict[str, Any]) -> None:
-        self.statuses[path.split("/")[-2]] = body["status"]
 
 
 def document(kind: str, name: str, **spec: Any) -> Resource:

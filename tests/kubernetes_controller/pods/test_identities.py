@@ -3,82 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any, cast
 
-from kubernetes_controller.client.api import KubernetesApi, KubernetesError
-from kubernetes_controller.client.informer import Informer
-from kubernetes_controller.client.objects import Metadata, Namespace, Pod, PodSpec, ServiceAccount
-from kubernetes_controller.cluster import ClusterApi
-from kubernetes_controller.pods.identities import Grant, ServiceOwners, binding_rule, parse_grant
+from kubernetes_controller.pods.identities import Grant, binding_rule, parse_grant
 from model.structs.acl import ACLBindingRule
 from server.acl.login.binding import compute_bindings
 from server.acl.login.identity import Identity, KubernetesFields
 from server.acl.login.identity import ServiceAccount as Fields
-
-
-class Servers:
-    """Fake servers with binding rules."""
-
-    def __init__(self, *rules: dict[str, Any]) -> None:
-        self.rules = {str(number): {**rule, "ID": str(number)} for number, rule in enumerate(rules)}
-        self.tokens: dict[str, str] = {}
-        """The service of each token, by token ID."""
-
-    async def put(self, path: str, body: dict[str, Any]) -> dict[str, Any]:
-        """Make a rule."""
-        made = self.rules[body["BindName"]] = {**body, "ID": body["BindName"]}
-        return made
-
-    async def get(self, path: str, **query: str) -> list[dict[str, Any]]:
-        """All rules, or all tokens."""
-        if path == "/v1/acl/tokens":
-            return [
-                {"AccessorID": key, "ServiceIdentities": [{"ServiceName": one}]} for key, one in self.tokens.items()
-            ]
-        return list(self.rules.values())
-
-    async def call(self, method: str, path: str) -> None:
-        """Delete one."""
-        assert method == "DELETE"
-        del (self.tokens if "/token/" in path else self.rules)[path.rpartition("/")[2]]
-
-
-class ApiServer:
-    """An API server with objects that no informer has seen yet."""
-
-    def __init__(self, *names: str) -> None:
-        self.names = names
-
-    async def get(self, path: str) -> None:
-        """An object."""
-        if path.rpartition("/")[2] not in self.names:
-            raise KubernetesError(404, "NotFound", "there is none")
-
-
-def free() -> ServiceOwners:
-    """Service owners without access control."""
-    return made(cast(Any, None), method="")
-
-
-def made(
-    servers: Servers,
-    *namespaces: str,
-    method: str = "kubernetes",
-    accounts: tuple[str, ...] = (),
-    unheard: tuple[str, ...] = (),
-) -> ServiceOwners:
-    """What a controller knows of the servers; `accounts` are those of the namespace `shop`."""
-    watched = Informer(cast(KubernetesApi, ApiServer(*unheard)), "", Namespace)
-    known = Informer(cast(KubernetesApi, None), "", ServiceAccount)
-    for name in accounts:
-        known._store(("shop", name), ServiceAccount(Metadata(name, "shop")))
-    for name in namespaces:
-        watched._store(("", name), Namespace(Metadata(name)))
-    return ServiceOwners(cast(ClusterApi, servers), method, watched, known, "lictor")
-
-
-def pod(namespace: str, account: str = "web") -> Pod:
-    return Pod(Metadata("web-1", namespace), PodSpec("n1", account))
+from tests.kubernetes_controller.pods.fakes import Servers, made, pod
 
 
 def test_a_service_belongs_to_the_namespace_that_had_it_first() -> None:

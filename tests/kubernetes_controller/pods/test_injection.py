@@ -12,26 +12,10 @@ import pytest
 
 from agent.cli.commands.kubernetes import pod_proxy
 from agent.cli.flags import Flags
-from kubernetes_controller.pods.annotations import PREFIX, Defaults
+from kubernetes_controller.pods.annotations import Defaults
 from kubernetes_controller.pods.injection import JOIN, SIDECAR, WAIT, Injection, inject, json_patch
 from kubernetes_controller.pods.offline_injection import InjectError, inject_documents
-
-INJECTION = Injection(image="lictor:1", servers="10.0.0.1,10.0.0.2", auth_method="kubernetes")
-
-
-def pod(**annotations: str) -> dict[str, Any]:
-    notes = {PREFIX + name.replace("_", "-"): value for name, value in annotations.items()}
-    container = {
-        "name": "web",
-        "image": "web",
-        "ports": [{"name": "http", "containerPort": 8080}],
-        "readinessProbe": {"httpGet": {"path": "/ready?now", "port": "http"}},
-        "unknownField": 1,
-    }
-    return {
-        "metadata": {"annotations": notes},
-        "spec": {"containers": [container], "initContainers": [{"name": "first"}]},
-    }
+from tests.kubernetes_controller.pods.samples import INJECTION, pod
 
 
 def changed(injection: Injection = INJECTION, **annotations: str) -> dict[str, Any]:

@@ -11,7 +11,7 @@ from kubernetes_controller.client.objects import Metadata, Pod
 from kubernetes_controller.pods.annotations import STATUS, TRANSPARENT_STATUS, Defaults
 from kubernetes_controller.pods.injection import REDIRECTION, inject
 from kubernetes_controller.pods.transparency import BY_DEFAULT, TRANSPARENT, describe_exception, suits_installation
-from tests.kubernetes_controller.pods.test_injection import INJECTION, pod
+from tests.kubernetes_controller.pods.samples import INJECTION, pod
 
 NEW = msgspec.structs.replace(INJECTION, prefers_transparent=True)
 RESTRICTED = {"pod-security.kubernetes.io/enforce": "restricted"}

@@ -1,20 +1,11 @@
 """Which Services are in the mesh, and which are parts of others."""
 
-from collections.abc import Mapping, Sequence
-from typing import Any
-
 import pytest
 
 from kubernetes_controller.client.objects import Metadata, Service, ServiceSpec
 from kubernetes_controller.services.mesh_services import MeshServices, SelectorIndex
-from kubernetes_controller.services.registrations import Registrations
 from mesh.documents.names import Part, Unresolved
-
-
-def proxy(name: str, status: str = "passing", ports: Sequence[Mapping[str, Any]] = ()) -> Registrations:
-    """The registration of a Pod that provides a service."""
-    service = {"Kind": "connect-proxy", "Proxy": {"DestinationServiceName": name, "LocalServicePorts": ports}}
-    return {("n", "p"): {"Service": service, "Check": {"Status": status}}}
+from tests.kubernetes_controller.services.samples import proxy
 
 
 def service(name: str, **selector: str) -> Service:

@@ -32,8 +32,8 @@ from kubernetes_controller.services.registrations import (
     pod_address,
 )
 from mesh.proxy_code import UNPRIVILEGED
-from tests.kubernetes_controller.pods.test_identities import free
-from tests.kubernetes_controller.pods.test_identities import made as identities
+from tests.kubernetes_controller.pods.fakes import free
+from tests.kubernetes_controller.pods.fakes import made as identities
 
 SLICE: dict[str, Any] = {
     "metadata": {"name": "web-1", "namespace": "shop"},

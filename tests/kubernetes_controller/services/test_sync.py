@@ -29,7 +29,7 @@ from kubernetes_controller.services import sync
 from kubernetes_controller.services.mesh_services import MeshServices
 from kubernetes_controller.services.registrations import Options
 from kubernetes_controller.services.sync import Informers, ServiceSync
-from tests.kubernetes_controller.pods.test_identities import ApiServer, free, made
+from tests.kubernetes_controller.pods.fakes import ApiServer, free, made
 from tests.support.waiting import until_async
 
 NAMES = "kubernetes.io/service-name"

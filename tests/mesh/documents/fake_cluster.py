@@ -14,7 +14,7 @@ from mesh.entries.plan import Key, key_of
 from mesh.entries.validation import normalize_entry
 from mesh.intentions import for_destination, intentions_of
 from model.parsers.config_entry_input import parse_entry
-from tests.mesh.documents.istio.test_security import allowed_by
+from tests.mesh.documents.istio.policies import allowed_by
 
 
 class Written:

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from mesh.documents.state import Rejected, Submission, Takeover
 from tests.mesh.documents.fake_cluster import Written, read
-from tests.mesh.documents.istio.test_security import WEB, policy
+from tests.mesh.documents.istio.policies import WEB, policy
 
 ROUTES = """
 apiVersion: networking.istio.io/v1

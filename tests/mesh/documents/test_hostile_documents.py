@@ -9,25 +9,26 @@ import yaml
 
 from mesh.documents.translation import TRANSLATORS, translate
 from model.go.json import JsonError, parse_json
-from tests.mesh.documents import test_smi
-from tests.mesh.documents.gateway_api import test_kinds
-from tests.mesh.documents.istio import test_security, test_traffic
+from tests.mesh.documents.gateway_api.samples import GATEWAY, route
+from tests.mesh.documents.istio.policies import ALLOW
+from tests.mesh.documents.istio.samples import CANARY, virtual_service
+from tests.mesh.documents.smi_samples import GROUP
 from tests.support.mutate import wrong_json
 
 SAMPLES: list[dict[str, Any]] = list(
     yaml.safe_load_all(
         "\n---\n".join(
             [
-                test_traffic.CANARY,
-                test_traffic.virtual_service(
+                CANARY,
+                virtual_service(
                     "[{match: [{uri: {exact: /a}, headers: {x: {regex: b}}, queryParams: {q: {prefix: c}}}],"
                     "fault: {delay: {fixedDelay: 1s}}, mirror: {host: x}, retries: {attempts: 1, retryOn: 5xx},"
                     "route: [{destination: {host: b}, headers: {request: {set: {a: b}}}}]}]"
                 ).replace("name: web", "name: other"),
-                test_security.ALLOW,
-                test_smi.GROUP.removesuffix("---\n"),
-                test_kinds.GATEWAY.removesuffix("---\n"),
-                test_kinds.route(
+                ALLOW,
+                GROUP.removesuffix("---\n"),
+                GATEWAY.removesuffix("---\n"),
+                route(
                     "{name: edge, namespace: infra}",
                     "[{matches: [{path: {value: /a}}], filters: [{type: URLRewrite, urlRewrite: {path: "
                     "{type: ReplacePrefixMatch, replacePrefixMatch: /}}}], backendRefs: [{name: web, weight: 1}],"
@@ -61,6 +62,6 @@ def test_no_specification_makes_a_translation_fail(spec: Any):
 
 
 def test_no_gateways_of_a_match_make_a_translation_fail():
-    text = test_traffic.virtual_service("[{match: [{gateways: 7}], route: [{destination: {host: b}}]}]")
+    text = virtual_service("[{match: [{gateways: 7}], route: [{destination: {host: b}}]}]")
     (problem,) = translate([yaml.safe_load(text)]).problems
     assert (problem.field, problem.reason) == ("spec.http[0].match[0].gateways", "must be a list")

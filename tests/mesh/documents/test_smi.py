@@ -1,17 +1,7 @@
 """The Service Mesh Interface as configuration entries."""
 
+from tests.mesh.documents.smi_samples import GROUP
 from tests.mesh.documents.translations import entries, translated
-
-GROUP = """
-apiVersion: specs.smi-spec.io/v1alpha4
-kind: HTTPRouteGroup
-metadata: {name: pages}
-spec:
-  matches:
-  - {name: beta, pathRegex: "/.*", methods: ["*"], headers: {X-Beta: "yes|true"}}
-  - {name: info, pathRegex: /info, methods: [GET]}
----
-"""
 
 
 def test_a_traffic_split_becomes_a_weighted_splitter():

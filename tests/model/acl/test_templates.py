@@ -17,7 +17,7 @@ from server.fsm import Fsm
 from server.query.context import ServerMember
 from server.state.store import Store
 from tests.server.endpoints.acl_server import ROOT, AclServer, acl_server, refusal
-from tests.server.leader.test_acl_replication import Secondary
+from tests.server.leader.acl_secondary import Secondary
 
 
 def templated(name: str, variable: str = "", *datacenters: str) -> ACLTemplatedPolicy:

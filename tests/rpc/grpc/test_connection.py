@@ -1,28 +1,10 @@
 """Callers that break HTTP/2's or gRPC's rules."""
 
-from h2.config import H2Configuration
-from h2.connection import H2Connection
 from h2.events import ResponseReceived, TrailersReceived
 
 from rpc.grpc.connection import MAX_MESSAGE, MAX_RESETS, Aborted, Connection, Message, Opened
 from rpc.grpc.status import Code
-
-HEAD = [
-    (":method", "POST"),
-    (":scheme", "http"),
-    (":path", "/a.B/C"),
-    (":authority", "a"),
-    ("content-type", "application/grpc"),
-    ("x-consul-token", "t"),
-]
-
-
-def connected() -> tuple[H2Connection, Connection]:
-    client, server = H2Connection(H2Configuration(client_side=True)), Connection()
-    client.initiate_connection()
-    assert server.receive(client.data_to_send()) == []
-    client.receive_data(server.output())
-    return client, server
+from tests.rpc.grpc.connections import HEAD, connected
 
 
 def test_messages_are_reassembled_from_any_fragments() -> None:

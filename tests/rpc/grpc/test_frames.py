@@ -11,7 +11,7 @@ from h2.settings import SettingCodes
 from rpc.grpc import frames
 from rpc.grpc.connection import MAX_HEADERS, MAX_RESETS, Connection, HalfClosed, Message, Opened
 from rpc.grpc.frames import ErrorCode, encode_frame, encode_number
-from tests.rpc.grpc.test_connection import HEAD, connected
+from tests.rpc.grpc.connections import HEAD, connected
 
 HELLO = frames.PREFACE + frames.encode_settings({})
 OPEN = frames.encode_headers(1, HEAD, last=False)

@@ -19,37 +19,13 @@ from server.compat import own_entries
 from server.leader.configuration_replication import ConfigurationReplication, diff_entries
 from server.leader.gateway_controller import GatewayController
 from server.query.context import propose
-from server.query.dispatch import dispatch
 from tests.server.endpoints.fake import FakeServer
+from tests.server.leader.config_secondary import Secondary
 
 WEB = ServiceConfigEntry(kind="service-defaults", name="web", protocol="http")
 ROUTER = ServiceRouterConfigEntry(kind="service-router", name="web")
 
 LISTENERS = [APIGatewayListener(name="l", port=8080, protocol="http")]
-
-
-class Secondary(FakeServer):
-    """A server of dc2 whose calls to dc1 are answered by the primary server."""
-
-    def __init__(self, primary: FakeServer) -> None:
-        super().__init__()
-        self.datacenter = "dc2"
-        self.elsewhere = {"dc1": ["10.0.0.1:8300"]}
-        self.forward_to = primary
-
-    async def call(self, method: str, args: Any = None, **fields: Any) -> Any:
-        return await (dispatch(self, method, args) if args is not None else super().call(method, **fields))
-
-    async def copy(self) -> None:
-        follower = ConfigurationReplication(self).follower()
-        follower.start()
-        copied = await follower.wait(0, 60)
-        follower.close()
-        if not copied:
-            raise RpcError(str(follower.error))
-
-    def said(self) -> list[Any]:
-        return [(row.hash, type(row)) for row in self.store.config_entries.rows]
 
 
 def test_only_entries_that_differ_are_written() -> None:

@@ -49,10 +49,10 @@ from server.leader import peer_stream
 from server.leader.exports import exported_service
 from server.leader.imports import InvalidExport, diff_service, remove_all_but, remove_empty_nodes
 from server.leader.peer_stream import MAX_QUEUED, PeerStream, apply_changes
+from tests.server.certificate_authority.mesh_server import MeshServer
 from tests.server.endpoints.fake import FakeServer
-from tests.server.endpoints.mesh.test_config_entries import put
-from tests.server.leader.test_secondary_ca import MeshServer
-from tests.server.state.test_peerings import EAST
+from tests.server.endpoints.mesh.entries import put
+from tests.server.state.peering_rows import EAST
 
 TRUST = "11111111-2222-3333-4444-555555555555.consul"
 

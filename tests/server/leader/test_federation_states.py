@@ -6,7 +6,7 @@ from model.store.tables import Watch
 from model.structs.catalog import NodeService
 from server.leader.federation_states import FederationStateReplication
 from tests.server.endpoints.fake import FakeServer
-from tests.server.leader.test_configuration_replication import Secondary
+from tests.server.leader.config_secondary import Secondary
 
 
 async def _gateway(server: FakeServer, name: str) -> None:

@@ -8,7 +8,7 @@ import pytest
 from model.errors import RpcError
 from model.structs.kv import DirEntry
 from server.query import follower_reads
-from tests.agent.http.transport.test_response_cache import World
+from tests.agent.http.transport.world import World
 from tests.server.endpoints.fake import FakeServer
 
 

@@ -17,8 +17,7 @@ from server.query.context import LOCAL, READS, WRITES
 from server.raft.errors import NotLeader
 from server.raft.node_config import Server
 from tests.server.endpoints.fake import FakeServer
-
-SECOND = 1_000_000_000
+from tests.server.query.blocking import SECOND, blocked
 
 
 @pytest.fixture
@@ -29,14 +28,6 @@ def server() -> FakeServer:
 async def put(server: FakeServer, key: str, value: bytes = b"x") -> bool:
     done: bool = await server.call("KVS.Apply", op="set", dir_ent=DirEntry(key=key, value=value))
     return done
-
-
-async def blocked(server: FakeServer, method: str, **fields: Any) -> "asyncio.Task[Any]":
-    """Start a blocking read and return once it waits."""
-    task = asyncio.create_task(server.call(method, max_query_time=300 * SECOND, **fields))
-    while not server.store.watches.waiting_reads and not task.done():
-        await asyncio.sleep(0)
-    return task
 
 
 async def test_a_blocking_read_returns_with_the_change(server: FakeServer) -> None:

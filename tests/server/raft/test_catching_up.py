@@ -20,9 +20,9 @@ from server.raft.protocol.messages import Entry, HardState, SnapshotMeta
 from server.raft.storage.log import MemoryStorage
 from server.raft.storage.snapshot import MemorySnapshots
 from server.raft.transport import Transport
-from tests.server.raft.protocol.test_core import VOTERS, core, heartbeat
-from tests.server.raft.test_driver import Lines
-from tests.server.raft.test_lost_disks import cluster, node
+from tests.server.raft.hosts import Lines
+from tests.server.raft.lost_disks import cluster, node
+from tests.server.raft.protocol.cores import VOTERS, core, heartbeat
 from tests.support.waiting import until_async
 
 

@@ -11,7 +11,7 @@ from server.raft import driver
 from server.raft.chunking import ChunkReassembler, split
 from server.raft.errors import ProposalRejected
 from server.raft.protocol import messages as m
-from tests.server.raft.test_driver import Host, cluster, the_leader
+from tests.server.raft.hosts import Host, cluster, the_leader
 from tests.support.waiting import until_async
 
 

@@ -14,7 +14,7 @@ from server.raft.driver import RaftNode
 from server.raft.engine_host import SubprocessEngine
 from server.raft.errors import LeadershipLost, NotLeader
 from server.raft.node_config import RaftConfig, Server
-from tests.server.raft.test_driver import Host, Lines, cluster, the_leader
+from tests.server.raft.hosts import Host, Lines, cluster, the_leader
 from tests.support.waiting import until_async
 
 DEFAULT = RaftConfig(heartbeat=0.1, election=0.6)

@@ -1,41 +1,20 @@
 """Which services stand behind which gateway, as entries and registrations come and go."""
 
-from typing import Any
-
-from model.commands import CommandType
-from model.structs.catalog import ConnectProxyConfig, NodeService
 from model.structs.config_entries import (
     DestinationConfig,
     IngressGatewayConfigEntry,
     IngressListener,
     IngressService,
-    LinkedService,
     ServiceConfigEntry,
-    TerminatingGatewayConfigEntry,
 )
-from model.structs.config_rpc import ConfigEntryRequest
+from tests.server.state.gateway_rows import proxy, terminating, write
 from tests.server.state.helpers import Machine, service
-
-
-def write(machine: Machine, entry: Any, op: str = "upsert") -> None:
-    machine.apply(CommandType.CONFIG_ENTRY, ConfigEntryRequest(op=op, datacenter="dc1", entry=entry))
 
 
 def ingress(*names: str, name: str = "igw", protocol: str = "http") -> IngressGatewayConfigEntry:
     services = [IngressService(name=one) for one in names]
     listener = IngressListener(port=8080, protocol=protocol, services=services)
     return IngressGatewayConfigEntry(kind="ingress-gateway", name=name, listeners=[listener])
-
-
-def terminating(*names: str, name: str = "tgw") -> TerminatingGatewayConfigEntry:
-    return TerminatingGatewayConfigEntry(
-        kind="terminating-gateway", name=name, services=[LinkedService(name=one, sni=one) for one in names]
-    )
-
-
-def proxy(destination: str) -> NodeService:
-    config = ConnectProxyConfig(destination_service_name=destination)
-    return service(f"{destination}-proxy", kind="connect-proxy", port=20000, proxy=config)
 
 
 def links(machine: Machine, gateway: str) -> list[tuple[str, str, int, int]]:

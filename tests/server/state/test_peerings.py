@@ -25,22 +25,11 @@ from model.structs.peering import (
     PeeringSecrets,
     PeeringTrustBundle,
     PeeringWrite,
-    RemoteInfo,
 )
 from server.fsm import Fsm
 from server.state.peering_records import BUNDLE, PEERING
+from tests.server.state.peering_rows import EAST
 
-EAST = Peering(
-    id="11111111-2222-3333-4444-555555555555",
-    name="east",
-    state=PENDING,
-    meta={"a": "b"},
-    peer_id="22222222-2222-3333-4444-555555555555",
-    peer_ca_pems=["one", "two"],
-    peer_server_name="server.dc2",
-    peer_server_addresses=["10.0.0.1:8503"],
-    remote=RemoteInfo(datacenter="dc2"),
-)
 SECRETS = PeeringSecrets(peering_id=EAST.id, establishment="e", pending="p", active="a")
 
 

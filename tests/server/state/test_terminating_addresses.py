@@ -3,8 +3,8 @@
 from model.commands import CommandType
 from model.structs.catalog import NodeService, ServiceConnect
 from model.structs.operator import SystemMetadataEntry, SystemMetadataRequest
+from tests.server.state.gateway_rows import proxy, terminating, write
 from tests.server.state.helpers import Machine, service
-from tests.server.state.test_gateways import proxy, terminating, write
 
 
 def machine(enabled: bool = True) -> Machine:

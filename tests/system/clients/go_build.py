@@ -7,6 +7,7 @@ from pathlib import Path
 from tests.support.tools import need_program
 from tests.system.clients.fetch import fetch, run
 
+API_SUITE = Path(__file__).with_name("go_api_suite")
 ENVIRONMENT = {"GOTOOLCHAIN": "local", "GOFLAGS": "-mod=readonly -buildvcs=false", "CGO_ENABLED": "0"}
 """Use the installed toolchain, and exactly the modules in go.sum."""
 

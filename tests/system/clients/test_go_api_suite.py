@@ -15,9 +15,8 @@ import pytest
 from tests.support.fork_client import preloaded_command
 from tests.support.netns import ports_of_its_own
 from tests.system.clients.fetch import run
-from tests.system.clients.go_build import build
+from tests.system.clients.go_build import API_SUITE, build
 
-PROGRAM = Path(__file__).with_name("go_api_suite")
 MODULE = "github.com/hashicorp/consul/api"
 PACKAGES = {MODULE: 228, f"{MODULE}/watch": 22, f"{MODULE}/v2": 227, f"{MODULE}/v2/watch": 22}
 """The packages with tests, and the minimum number of tests, so that none goes missing unnoticed."""
@@ -81,7 +80,7 @@ def run_all(binary: Path, here: Path) -> tuple[dict[str, str], set[str], str]:
 @pytest.mark.xdist_group("kubernetes")  # Both are heavy, so never run them together.
 @pytest.mark.parametrize("package", PACKAGES)
 def test_the_go_clients_own_suite_passes(tmp_path: Path, package: str) -> None:
-    binary = build(PROGRAM, package, tmp_path / "suite.test", tests=True, may_be_refused="/v2" in package)
+    binary = build(API_SUITE, package, tmp_path / "suite.test", tests=True, may_be_refused="/v2" in package)
     command = tmp_path / "bin" / "consul"
     command.parent.mkdir()
     # The tests cycle through hundreds of ports, and must not take one from another test's restarting agent.

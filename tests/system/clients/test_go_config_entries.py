@@ -14,8 +14,7 @@ import pytest
 from model.go.weak_decode import WeakError
 from model.parsers.config_entry_input import parse_entry
 from tests.system.clients.fetch import run
-from tests.system.clients.go_build import build
-from tests.system.clients.test_go_api_suite import PROGRAM
+from tests.system.clients.go_build import API_SUITE, build
 
 _ENTERPRISE = "Consul Enterprise only"
 UNSUPPORTED_KINDS = {
@@ -54,7 +53,7 @@ def unknown_fields(entry: dict[str, object]) -> set[str]:
 
 @pytest.mark.timeout(600)
 def test_every_field_is_known(tmp_path: Path) -> None:
-    written = run([build(PROGRAM, "./entries", tmp_path / "entries")], tmp_path, {}, 60)
+    written = run([build(API_SUITE, "./entries", tmp_path / "entries")], tmp_path, {}, 60)
     assert written.returncode == 0, written.stdout[-3000:]
     entries = {entry["Kind"]: entry for entry in map(json.loads, written.stdout.splitlines())}
     assert len(entries) == 19

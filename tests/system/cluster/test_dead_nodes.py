@@ -3,7 +3,7 @@
 import signal
 from pathlib import Path
 
-from tests.system.cluster.test_zones_and_upgrades import Fleet
+from tests.system.cluster.fleet import Fleet
 
 
 def test_dead_nodes_and_services_are_removed_automatically(tmp_path: Path) -> None:

@@ -8,7 +8,7 @@ from typing import Any
 
 from tests.support.cluster import three_servers
 from tests.support.process import Agent
-from tests.system.cluster.security.test_access import ACL, ROOT, good
+from tests.system.cluster.security.access import ACL, ROOT, good
 
 RULES = 'key_prefix "" { policy = "write" } session_prefix "" { policy = "write" } node_prefix "" { policy = "read" }'
 

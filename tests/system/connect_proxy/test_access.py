@@ -5,49 +5,17 @@ from __future__ import annotations
 import contextlib
 import socket
 import threading
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 from tests.support.process import Agent, free_ports
 from tests.support.waiting import until
+from tests.system.connect_proxy.echo import answers, echoing
 
 ROOT = "10000000-0000-4000-8000-000000000001"
 DB = "30000000-0000-4000-8000-000000000003"
 WEB = "40000000-0000-4000-8000-000000000004"
-
-
-@contextmanager
-def echoing(port: int) -> Iterator[None]:
-    """An echo server behind the sidecar."""
-    listener = socket.create_server(("127.0.0.1", port))
-
-    def serve() -> None:
-        while True:
-            try:
-                connection, _ = listener.accept()
-            except OSError:
-                return
-            with connection, contextlib.suppress(OSError):
-                while data := connection.recv(4096):
-                    connection.sendall(data)
-
-    threading.Thread(target=serve, daemon=True).start()
-    try:
-        yield
-    finally:
-        listener.close()
-
-
-def answers(port: int, address: str = "127.0.0.1") -> bool:
-    """Whether the upstream at a port answers; a proxy that may not call just closes the connection."""
-    try:
-        with socket.create_connection((address, port), timeout=2) as connection:
-            connection.sendall(b"hello")
-            return connection.recv(16) == b"hello"
-    except OSError:
-        return False
 
 
 def test_connections_need_an_intention_and_proxies_need_a_token(tmp_path: Path) -> None:

@@ -11,7 +11,7 @@ import pytest
 from tests.support.netns import Network
 from tests.support.servers import PORTS, ServerInNamespace
 from tests.support.tools import lacking
-from tests.system.connect_proxy.test_access import answers, echoing
+from tests.system.connect_proxy.echo import answers, echoing
 
 
 @pytest.fixture(scope="module")

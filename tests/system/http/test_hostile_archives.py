@@ -26,7 +26,7 @@ from server.snapshot_archive import read_archive
 from tests.support.mutate import wrong_bytes
 from tests.support.process import Agent, dev_agent
 from tests.support.usage import unexpected, usage
-from tests.system.http.test_hostile_bodies import BODIES, OFF
+from tests.system.http.bodies import BODIES, OFF
 
 TRIES = int(os.environ.get("LICTOR_FUZZ_REQUESTS", "1500"))
 SEED = int(os.environ.get("LICTOR_FUZZ_SEED", "1"))

@@ -18,7 +18,7 @@ import pytest
 from agent.config.version import VERSION
 from tests.support.kubernetes.control_plane import ControlPlane
 from tests.support.kubernetes.gateway_api import define, need_gateway_api
-from tests.system.kubernetes.test_kubernetes import entry, manifests, rolled_out
+from tests.system.kubernetes.installation import entry, manifests, rolled_out
 
 REPORTS = os.environ.get("LICTOR_GATEWAY_REPORT", "")
 ONLY = os.environ.get("LICTOR_GATEWAY_TEST", "")

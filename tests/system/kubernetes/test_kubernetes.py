@@ -32,11 +32,10 @@ from tests.support.kubernetes.gateway_api import define
 from tests.support.kubernetes.kubelet import NODES
 from tests.support.netns import enter_named
 from tests.support.tools import need_program
+from tests.system.kubernetes.installation import LICTOR, VM, condition, entry, manifests, pod_of, rolled_out
 
 pytestmark = [pytest.mark.xdist_group("kubernetes"), pytest.mark.timeout(900)]
 
-LICTOR = [sys.executable, "-m", "agent.cli.main"]
-VM = "10.244.200.1"
 AWAY = float(os.environ.get("LICTOR_API_AWAY", "5"))
 """Seconds without an API server."""
 LEGACY = {"name": "legacy", "action": "allow"}
@@ -50,12 +49,6 @@ def kubernetes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ControlPlan
     images = {"lictor": [str(Path(sys.executable).with_name("lictor"))], "app": [sys.executable, str(APP)]}
     with ControlPlane(tmp_path_factory.mktemp("kubernetes"), images) as found:
         yield found
-
-
-def manifests(*values: str) -> str:
-    return subprocess.run(
-        [*LICTOR, "kubernetes", "manifests", *values], capture_output=True, text=True, check=True
-    ).stdout
 
 
 def workload(
@@ -103,24 +96,6 @@ def workload(
     return "\n---\n".join(map(json.dumps, documents))
 
 
-def entry(kind: str, name: str, spec: dict[str, Any]) -> str:
-    """A configuration entry as a document."""
-    about = {"apiVersion": "consul.hashicorp.com/v1alpha1", "kind": kind, "metadata": {"name": name}}
-    return json.dumps({**about, "spec": spec})
-
-
-def rolled_out(kubernetes: ControlPlane, kind: str, name: str, namespace: str = "default") -> None:
-    """Wait until all Pods of a Deployment or StatefulSet are ready, and only those of its newest revision are left."""
-
-    def done() -> bool:
-        found = kubernetes.get(kind, name, "-n", namespace)
-        status, wanted = found["status"], found["spec"]["replicas"]
-        counts = [status.get(key, 0) for key in ("readyReplicas", "updatedReplicas", "replicas")]
-        return counts == [wanted] * 3 and status.get("observedGeneration") == found["metadata"]["generation"]
-
-    kubernetes.until(done, f"{kind} {name} is rolled out")
-
-
 def nodes_replaced(kubernetes: ControlPlane) -> None:
     """Wait until each node has a proxy of the newest revision."""
 
@@ -131,11 +106,6 @@ def nodes_replaced(kubernetes: ControlPlane) -> None:
         return counts == [len(NODES)] * 3 and status.get("observedGeneration") == found["metadata"]["generation"]
 
     kubernetes.until(done, "all nodes have their proxies")
-
-
-def pod_of(kubernetes: ControlPlane, name: str) -> str:
-    found = kubernetes.get("pods", "-l", f"app={name}")
-    return str(next(one["metadata"]["name"] for one in found if "deletionTimestamp" not in one["metadata"]))
 
 
 def test_the_printed_manifests_install_everything(kubernetes: ControlPlane) -> None:
@@ -553,10 +523,6 @@ def test_a_same_named_account_cannot_claim_another_namespaces_service(kubernetes
 
 def split(weight: int) -> str:
     return entry("ServiceSplitter", "tcp-only", {"splits": [{"weight": weight}]})
-
-
-def condition(kubernetes: ControlPlane, kind: str, name: str) -> Any:
-    return kubernetes.get(kind, name)["status"]["conditions"][0]
 
 
 def test_a_policy_that_cannot_be_enforced_closes_its_service_and_says_so(kubernetes: ControlPlane) -> None:

@@ -24,7 +24,7 @@ from tests.support.kubernetes.control_plane import HOST, PORT, TOKEN, ControlPla
 from tests.support.netns import enter_named
 from tests.support.terminal import Terminal, code_blocks, type_until_seen
 from tests.support.tools import need_program
-from tests.system.kubernetes.test_kubernetes import VM, condition, entry, pod_of
+from tests.system.kubernetes.installation import VM, condition, entry, pod_of
 
 pytestmark = [pytest.mark.xdist_group("kubernetes-clusters"), pytest.mark.timeout(900)]
 

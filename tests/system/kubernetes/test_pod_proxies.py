@@ -21,7 +21,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from kubernetes_controller.client.objects import EndpointSlice, Pod, Service
 from kubernetes_controller.pods.annotations import PREFIX, STATUS, parse_annotations
 from kubernetes_controller.services.registrations import Options, compose_registrations
-from tests.kubernetes_controller.pods.test_identities import free
+from tests.kubernetes_controller.pods.fakes import free
 from tests.support.kubernetes.app import APP, ask
 from tests.support.netns import Host, Network
 from tests.support.process import Agent

@@ -3,31 +3,12 @@
 import pytest
 
 from mesh.documents.timeouts import LIFTED_TIMEOUT_MS
+from tests.mesh.documents.istio.samples import CANARY, virtual_service
 from tests.mesh.documents.translations import entries, shown, translated
 
 NO_TIMEOUT = {"RequestTimeout": "-1ns"}
 UNLIMITED = {"Protocol": "http", "LocalRequestTimeoutMs": LIFTED_TIMEOUT_MS}
 OTHER_REQUESTS = {"Destination": NO_TIMEOUT}
-CANARY = """
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: web}
-spec:
-  hosts: [web.default.svc.cluster.local]
-  http:
-  - route:
-    - {destination: {host: web, subset: v1}, weight: 90}
-    - {destination: {host: web, subset: v2}, weight: 10}
----
-apiVersion: networking.istio.io/v1
-kind: DestinationRule
-metadata: {name: web}
-spec:
-  host: web
-  subsets:
-  - {name: v1, labels: {version: v1}}
-  - {name: v2, labels: {version: v2}}
-"""
 
 
 def test_a_canary_is_a_splitter_between_subsets():
@@ -44,13 +25,6 @@ def test_a_canary_is_a_splitter_between_subsets():
             "Splits": [{"ServiceSubset": "v1", "Weight": 90}, {"ServiceSubset": "v2", "Weight": 10}]
         },
     }
-
-
-def virtual_service(http: str) -> str:
-    return (
-        "apiVersion: networking.istio.io/v1beta1\nkind: VirtualService\nmetadata: {name: web}\n"
-        f"spec: {{hosts: [web], http: {http}}}\n"
-    )
 
 
 def test_paths_are_rewritten_for_every_kind_of_match():

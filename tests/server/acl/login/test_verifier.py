@@ -15,9 +15,9 @@ from server.acl.login.errors import InvalidSettings, LoginRefused
 from server.acl.login.http_request import HttpRequest, HttpResponse, RequestFailed
 from server.acl.login.identity import KubernetesFields, ServiceAccount
 from server.acl.login.verifier import MAX_SOURCES, Verifier
+from tests.server.acl.login.aws_requests import ENTITY, HEADERS, SESSION, bearer, caller_answer, role_answer
 from tests.server.acl.login.counterparts import counterpart
 from tests.server.acl.login.kubernetes_api import KubernetesApi
-from tests.server.acl.login.test_aws_iam import ENTITY, HEADERS, SESSION, bearer, caller_answer, role_answer
 from tests.server.acl.login.tokens import key_set, rsa_key, sign, usual
 
 

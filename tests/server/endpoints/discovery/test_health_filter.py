@@ -6,7 +6,7 @@ import pytest
 
 from model.structs.catalog import HealthCheck, NodeService
 from tests.server.endpoints.fake import FakeServer
-from tests.server.query.test_query_path import blocked
+from tests.server.query.blocking import blocked
 
 OVER_HTTP = {"Datacenter": "dc1", "Ip": "127.0.0.1"}
 """The source of a request that a client agent passes on from its HTTP API, as recorded."""

@@ -9,37 +9,18 @@ import pytest
 from mesh.entries import graph
 from model.commands import CommandType, encode_command
 from model.errors import RpcError
-from model.go.weak_decode import decode_weakly
 from model.structs.catalog import NodeService
 from model.structs.config_entries import ServiceConfigEntry
-from model.structs.config_rpc import CONFIG_ENTRY_KINDS, ConfigEntryRequest
+from model.structs.config_rpc import ConfigEntryRequest
 from model.structs.intentions import IntentionMatchEntry, IntentionQueryCheck, IntentionQueryMatch
 from server.query.context import ServerMember
 from tests.server.endpoints.fake import FakeServer
+from tests.server.endpoints.mesh.entries import delete, entry, put, refused
 
 
 @pytest.fixture
 def server() -> FakeServer:
     return FakeServer()
-
-
-def entry(**raw: Any) -> Any:
-    cls = CONFIG_ENTRY_KINDS[raw["Kind"]]
-    return decode_weakly(cls, raw, ignored=frozenset() if "kind" in cls.__struct_fields__ else frozenset(("kind",)))
-
-
-async def put(server: FakeServer, **raw: Any) -> Any:
-    return await server.call("ConfigEntry.Apply", op="upsert", entry=entry(**raw))
-
-
-async def delete(server: FakeServer, kind: str, name: str) -> Any:
-    return await server.call("ConfigEntry.Delete", op="delete", entry=entry(Kind=kind, Name=name))
-
-
-async def refused(answer: Any) -> str:
-    with pytest.raises(RpcError) as caught:
-        await answer
-    return caught.value.text
 
 
 def ingress(service: dict[str, Any], **listener: Any) -> dict[str, Any]:

@@ -6,7 +6,7 @@ import pytest
 
 from tests.server.endpoints.acl_server import ROOT, acl_server
 from tests.server.endpoints.fake import FakeServer
-from tests.server.endpoints.mesh.test_config_entries import put
+from tests.server.endpoints.mesh.entries import put
 
 
 async def proxy(server: FakeServer, name: str, *upstreams: str) -> None:

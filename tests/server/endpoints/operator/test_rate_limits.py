@@ -19,7 +19,7 @@ from server.query.context import ServerMember
 from server.query.dispatch import dispatch
 from tests.server.endpoints.acl_server import ROOT, acl_server
 from tests.server.endpoints.fake import FakeServer
-from tests.server.endpoints.mesh.test_config_entries import delete, put, refused
+from tests.server.endpoints.mesh.entries import delete, put, refused
 
 RATES = {"ReadRate": 5.0, "WriteRate": None}
 FROM_CONSUL = {

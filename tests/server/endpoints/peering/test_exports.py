@@ -8,7 +8,7 @@ from model.structs.catalog import NodeService
 from model.structs.catalog_rpc import RegisterRequest
 from model.structs.config_entries import ExportedService, ExportedServicesConfigEntry, ServiceConsumer
 from server.endpoints.peering.exports import PROXY_SUFFIX
-from tests.server.leader.test_secondary_ca import MeshServer
+from tests.server.certificate_authority.mesh_server import MeshServer
 
 
 def export(name: str, *consumers: ServiceConsumer) -> ExportedService:

@@ -24,7 +24,7 @@ from server.endpoints.peering import peers as peering
 from server.endpoints.peering.peer_port import error_code
 from server.endpoints.peering.peers import mesh_gateway_addresses, parse_token
 from server.query.context import Context, ServerMember
-from tests.server.leader.test_secondary_ca import MeshServer
+from tests.server.certificate_authority.mesh_server import MeshServer
 
 
 async def cluster() -> MeshServer:

@@ -12,7 +12,7 @@ import pytest
 
 from server.raft.errors import ConfigurationError
 from tests.server.raft.hashicorp.fake_leader import FakeLeader, entry, members
-from tests.server.raft.test_driver import Host
+from tests.server.raft.hosts import Host
 from tests.support.waiting import until_async
 
 MEMBERS = entry(1, members("a", "consul"), 5)

@@ -15,7 +15,7 @@ from server.raft.protocol.messages import Configuration, Entry, HardState
 from server.raft.storage.log import LoadedLog, MemoryStorage, WriteAheadLog
 from server.raft.storage.recovery import IDENTITY, claim_directory, inspect_directory, read_peers, rebuild, write_peers
 from server.raft.storage.snapshot import DiskSnapshots, MemorySnapshots
-from tests.server.raft.test_driver import Lines
+from tests.server.raft.hosts import Lines
 
 GOOD = {"id": "a", "address": "10.0.0.1:8300"}
 

@@ -12,7 +12,7 @@ from multidict import CIMultiDict
 from agent.config.settings import Config
 from agent.http.transport.fast_path import Incoming
 from model.acl.authorizer import ALLOW_ALL, Authorizer
-from tests.agent.http.transport.test_response_cache import World
+from tests.agent.http.transport.world import World
 
 ODD = (" a", "a ", "a/../b", "..", "a/b/..")
 PLAIN = ("a", "a b", "a..b", "...", "a/ /b", "caché:1")

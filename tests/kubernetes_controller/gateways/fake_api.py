@@ -1,0 +1,30 @@
+"""A Kubernetes API server for tests of Gateways."""
+
+from typing import Any
+
+from kubernetes_controller.client.api import Access, KubernetesError
+from kubernetes_controller.pods.injection import Injection
+
+INJECTION = Injection(image="lictor", servers="s")
+
+
+class Api:
+    """Accepts everything except objects with the label `bad`."""
+
+    access = Access("", None, lambda: "", "lictor")
+
+    def __init__(self) -> None:
+        self.applied: list[str] = []
+        self.deleted: list[str] = []
+        self.statuses: dict[str, Any] = {}
+
+    async def apply(self, path: str, body: dict[str, Any]) -> None:
+        if "bad" in body["metadata"]["labels"]:
+            raise KubernetesError(422, "Invalid", "bad is no label")
+        self.applied.append(path)
+
+    async def delete(self, path: str) -> None:
+        self.deleted.append(path)
+
+    async def merge(self, path: str, body: dict[str, Any]) -> None:
+        self.statuses[path.split("/")[-2]] = body["status"]
