@@ -7,6 +7,7 @@ from typing import Any
 
 from model.errors import RpcError
 from model.go.weak_decode import WeakError
+from model.kinds import EntryKind
 from model.parsers.config_entry_input import parse_entry
 from model.structs.config_rpc import ConfigEntryQuery, ConfigEntryRequest, kind_of
 from model.structs.operator import FeatureGateQuery, FeatureGateSetRequest
@@ -43,7 +44,7 @@ async def write_entries(server: Server, entries: Iterable[dict[str, Any]]) -> No
     for raw in entries:
         try:
             entry = parse_entry(raw)
-            name = getattr(entry, "name", "") or ("global" if kind_of(entry) == "proxy-defaults" else "mesh")
+            name = getattr(entry, "name", "") or ("global" if kind_of(entry) == EntryKind.PROXY_DEFAULTS else "mesh")
             secret = server.management_secret
             query = ConfigEntryQuery(kind=kind_of(entry), name=name, token=secret)
             if (await server.call("ConfigEntry.Get", query)).entry is None:

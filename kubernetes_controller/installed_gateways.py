@@ -23,10 +23,10 @@ from kubernetes_controller.services.registrations import (
     origin_metadata,
     pod_address,
 )
+from model.kinds import EntryKind, ServiceKind
 
 log = logging.getLogger("lictor.kubernetes")
 
-MESH, INGRESS, TERMINATING = "mesh-gateway", "ingress-gateway", "terminating-gateway"
 KIND = f"{PREFIX}gateway-kind"
 PORT = f"{PREFIX}mesh-gateway-container-port"
 WAN_SOURCE, WAN_STATIC, WAN_PORT = (
@@ -89,7 +89,9 @@ class InstalledGateways:
         index = ""
         while True:
             try:
-                _, index = await self._cluster.blocking_get(f"/v1/config/{TERMINATING}", index, RESYNC_INTERVAL)
+                _, index = await self._cluster.blocking_get(
+                    f"/v1/config/{EntryKind.TERMINATING_GATEWAY}", index, RESYNC_INTERVAL
+                )
                 async with self._lock:
                     for gateway in list(self._gateways.values()):
                         await self._write_role(gateway)
@@ -108,11 +110,11 @@ class InstalledGateways:
 
     async def _write_role(self, gateway: _Gateway) -> None:
         method = self._identities.method
-        if not method or gateway.kind == INGRESS:
+        if not method or gateway.kind == ServiceKind.INGRESS_GATEWAY:
             return
         rules = _MESH_RULES
-        if gateway.kind == TERMINATING:
-            entry = await self._cluster.get(f"/v1/config/{TERMINATING}/{gateway.name}") or {}
+        if gateway.kind == ServiceKind.TERMINATING_GATEWAY:
+            entry = await self._cluster.get(f"/v1/config/{EntryKind.TERMINATING_GATEWAY}/{gateway.name}") or {}
             rules = terminating_rules(link["Name"] for link in entry.get("Services") or ())
         account = self._home, gateway.name
         await grant_role(self._cluster, method, account, self._role_name(gateway), self._description, rules)
@@ -143,7 +145,11 @@ def _gateway_pods(
     for endpoint in (item for endpoint_slice in slices for item in endpoint_slice.endpoints or ()):
         target = endpoint.target_ref
         pod = pod_of((namespace, target.name)) if target is not None and target.kind == "Pod" else None
-        if pod is None or pod.metadata.annotations.get(KIND) not in (MESH, INGRESS, TERMINATING):
+        if pod is None or pod.metadata.annotations.get(KIND) not in (
+            ServiceKind.MESH_GATEWAY,
+            ServiceKind.INGRESS_GATEWAY,
+            ServiceKind.TERMINATING_GATEWAY,
+        ):
             continue
         if pod.spec.node_name and pod.status.host_ip and endpoint.addresses:
             yield pod, endpoint
@@ -161,7 +167,7 @@ def compose_instance(service: Service, pod: Pod, endpoint: Endpoint) -> dict[str
         "Port": port,
         "Meta": origin_metadata(service, pod),
     }
-    if annotations[KIND] == MESH:
+    if annotations[KIND] == ServiceKind.MESH_GATEWAY:
         wan_address, wan_port = _wan_address(service, pod)
         tagged = {"lan": {"Address": address, "Port": port}, "wan": {"Address": wan_address, "Port": wan_port}}
         instance["TaggedAddresses"] = tagged

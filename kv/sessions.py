@@ -8,6 +8,8 @@ import msgspec
 from kv.keys import KvTable
 from model.commands import Command, CommandType, Record
 from model.errors import RpcError
+from model.go.durations import SECOND
+from model.kinds import CRITICAL
 from model.store.tables import Indexes, Journal, Table, Watch
 from model.structs.catalog import HealthCheck
 from model.structs.session import Session, SessionRequest
@@ -15,7 +17,6 @@ from model.structs.session import Session, SessionRequest
 SESSIONS = "sessions"
 RELEASE = "release"
 DELETE = "delete"
-SECOND = 1_000_000_000
 
 
 class CatalogLookup(Protocol):
@@ -102,7 +103,7 @@ class Sessions:
             check = self._health.check(session.node, check_id)
             if check is None:
                 raise RpcError(f"Missing check '{check_id}' registration")
-            if check.status == "critical":
+            if check.status == CRITICAL:
                 raise RpcError(f"Check '{check_id}' is in {check.status} state")
         row = msgspec.structs.replace(session, behavior=behavior, create_index=index, modify_index=index)
         self.rows.put(row)

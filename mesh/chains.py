@@ -15,6 +15,7 @@ from mesh.services.localities import NEAR_FIRST
 from model.errors import RpcError
 from model.go.durations import SECOND
 from model.go.structure_hash import hash_int, hash_string, struct_hasher
+from model.kinds import EntryKind
 from model.structs.catalog import MeshGatewayConfig, TransparentProxyConfig
 from model.structs.config_entries import ProxyConfigEntry, ServiceConfigEntry
 from model.structs.discovery_chain import (
@@ -89,8 +90,8 @@ _HASH_OF_OVERRIDES = struct_hasher(
 def find_protocol_source(lookup: Lookup, service: str) -> str:
     """Return the service whose defaults define a service's protocol: itself, or the one that it redirects to."""
     visited = {service}
-    while lookup("service-defaults", service) is None:
-        entry = lookup("service-resolver", service)
+    while lookup(EntryKind.SERVICE_DEFAULTS, service) is None:
+        entry = lookup(EntryKind.SERVICE_RESOLVER, service)
         redirect = entry.redirect if isinstance(entry, ServiceResolverConfigEntry) else None
         if redirect is None or redirect.peer or redirect.service in ("", *visited):
             break
@@ -101,7 +102,7 @@ def find_protocol_source(lookup: Lookup, service: str) -> str:
 
 def protocol_of(lookup: Lookup, service: str, port: str = "") -> str:
     """Return the protocol of a service, or of one of its named ports: its own, that of all proxies, or tcp."""
-    defaults = lookup("service-defaults", find_protocol_source(lookup, service))
+    defaults = lookup(EntryKind.SERVICE_DEFAULTS, find_protocol_source(lookup, service))
     if isinstance(defaults, ServiceConfigEntry):
         port_protocols = (item.protocol for item in defaults.ports or () if port and item.name.lower() == port.lower())
         if protocol := next(port_protocols, defaults.protocol):
@@ -111,7 +112,7 @@ def protocol_of(lookup: Lookup, service: str, port: str = "") -> str:
 
 def common_protocol(lookup: Lookup) -> str:
     """Return the protocol of services that do not define one."""
-    common = lookup("proxy-defaults", "global")
+    common = lookup(EntryKind.PROXY_DEFAULTS, "global")
     if isinstance(common, ProxyConfigEntry):
         protocol = (common.config or {}).get("protocol")
         if isinstance(protocol, float) and protocol.is_integer():
@@ -203,7 +204,7 @@ class _Compiler:
         self.drop_unreachable(start)
         first = self.nodes[start]
         target = self.targets[first.resolver.target] if first.resolver is not None else None
-        defaults = self.lookup("service-defaults", self.name)
+        defaults = self.lookup(EntryKind.SERVICE_DEFAULTS, self.name)
         if self.overrides.protocol and self.overrides.protocol != self.protocol:
             self.effective_overrides = self.effective_overrides._replace(protocol=self.overrides.protocol)
         return CompiledDiscoveryChain(
@@ -231,7 +232,7 @@ class _Compiler:
 
     def defaults(self, service: str) -> list[ServiceConfigEntry | ProxyConfigEntry]:
         """Return the defaults for calls to a service: its own entry, and that for all proxies."""
-        entries = (self.lookup("service-defaults", service), self.lookup("proxy-defaults", "global"))
+        entries = (self.lookup(EntryKind.SERVICE_DEFAULTS, service), self.lookup(EntryKind.PROXY_DEFAULTS, "global"))
         return [entry for entry in entries if isinstance(entry, ServiceConfigEntry | ProxyConfigEntry)]
 
     def check_protocol(self) -> None:
@@ -280,7 +281,7 @@ class _Compiler:
     # Routers
 
     def start_node(self) -> str:
-        router = self.lookup("service-router", self.name) if self.uses_routing else None
+        router = self.lookup(EntryKind.SERVICE_ROUTER, self.name) if self.uses_routing else None
         all_routes = (router.routes or ()) if isinstance(router, ServiceRouterConfigEntry) else ()
         own_routes = [route for route in all_routes if match_of(route).port.lower() == self.port]
         if router is None or (not own_routes and (self.port or all_routes)):
@@ -312,7 +313,7 @@ class _Compiler:
 
     def splitter_or_resolver_node(self, service: str, ancestors: tuple[str, ...], port: str | None = None) -> str:
         """Return the node for a service without a subset. `ancestors` are the splitters that lead here."""
-        splitter = self.lookup("service-splitter", service) if self.uses_routing else None
+        splitter = self.lookup(EntryKind.SERVICE_SPLITTER, service) if self.uses_routing else None
         if not isinstance(splitter, ServiceSplitterConfigEntry):
             return self.resolver_node(_Destination(service, "", self.datacenter, port=port))
         name = f"{service}.{_SCOPE}{_suffix(port)}"
@@ -373,12 +374,12 @@ class _Compiler:
         visited: list[str] = []
         while True:
             if destination.peer:  # The peer resolves it further; only the connection settings are local.
-                entry = self.lookup("service-resolver", destination.service)
+                entry = self.lookup(EntryKind.SERVICE_RESOLVER, destination.service)
                 return destination, entry if isinstance(entry, ServiceResolverConfigEntry) else None
             if destination.id in visited:
                 raise RpcError(f"detected circular resolver redirect: [{' -> '.join((*visited, destination.id))}]")
             visited.append(destination.id)
-            entry = self.lookup("service-resolver", destination.service)
+            entry = self.lookup(EntryKind.SERVICE_RESOLVER, destination.service)
             self.check_same_protocol(destination.service, destination.port)
             if not isinstance(entry, ServiceResolverConfigEntry):
                 return self.validate_destination(destination, None), None
@@ -403,7 +404,7 @@ class _Compiler:
         return destination
 
     def external_sni(self, service: str) -> str:
-        defaults = self.lookup("service-defaults", service)
+        defaults = self.lookup(EntryKind.SERVICE_DEFAULTS, service)
         return defaults.external_sni if isinstance(defaults, ServiceConfigEntry) else ""
 
     def target(self, destination: _Destination, entry: ServiceResolverConfigEntry | None) -> DiscoveryTarget:
@@ -454,7 +455,7 @@ class _Compiler:
 
     def locality_policy(self, entry: ServiceResolverConfigEntry | None) -> PrioritizeByLocality | None:
         """Return the policy that prefers nearby instances, from the service's entry or that for all proxies."""
-        for config in (entry, self.lookup("proxy-defaults", "global")):
+        for config in (entry, self.lookup(EntryKind.PROXY_DEFAULTS, "global")):
             policy = config.prioritize_by_locality if config is not None else None
             if policy is not None and policy.mode:
                 return PrioritizeByLocality(mode=policy.mode) if policy.mode == NEAR_FIRST else None
@@ -487,7 +488,7 @@ class _Compiler:
             if resolved.id == destination.id or resolved.id in targets:
                 continue
             targets.append(self.target(resolved, other_entry).id)
-        common = self.lookup("proxy-defaults", "global")
+        common = self.lookup(EntryKind.PROXY_DEFAULTS, "global")
         policy = definition.policy
         if (policy is None or not policy.mode) and isinstance(common, ProxyConfigEntry):
             policy = common.failover_policy

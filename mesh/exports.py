@@ -2,9 +2,10 @@
 
 from collections.abc import Iterable
 
+from model.kinds import EntryKind
 from model.structs.config_entries import ExportedServicesConfigEntry, MeshConfigEntry
 
-EXPORTS = ("exported-services", "default")
+EXPORTS = (EntryKind.EXPORTED_SERVICES, "default")
 """Kind and name of the entry."""
 WILDCARD = "*"
 NEVER_EXPORTED = frozenset(("consul",))

@@ -13,10 +13,10 @@ from mesh.entries.jwt_providers import check_requirements
 from mesh.entries.permissions import check_permissions
 from mesh.intentions import normalize_intentions, with_source
 from model.errors import RpcError
+from model.kinds import EntryKind
 from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.intentions import IntentionMutation, SourceIntention
 
-KIND = "service-intentions"
 Entry = ServiceIntentionsConfigEntry
 Check = Callable[[str, bool, Entry], None]
 """Validates the entry that a change produces, given the operation and whether it is by name. Raises RpcError."""
@@ -70,7 +70,7 @@ def find(entries: Iterable[Entry], identifier: str, verb: str) -> tuple[Entry, S
 
 
 def _find_entry(entries: Iterable[Entry], name: str) -> Entry:
-    return next((entry for entry in entries if entry.name == name), Entry(kind=KIND, name=name))
+    return next((entry for entry in entries if entry.name == name), Entry(kind=EntryKind.SERVICE_INTENTIONS, name=name))
 
 
 def _require_value(change: IntentionMutation) -> SourceIntention:

@@ -11,6 +11,7 @@ from typing import Generic, NamedTuple, Protocol, TypeVar
 import msgspec
 
 from mesh.snapshot.requests import JwtRequirement, Permission, RequestMatch, Rule, header_match
+from model.kinds import EntryKind
 from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.intentions import Intention, IntentionJWTRequirement, IntentionPermission, SourceIntention
 
@@ -211,4 +212,4 @@ def normalize_intentions(entry: ServiceIntentionsConfigEntry) -> ServiceIntentio
         for source in entry.sources or ()
     ]
     sources.sort(key=lambda source: -source.precedence)
-    return msgspec.structs.replace(entry, kind="service-intentions", sources=sources)
+    return msgspec.structs.replace(entry, kind=EntryKind.SERVICE_INTENTIONS, sources=sources)

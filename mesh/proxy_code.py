@@ -16,12 +16,13 @@ import msgspec
 
 from model.acl.authorizer import Authorizer
 from model.errors import RpcError
+from model.kinds import ServiceKind
 from model.structs.catalog import AccessLogsConfig, ConnectProxyConfig, EnvoyExtension, NodeService
 from model.structs.config_entries import ProxyConfigEntry, ServiceConfigEntry
 
 UNPRIVILEGED = "lictor_unprivileged_code"
 """The mark: a key of a registration's `Proxy.Config`, or of the `Meta` of service-defaults. Its value has no effect."""
-KEY_HOLDING_KINDS = ("terminating-gateway", "api-gateway")
+KEY_HOLDING_KINDS = (ServiceKind.TERMINATING_GATEWAY, ServiceKind.API_GATEWAY)
 """The gateways that hold the keys of other services, or those of certificate entries."""
 NOT_SERVED = (
     "the proxy's configuration has code that was written without mesh:write; "

@@ -9,6 +9,7 @@ from typing import Any
 from eventloop.offload import Unanswered, run_or_offload
 from model.codec.wire import Wire, WireError
 from model.errors import RpcError
+from model.go.durations import SECOND
 from model.load import USAGE
 from model.methods import METHODS
 from model.structs.base import Query
@@ -36,7 +37,6 @@ UNACKNOWLEDGED_TIMEOUT = 5.0
 IDLE_STREAMS = 32
 PER_CHARGE = 25
 """For replies sent as one string, such as lists of configuration entries: characters that cost as much as a row."""
-_SECOND = 1_000_000_000
 DEFAULT_QUERY_TIME = 300.0
 _Route = tuple[str, bool]
 """An address, and whether the connections are for writes."""
@@ -156,7 +156,7 @@ async def _close_all(connections: Iterable[_Connection]) -> None:
 def _blocking_seconds(args: Wire) -> float:
     """Return the seconds for which a call may block."""
     if isinstance(args, Query) and args.min_query_index:
-        wait = args.max_query_time / _SECOND if args.max_query_time else DEFAULT_QUERY_TIME
+        wait = args.max_query_time / SECOND if args.max_query_time else DEFAULT_QUERY_TIME
         return wait * (1 + 1 / 16)
     return 0.0
 

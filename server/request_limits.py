@@ -14,6 +14,7 @@ from typing import Any
 from mesh.entries.rate_limits import VITAL_METHODS
 from model.errors import RATE_LIMITED, RETRY_IN, TOO_MANY_READS, TOO_MANY_WRITES, RpcError
 from model.go.durations import SECOND
+from model.kinds import EntryKind
 from model.metrics import METRICS
 from model.structs.config_entries import GlobalRateLimitConfig, GlobalRateLimitConfigEntry, RateLimitMatch
 from model.structs.config_rpc import ConfigEntryQuery, ConfigEntryRequest
@@ -23,7 +24,6 @@ from model.token_bucket import TokenBucket
 log = logging.getLogger("lictor.server")
 
 DISABLED, PERMISSIVE, ENFORCING = ("disabled", "permissive", "enforcing")
-KIND = "rate-limit"
 _BURST_SECONDS = 10
 """Seconds of the rate that a burst may use."""
 _LONGEST_WAIT = 60
@@ -163,7 +163,10 @@ def is_vital(method: str, args: Any) -> bool:
         return True
     if isinstance(args, ConfigEntryRequest):
         return isinstance(args.entry, GlobalRateLimitConfigEntry)
-    return isinstance(args, ConfigEntryQuery) and args.kind in (KIND, "proxy-defaults")  # Envoy's bootstrap.
+    return isinstance(args, ConfigEntryQuery) and args.kind in (
+        EntryKind.RATE_LIMIT,
+        EntryKind.PROXY_DEFAULTS,
+    )  # Envoy's bootstrap.
 
 
 def _make_bucket(rate: float, now: float) -> TokenBucket | None:

@@ -16,6 +16,7 @@ from gossip.driver import Gossip
 from gossip.transport import StreamPair
 from mesh.snapshot.endpoints import endpoint_of, exposes_servers
 from model.go.errors import format_address
+from model.kinds import ServiceKind
 from model.structs.catalog import CheckServiceNode
 from rpc.gateways import GatewayDialer
 from rpc.incoming_connection import GOSSIP_PACKETS, GOSSIP_STREAM
@@ -136,7 +137,7 @@ def find_gateways(store: Store, datacenter: str, primary_gateways: list[str]) ->
     others yet. Those that seem unhealthy come last: only a connection shows whether they are.
     """
     catalog = store.catalog
-    local_gateways = catalog.with_checks(catalog.instances_of_kind("mesh-gateway")[0])
+    local_gateways = catalog.with_checks(catalog.instances_of_kind(ServiceKind.MESH_GATEWAY)[0])
     state = store.federation_states.rows.get(datacenter)
     remote_gateways = (state.mesh_gateways or []) if state is not None else []
     healthy = [_gateway_addresses(local_gateways, False), _gateway_addresses(remote_gateways, True), primary_gateways]

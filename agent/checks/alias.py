@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple, Protocol
 
 from agent.checks.probe import Result
-from agent.checks.thresholds import CRITICAL, PASSING, WARNING
+from model.kinds import CRITICAL, PASSING, WARNING
 from model.structs.catalog import CheckType, HealthCheck, NodeService, NodeServiceList
 from model.structs.catalog_rpc import IndexedHealthChecks, NodeSpecificRequest
 from rpc.caller import Caller

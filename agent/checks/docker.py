@@ -12,12 +12,12 @@ import msgspec
 
 from agent.checks.probe import OutputTail, ProbeContext, Result, probe_timeout
 from agent.checks.script import SCRIPT_TIMEOUT, STATUS_OF
-from agent.checks.thresholds import CRITICAL
 from http_client.client import Response, send
 from http_client.request import Request, Tls
 from http_client.response import ExchangeError
 from model.go.durations import SECOND
 from model.go.errors import system_text
+from model.kinds import CRITICAL
 from model.structs.catalog import CheckType
 from rpc.contexts import skip_verification, trusting_context, use_certificate
 

@@ -21,10 +21,10 @@ from agent.checks.dial import DialError
 from agent.checks.http import USER_AGENT
 from agent.checks.http2 import run_exchange
 from agent.checks.probe import DEFAULT_TIMEOUT, ProbeContext, Result
-from agent.checks.thresholds import CRITICAL, PASSING
 from model.codec.protobuf import ProtobufError, decode_fields, string_field
 from model.go.durations import SECOND
 from model.go.errors import split_address
+from model.kinds import CRITICAL, PASSING
 from model.structs.catalog import CheckType
 from rpc.grpc.frames import GracefulGoAwayFilter
 

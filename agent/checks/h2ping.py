@@ -11,8 +11,8 @@ from h2.exceptions import ProtocolError
 from agent.checks.dial import DialError
 from agent.checks.http2 import run_exchange
 from agent.checks.probe import ProbeContext, Result, probe_timeout
-from agent.checks.thresholds import CRITICAL, PASSING
 from model.go.errors import split_address
+from model.kinds import CRITICAL, PASSING
 from model.structs.catalog import CheckType
 from rpc.grpc.frames import GracefulGoAwayFilter
 

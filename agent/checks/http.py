@@ -3,11 +3,11 @@
 import asyncio
 
 from agent.checks.probe import OutputTail, ProbeContext, Result, probe_timeout
-from agent.checks.thresholds import CRITICAL, PASSING, WARNING
 from agent.config.urls import redact_password
 from http_client.client import Response, send
 from http_client.request import Request, Tls
 from http_client.response import ExchangeError
+from model.kinds import CRITICAL, PASSING, WARNING
 from model.structs.catalog import CheckType
 
 USER_AGENT = "Consul Health Check"

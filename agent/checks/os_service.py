@@ -3,9 +3,9 @@
 import asyncio
 
 from agent.checks.probe import ProbeContext, Result, probe_timeout
-from agent.checks.thresholds import CRITICAL, PASSING, WARNING
 from eventloop.programs import run_program
 from model.go.errors import system_text
+from model.kinds import CRITICAL, PASSING, WARNING
 from model.structs.catalog import CheckType
 
 

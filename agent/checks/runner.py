@@ -16,11 +16,12 @@ from agent.checks.os_service import probe_os_service
 from agent.checks.probe import Probe, ProbeContext, Result, truncate_output
 from agent.checks.script import probe_script
 from agent.checks.tcp import probe_tcp
-from agent.checks.thresholds import CRITICAL, PASSING, Thresholds
+from agent.checks.thresholds import Thresholds
 from agent.checks.udp import probe_udp
 from agent.config.definitions.checks import MIN_INTERVAL, check_kind, is_alias
 from eventloop.fairness import checkpoint
 from model.go.durations import SECOND
+from model.kinds import CRITICAL, PASSING
 from model.structs.catalog import CheckType
 
 log = logging.getLogger("lictor.agent.checks")

@@ -3,10 +3,10 @@
 import asyncio
 
 from agent.checks.probe import OutputTail, ProbeContext, Result
-from agent.checks.thresholds import CRITICAL, PASSING, WARNING
 from eventloop.programs import run_program
 from model.go.durations import SECOND, format_duration
 from model.go.errors import file_text, system_text
+from model.kinds import CRITICAL, PASSING, WARNING
 from model.structs.catalog import CheckType
 
 SCRIPT_TIMEOUT = 30 * SECOND

@@ -4,8 +4,8 @@ import asyncio
 
 from agent.checks.dial import DialError, dial
 from agent.checks.probe import ProbeContext, Result, probe_timeout
-from agent.checks.thresholds import CRITICAL, PASSING
 from model.go.errors import split_address
+from model.kinds import CRITICAL, PASSING
 from model.structs.catalog import CheckType
 
 

@@ -3,7 +3,7 @@
 The counters start at their thresholds, so that the first result of a new check counts immediately.
 """
 
-PASSING, WARNING, CRITICAL = "passing", "warning", "critical"
+from model.kinds import CRITICAL, PASSING, WARNING
 
 
 class Thresholds:

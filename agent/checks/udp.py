@@ -4,9 +4,9 @@ import asyncio
 import socket
 
 from agent.checks.probe import ProbeContext, Result, probe_timeout
-from agent.checks.thresholds import CRITICAL, PASSING
 from eventloop.resolver import resolve_host
 from model.go.errors import dial_text, io_text, parse_endpoint
+from model.kinds import CRITICAL, PASSING
 from model.structs.catalog import CheckType
 
 PAYLOAD = b"consul health check"

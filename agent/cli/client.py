@@ -12,7 +12,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO
 
 from agent.cli.errors import ApiError, CommandError
-from agent.cli.flags import TRUE, Flags
+from agent.cli.flags import Flags
+from model.go.booleans import TRUE
 from model.go.errors import go_text
 
 if TYPE_CHECKING:

@@ -14,8 +14,9 @@ from typing import Any
 
 from agent.cli.command import Command, Flag
 from agent.cli.commands import COMMANDS, GROUPS, list_subcommands
-from agent.cli.flags import FALSE, TRUE, Flags, default_values
+from agent.cli.flags import Flags, default_values
 from agent.cli.run import HELP_FLAGS, find_command
+from model.go.booleans import FALSE, TRUE
 
 REQUEST_TIMEOUT = 0.5
 """Timeout for a request to the agent, in seconds."""

@@ -7,9 +7,8 @@ from typing import Any
 from agent.cli.command import HTTP_FLAGS, Command, Flag
 from agent.cli.errors import CommandError
 from agent.cli.terminal import printable
+from model.go.booleans import BOOLEANS, TRUE
 
-TRUE = ("1", "t", "T", "TRUE", "true", "True")
-FALSE = ("0", "f", "F", "FALSE", "false", "False")
 HELP = ("h", "help")
 
 
@@ -62,7 +61,7 @@ def parse(words: list[str], definitions: tuple[Flag, ...], child: bool = False, 
 
             raise UsageError(f"flag provided but not defined: -{name}{suggest(name, by_name, '-')}")
         if flag.kind == "bool":
-            if has_value and value not in (*TRUE, *FALSE):
+            if has_value and value not in BOOLEANS:
                 raise UsageError(f'invalid boolean value "{value}" for -{name}: parse error')
             values[name] = not has_value or value in TRUE
             continue

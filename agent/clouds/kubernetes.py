@@ -11,6 +11,7 @@ from urllib.parse import quote, urlencode
 
 from agent.clouds.api_requests import request_json
 from agent.clouds.errors import CloudError
+from model.go.booleans import TRUE
 from model.go.errors import go_text
 from rpc.contexts import skip_verification, trusting_context, use_certificate
 
@@ -40,7 +41,7 @@ def find(settings: Mapping[str, str], env: Mapping[str, str]) -> list[str]:
     url = f"{access.url.rstrip('/')}/api/v1/namespaces/{namespace}/pods"
     headers = {"Authorization": f"Bearer {access.token}"} if access.token else {}
     response = request_json(f"{url}?{urlencode(query)}" if query else url, headers, tls=access.tls)
-    host_network = settings.get("host_network", "").lower() in ("1", "t", "true")
+    host_network = settings.get("host_network", "").lower() in TRUE
     pods = response.get("items")
     join_addresses = (
         [_join_address(pod, host_network) for pod in pods if isinstance(pod, dict)] if isinstance(pods, list) else []

@@ -4,6 +4,7 @@ from typing import Any
 
 from agent.config.keys import FLAGS
 from agent.config.settings import ConfigError
+from model.go.booleans import FALSE, TRUE
 from model.suggestion import suggest
 
 _SYNONYMS = {"check-output-max-size": "check_output_max_size"}
@@ -73,8 +74,8 @@ def _set_flag(settings: dict[str, Any], name: str, kind: str, value: str) -> Non
 
 
 def parse_boolean(name: str, value: str) -> bool:
-    if value.lower() in ("true", "t", "1"):
+    if value.lower() in TRUE:
         return True
-    if value.lower() in ("false", "f", "0"):
+    if value.lower() in FALSE:
         return False
     raise ConfigError(f'invalid boolean value "{value}" for -{name}: parse error')

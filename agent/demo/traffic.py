@@ -10,13 +10,14 @@ from typing import Any, Protocol
 from http_client.blocking import send
 from http_client.request import Request
 from http_client.response import ExchangeError
+from model.kinds import EntryKind
 
 UPSTREAM_PORT = 9192
 REQUESTS = 200
 _ENTRIES: tuple[dict[str, Any], ...] = (
-    {"Kind": "service-defaults", "Name": "store", "Protocol": "http"},
+    {"Kind": EntryKind.SERVICE_DEFAULTS, "Name": "store", "Protocol": "http"},
     {
-        "Kind": "service-resolver",
+        "Kind": EntryKind.SERVICE_RESOLVER,
         "Name": "store",
         "DefaultSubset": "v1",
         "Subsets": {name: {"Filter": f"Service.Meta.version == {name}"} for name in ("v1", "v2")},
@@ -89,7 +90,7 @@ class TrafficDemo:
         screen = self._demo.screen
         screen.step("A canary: a tenth of the requests go to v2")
         splits = [{"Weight": 90, "ServiceSubset": "v1"}, {"Weight": 10, "ServiceSubset": "v2"}]
-        self._demo.api("PUT", "/v1/config", {"Kind": "service-splitter", "Name": "store", "Splits": splits})
+        self._demo.api("PUT", "/v1/config", {"Kind": EntryKind.SERVICE_SPLITTER, "Name": "store", "Splits": splits})
         await self._demo.until("a request at v2", lambda: "v2" in self._send_request("/")[1])
         counts = Counter(self._send_request("/")[1].removeprefix("hello from ") for _ in range(REQUESTS))
         screen.good(
@@ -104,7 +105,7 @@ class TrafficDemo:
             {"Action": "allow", "HTTP": {"PathPrefix": "/"}},
         ]
         sources = [{"Name": "shop", "Permissions": permissions}]
-        self._demo.api("PUT", "/v1/config", {"Kind": "service-intentions", "Name": "store", "Sources": sources})
+        self._demo.api("PUT", "/v1/config", {"Kind": EntryKind.SERVICE_INTENTIONS, "Name": "store", "Sources": sources})
         variants = ("/admin", "//admin", "/%61dmin")
         await self._demo.until(
             "both versions to refuse the path",
@@ -130,7 +131,7 @@ class TrafficDemo:
         screen.fact(f"without retries {self._count_failures()} of {REQUESTS} fail")
         retries = {"NumRetries": 10, "RetryOnStatusCodes": [503]}
         route = {"Match": {"HTTP": {"PathPrefix": "/"}}, "Destination": retries}
-        self._demo.api("PUT", "/v1/config", {"Kind": "service-router", "Name": "store", "Routes": [route]})
+        self._demo.api("PUT", "/v1/config", {"Kind": EntryKind.SERVICE_ROUTER, "Name": "store", "Routes": [route]})
         await self._demo.until("retries to help", lambda: all(self._send_request("/")[0] == 200 for _ in range(20)))
         screen.good(f"with retries {self._count_failures()} of {REQUESTS} fail")
         self._demo.api("PUT", "/v1/config", _ENTRIES[0])

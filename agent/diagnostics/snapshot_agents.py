@@ -3,6 +3,7 @@
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from model.kinds import PASSING
 from model.structs.catalog import CheckServiceNode
 
 DEFAULT_SERVICE = "consul-snapshot"
@@ -36,9 +37,9 @@ def read_snapshot_agents(instances: Iterable[CheckServiceNode]) -> list[Snapshot
             continue
         alive, saving = checks[ALIVE_CHECK], checks.get(SAVING_CHECK)
         # The checks of a failed node keep their last status.
-        has_failed = any(check.check_id == "serfHealth" and check.status != "passing" for check in checks.values())
-        agent = SnapshotAgent(alive.service_name, alive.node, alive.status == "passing" and not has_failed)
+        has_failed = any(check.check_id == "serfHealth" and check.status != PASSING for check in checks.values())
+        agent = SnapshotAgent(alive.service_name, alive.node, alive.status == PASSING and not has_failed)
         if saving is not None:
-            agent = agent._replace(is_saving=saving.status == "passing", output=saving.output[:MAX_OUTPUT])
+            agent = agent._replace(is_saving=saving.status == PASSING, output=saving.output[:MAX_OUTPUT])
         agents.append(agent)
     return agents

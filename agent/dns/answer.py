@@ -20,6 +20,7 @@ from agent.dns.wire import AAAA, ANY, CNAME, SRV, TXT, A, Labels, Question, Reco
 from model.errors import NO_PATH_TO_DATACENTER, PERMISSION_DENIED, QUERY_NOT_FOUND, RpcError
 from model.go.durations import SECOND, DurationError, parse_duration
 from model.go.ip import is_same_ip
+from model.kinds import ServiceKind
 from model.structs.base import Query
 from model.structs.catalog import CheckServiceNode
 from model.structs.catalog_rpc import DCSpecificRequest, NodeSpecificRequest, QuerySource, ServiceSpecificRequest
@@ -336,7 +337,7 @@ class Resolver:
             connect=served_by == "connect",
             # Older servers ignore the kind, and do not support API gateways.
             ingress=served_by in ("ingress", "api-gateway"),
-            service_kind=served_by if served_by == "api-gateway" else "",
+            service_kind=ServiceKind.API_GATEWAY if served_by == "api-gateway" else "",
             service_tags=[asked.tag.lower()] if asked.tag else None,
             tag_filter=bool(asked.tag),
             datacenter=asked.datacenter,

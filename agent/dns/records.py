@@ -11,6 +11,7 @@ import msgspec
 from agent.dns.wire import AAAA, ANY, CNAME, SOA, SRV, TXT, A, Labels, Record, fits, labels_of
 from mesh.services.ports import find_port_number
 from model.go.ip import parse_ip
+from model.kinds import CRITICAL, PASSING, WARNING
 from model.structs.catalog import CheckServiceNode, Node
 
 MAX_TTL = (1 << 31) - 1
@@ -128,11 +129,11 @@ def weight_of(instance: CheckServiceNode) -> int:
     assert instance.service is not None
     weights = instance.service.weights
     statuses = [check.status for check in instance.checks or ()]
-    if "critical" in statuses:
+    if CRITICAL in statuses:
         return 0
     if weights is None:
         return 1
-    weight, minimum = (weights.warning, 0) if "warning" in statuses else (weights.passing, 1)
+    weight, minimum = (weights.warning, 0) if WARNING in statuses else (weights.passing, 1)
     return weight if minimum <= weight <= 65535 else 1
 
 
@@ -141,7 +142,7 @@ def healthy(instances: Iterable[CheckServiceNode], only_passing: bool) -> list[C
     selected = []
     for instance in instances:
         for check in instance.checks or ():
-            if check.status == "critical" or (only_passing and check.status != "passing"):
+            if check.status == CRITICAL or (only_passing and check.status != PASSING):
                 break
         else:
             selected.append(instance)

@@ -4,9 +4,7 @@ import re
 from typing import NoReturn
 
 from agent.http.routing import HttpError
-
-_TRUE = frozenset(("1", "t", "T", "true", "TRUE", "True"))
-_FALSE = frozenset(("0", "f", "F", "false", "FALSE", "False"))
+from model.go.booleans import BOOLEANS, TRUE
 
 
 def parse_unsigned(text: str, status: int = 500, prefix: str = "") -> int:
@@ -31,9 +29,9 @@ def parse_signed(text: str, status: int = 500, prefix: str = "") -> int:
 
 def truth(text: str, status: int = 500, prefix: str = "") -> bool:
     """Parse a boolean; an empty string is false. Raises HttpError."""
-    if text and text not in _TRUE and text not in _FALSE:
+    if text and text not in BOOLEANS:
         _refuse("ParseBool", text, "invalid syntax", status, prefix)
-    return text in _TRUE
+    return text in TRUE
 
 
 def _refuse(function: str, text: str, reason: str, status: int, prefix: str) -> NoReturn:

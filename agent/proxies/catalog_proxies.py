@@ -13,7 +13,7 @@ from typing import NamedTuple
 import msgspec
 
 from mesh.services.localities import locality_of
-from mesh.snapshot.compose import PROXY_KINDS
+from model.kinds import PROXY_KINDS
 from model.structs.catalog import CheckServiceNode, Node, NodeService
 from model.structs.catalog_rpc import IndexedNodeServiceList, NodeSpecificRequest
 from rpc.caller import Caller

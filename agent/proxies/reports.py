@@ -31,10 +31,10 @@ from mesh.explain.facts import (
     ProxyState,
     format_endpoint,
 )
-from mesh.snapshot.compose import PROXY_KINDS
 from mesh.snapshot.inbound import LOCAL_CLUSTER
 from mesh.snapshot.parts import Endpoint, Snapshot, UdpTunnel
 from model.codec.wire import WireError, pack, unpack
+from model.kinds import PROXY_KINDS
 from model.structs.catalog_rpc import ProxyReportsRequest, ProxyReportsResponse
 
 log = logging.getLogger("lictor.agent.proxy")

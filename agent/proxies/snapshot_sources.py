@@ -9,8 +9,7 @@ from mesh.pod_proxies import Network
 from mesh.snapshot.parts import Snapshot
 from model.acl.authorizer import Authorizer
 from model.errors import PERMISSION_DENIED, RpcError
-
-SIDECAR = "connect-proxy"
+from model.kinds import CONNECT_PROXY
 
 
 class SnapshotSource(Protocol):
@@ -99,7 +98,7 @@ class HostSidecarsSource:
 
     def _registration_changed(self, proxy_id: str) -> None:
         service = self._registered.services.get(proxy_id)
-        is_sidecar = service is not None and service.kind == SIDECAR
+        is_sidecar = service is not None and service.kind == CONNECT_PROXY
         if is_sidecar and proxy_id not in self._sidecars:
             stack = contextlib.ExitStack()
             handle = stack.enter_context(self._keeper.track(proxy_id))

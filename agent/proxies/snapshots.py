@@ -17,7 +17,7 @@ from agent.security.leaf_certificates import LeafCertificates
 from eventloop.fairness import checkpoint, defer
 from eventloop.offload import BudgetExceeded, run_within_budget
 from mesh.services.localities import UNKNOWN_LOCALITY
-from mesh.snapshot.compose import GATEWAY_KINDS, PROXY_KINDS, Composition, compose
+from mesh.snapshot.compose import Composition, compose
 from mesh.snapshot.dependencies import Dependency, Identity
 from mesh.snapshot.draft import Registration, Unavailable
 from mesh.snapshot.parts import Endpoint, Snapshot
@@ -31,6 +31,7 @@ from model.errors import (
     UNKNOWN_METHOD,
     RpcError,
 )
+from model.kinds import GATEWAY_KINDS, PROXY_KINDS
 from model.methods import METHODS
 from model.structs.base import Query
 from model.structs.catalog import ExposePath, Locality, NodeService

@@ -10,6 +10,7 @@ import msgspec
 from agent.proxies.catalog_proxies import CatalogProxies
 from agent.proxies.snapshots import SNAPSHOT_TTL, ProxyRegistry
 from model.codec.wire import Wire
+from model.kinds import CONNECT_PROXY
 from model.structs.catalog import ConnectProxyConfig, NodeService, Upstream
 from rpc.caller import Caller
 
@@ -32,7 +33,7 @@ class ProxyDescription(Wire, frozen=True):
         """The equivalent registration."""
         digest = hashlib.sha256(msgspec.json.encode(self)).hexdigest()
         return NodeService(
-            kind="connect-proxy",
+            kind=CONNECT_PROXY,
             id=f"{self.service}-proxy:{digest}",
             service=f"{self.service}-proxy",
             address=self.address,

@@ -3,7 +3,8 @@
 import asyncio
 
 from agent.services.local_state import LocalState
-from mesh.services.central_defaults import PROXY_KINDS, defaults_name, upstreams_of, with_defaults
+from mesh.services.central_defaults import defaults_name, upstreams_of, with_defaults
+from model.kinds import PROXY_KINDS
 from model.structs.catalog import NodeService, ServiceID
 from model.structs.config_rpc import ServiceConfigRequest, ServiceConfigResponse
 from rpc.caller import Caller

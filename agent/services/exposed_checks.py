@@ -14,6 +14,7 @@ import msgspec
 
 from agent.services.local_state import LocalState
 from model.go.errors import format_address, split_address
+from model.kinds import CONNECT_PROXY
 from model.structs.catalog import CheckType, ExposePath
 
 log = logging.getLogger("lictor.agent")
@@ -51,7 +52,7 @@ class ExposedChecks:
     def _on_service_change(self, changed_id: str) -> None:
         """Update the ports after a change of a service or its checks."""
         proxy = self._local.services.get(changed_id)
-        if proxy is not None and proxy.kind == "connect-proxy" and proxy.proxy.expose.checks:
+        if proxy is not None and proxy.kind == CONNECT_PROXY and proxy.proxy.expose.checks:
             self._proxies[changed_id] = proxy.proxy.destination_service_id
             self._update(changed_id)
         elif changed_id in self._proxies:

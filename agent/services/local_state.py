@@ -23,6 +23,7 @@ from eventloop.supervisor import supervise
 from mesh.services.stopped_agents import stopping_check
 from model.codec.wire import WireError
 from model.errors import NO_LEADER, RpcError
+from model.kinds import PASSING
 from model.structs.catalog import CheckType, HealthCheck, Node, NodeService
 from model.structs.catalog_rpc import (
     DeregisterRequest,
@@ -277,7 +278,7 @@ class LocalState:
             self._cancel_output_timer(check_id)
             self._changes.mark_check(check_id)
             self._notify_change(check.service_id)
-        elif self.output_interval <= 0 or (status != "passing" and not check.output):
+        elif self.output_interval <= 0 or (status != PASSING and not check.output):
             self._sync_output(check_id)
         elif check_id not in self._output_timers:
             seconds = self.output_interval * (0.5 + random.random())

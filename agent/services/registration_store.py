@@ -21,6 +21,7 @@ import msgspec
 from agent.services.file_updates import TEMPORARY_SUFFIX, FileUpdate, replace_without_flush
 from model.go.errors import go_text
 from model.go.json import JsonError, decode_json, encode_json
+from model.kinds import CHECK_STATUSES, CRITICAL
 from model.structs.catalog import CheckType, HealthCheck, NodeService
 
 log = logging.getLogger("lictor.agent")
@@ -162,8 +163,8 @@ class RegistrationStore:
             log.error("cannot load the state of a check: check=%s file=%s error=%s", check_id, path, error)
             return None
         if ttl <= 0 and keep_expired:
-            return CheckState("critical", state.output, 0)
-        if ttl <= 0 or state.status not in ("passing", "warning", "critical"):
+            return CheckState(CRITICAL, state.output, 0)
+        if ttl <= 0 or state.status not in CHECK_STATUSES:
             _discard(path)
             return None
         return state

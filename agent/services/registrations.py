@@ -27,12 +27,12 @@ from agent.services.changes import Change, ChangeQueue, Plan
 from agent.services.exposed_checks import ExposedChecks
 from agent.services.local_state import LocalState
 from agent.services.registration_store import RegistrationStore
-from mesh.services.central_defaults import PROXY_KINDS
 from mesh.services.idle_sidecars import add_advice
 from model.dead_services import NodeState, removal_timeout
 from model.durable_files import StorageError
 from model.errors import RpcError
 from model.go.durations import SECOND
+from model.kinds import CRITICAL, PROXY_KINDS
 from model.structs.catalog import CheckType, HealthCheck, NodeService
 from model.structs.catalog_rpc import DCSpecificRequest
 from rpc.caller import Caller
@@ -152,7 +152,7 @@ class Registrations:
                 self.local.put_check(check, None, token)  # A maintenance check.
             else:
                 # Its stored status may be outdated.
-                self._put_check(msgspec.structs.replace(check, status="critical", output=""), definition, token)
+                self._put_check(msgspec.structs.replace(check, status=CRITICAL, output=""), definition, token)
         for service_id, token in tokens.items():
             # Consul's agents do not store the default checks of sidecars: they create them at each start.
             service = self.local.services[service_id]
@@ -212,7 +212,7 @@ class Registrations:
             node=self._config.node_name,
             check_id=check_id,
             name="Service Maintenance Mode" if service_id else "Node Maintenance Mode",
-            status="critical",
+            status=CRITICAL,
             notes=reason or default,
             service_id=service_id,
             service_name=owner.service if owner else "",
@@ -325,7 +325,7 @@ class Registrations:
         if from_file and definition.ttl > 0:
             if is_unchanged:
                 return  # Unlike an API registration, a reload is not a heartbeat from the service.
-            if ttl is None and check.status != "critical":  # A restart must not reset it to the file's status.
+            if ttl is None and check.status != CRITICAL:  # A restart must not reset it to the file's status.
                 self._store.write_state(check.check_id, check.status, check.output, definition.ttl / SECOND)
         self.checks.add(check.check_id, definition, check.status, ttl, self._loading, eager)
 
@@ -337,7 +337,7 @@ class Registrations:
     def _explain_result(self, check_id: str, status: str, output: str) -> str:
         """Extend the output of a sidecar's check with a hint that the proxy is not running, and how to start it."""
         check, definition = self.local.checks.get(check_id), self.local.definitions.get(check_id)
-        if status != "critical" or check is None or definition is None or not self._checks_proxy(check, definition):
+        if status != CRITICAL or check is None or definition is None or not self._checks_proxy(check, definition):
             return output
         proxy = self.local.services[check.service_id].proxy
         if proxy is None or not proxy.destination_service_id or self._reads_http(check.service_id) is not None:
@@ -363,7 +363,7 @@ class Registrations:
             output = self._explain_result(check_id, status, output)
         self.local.update_check(check_id, status, output)
         self._mark_checked(check_id)
-        if status != "critical":
+        if status != CRITICAL:
             self._critical_since.pop(check_id, None)
         else:
             self._critical_since.setdefault(check_id, time.monotonic())

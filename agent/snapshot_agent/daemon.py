@@ -35,6 +35,7 @@ from agent.telemetry.logs import LEVELS
 from kv.client import Lock, LockError
 from model.go.durations import SECOND
 from model.go.errors import go_text
+from model.kinds import CRITICAL, PASSING
 from server.snapshot_archive import ArchiveError
 
 log = logging.getLogger("lictor.snapshot")
@@ -354,11 +355,11 @@ class _SnapshotDaemon:
     def _find_status(self, schedule: Schedule) -> tuple[str, str] | None:
         """Return the status and output of the snapshot check; None while they depend on running jobs."""
         if problem := join_problems([schedule.problem, *map(self._describe_delay, self._jobs)]):
-            return "critical", problem
+            return CRITICAL, problem
         # Stores on different schedules may never all be idle at once, but each must have succeeded.
         if not self._jobs.keys() <= schedule.find_working():
             return None
-        return "passing", f"Saved snapshot {schedule.last_snapshot}"
+        return PASSING, f"Saved snapshot {schedule.last_snapshot}"
 
     def _describe_delay(self, key: str) -> str:
         """Return why a store's job takes too long; "" if it does not."""
@@ -407,7 +408,7 @@ class _Registration:
             await asyncio.sleep(HEARTBEAT_INTERVAL)
 
     async def _update(self) -> None:
-        checks = {"alive": (ALIVE_CHECK, "passing", "")}
+        checks = {"alive": (ALIVE_CHECK, PASSING, "")}
         if self._snapshots is not None:
             checks["snapshots"] = (SAVING_CHECK, *self._snapshots)
         try:
@@ -423,7 +424,7 @@ class _Registration:
     def _define(self, checks: dict[str, tuple[str, str, str]]) -> dict[str, Any]:
         # The update that follows changes the status if it is critical, so the catalog gets the reason at once.
         definitions = [
-            {"CheckID": f"{self._id}:{name}", "Name": title, "Status": "passing", "TTL": CHECK_TTL}
+            {"CheckID": f"{self._id}:{name}", "Name": title, "Status": PASSING, "TTL": CHECK_TTL}
             for name, (title, _, _) in checks.items()
         ]
         if self._deregister_after:

@@ -16,6 +16,7 @@ from gossip.members import State
 from gossip.pool import Pool, format_address
 from gossip.serf import key_queries
 from gossip.wire import GossipError
+from model.go.durations import SECOND
 from model.go.regexp import RegexpError, compile_regexp
 
 QUERY_BUFFER = 512
@@ -28,7 +29,6 @@ _OWN_PREFIX = "_serf_"
 ACK = 1
 NO_BROADCAST = 2
 _FILTER_NODES, _FILTER_TAG = 0, 1
-_SECOND = 1_000_000_000
 
 
 @dataclass
@@ -101,7 +101,7 @@ class Queries:
             "Port": me.port,
             "RelayFactor": min(MAX_RELAYS, max(0, relay_factor)),
             "SourceNode": pool.name,
-            "Timeout": round(timeout * _SECOND),
+            "Timeout": round(timeout * SECOND),
         }
         body = wire.message(wire.QUERY, fields)
         if len(body) > MAX_QUERY:

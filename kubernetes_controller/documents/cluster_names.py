@@ -30,9 +30,7 @@ from mesh.documents.recorded_names import configured_protocol
 from mesh.documents.state import MADE_OF
 from mesh.documents.translation import Translation
 from mesh.entries.plan import Key
-
-_ROUTING = ("service-router", "service-splitter", "service-resolver")
-_GATEWAY = "terminating-gateway"
+from model.kinds import ROUTING_KINDS, EntryKind
 
 
 class ClusterNames(Names):
@@ -172,7 +170,7 @@ class ClusterNames(Names):
 
     def provider(self, namespace: str, name: str) -> str:
         """Return a namespace-qualified provider name, unless an earlier release created the entry unqualified."""
-        meta = getattr(self._entries.get(("jwt-provider", name)), "meta", None) or {}
+        meta = getattr(self._entries.get((EntryKind.JWT_PROVIDER, name)), "meta", None) or {}
         return (
             name if meta.get(MADE_OF, "").startswith(f"RequestAuthentication {namespace}/") else f"{name}.{namespace}"
         )
@@ -197,9 +195,11 @@ def find_foreign_documents(translation: Translation, owner_of: OwnerLookup) -> d
     """Return, by position, the documents about services of other namespaces, which they must not change."""
     problems = {}
     for entry in translation.entries:
-        linked = [item.name for item in entry.entry.services or ()] if entry.key[0] == _GATEWAY else []
+        linked = (
+            [item.name for item in entry.entry.services or ()] if entry.key[0] == EntryKind.TERMINATING_GATEWAY else []
+        )
         # A terminating gateway receives the identities and the traffic of its services.
-        keys = [entry.key, *(("service-defaults", name) for name in linked if name != "*")]
+        keys = [entry.key, *((EntryKind.SERVICE_DEFAULTS, name) for name in linked if name != "*")]
         for document, position in zip(entry.documents, entry.positions, strict=True):
             for key in keys:
                 if problem := check_ownership(document, key, owner_of):
@@ -215,7 +215,7 @@ def check_ownership(document: Reference, key: Key, owner_of: OwnerLookup) -> Pro
     kind, name = key
     if document.group == security.GROUP and document.namespace == ISTIO_ROOT:
         return None
-    if kind == "proxy-defaults" and document.group != consul.GROUP:
+    if kind == EntryKind.PROXY_DEFAULTS and document.group != consul.GROUP:
         name = "*"
     elif not kind.startswith("service-"):
         return None
@@ -263,11 +263,11 @@ def routed_addresses(
     addresses = {}
     for entry in translation.entries:
         kind, name = entry.key
-        for document in entry.documents if kind in _ROUTING else ():
+        for document in entry.documents if kind in ROUTING_KINDS else ():
             service = services.get((document.namespace, name))
             if service is None or service.spec.cluster_ip in ("", "None") or ":" in service.spec.cluster_ip:
                 continue
-            fails_over = kind == "service-resolver" and entry.entry.failover
+            fails_over = kind == EntryKind.SERVICE_RESOLVER and entry.entry.failover
             if fails_over or mesh_services.name(service.metadata.key) != name:
                 addresses[name] = service.spec.cluster_ip
     return addresses

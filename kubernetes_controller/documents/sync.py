@@ -43,8 +43,8 @@ from mesh.documents.istio import security
 from mesh.documents.names import Names
 from mesh.documents.recorded_names import RecordingNames
 from mesh.documents.translation import SourceDocument, translate_all
-from mesh.entries.api_gateways import BOUND
 from mesh.entries.plan import Key, key_of
+from model.kinds import EntryKind
 from model.parsers.config_entry_input import parse_entry
 
 log = logging.getLogger("lictor.kubernetes")
@@ -178,7 +178,9 @@ class ConfigEntrySync:
         if not self._documents.is_synced:
             self._changed.set()  # A kind changed its version: its documents were not deleted.
             return False
-        versions = sorted((key, entry.modify_index) for key, entry in entries.items() if key[0] != BOUND)
+        versions = sorted(
+            (key, entry.modify_index) for key, entry in entries.items() if key[0] != EntryKind.BOUND_API_GATEWAY
+        )
         now = asyncio.get_running_loop().time()
         if not has_changed and versions == self._last_sync[0] and now < self._last_sync[1] + RESYNC_INTERVAL:
             return False

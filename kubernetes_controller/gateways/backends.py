@@ -20,6 +20,7 @@ from kubernetes_controller.services.registrations import (
 )
 from mesh.documents.kubernetes import APP_PROTOCOLS
 from mesh.documents.names import NOT_FOUND, Part, Place, Unresolved
+from model.kinds import ServiceKind
 
 GATEWAY_ANNOTATION = "lictor.io/gateway"
 """An annotation of our Services: the Gateway that they belong to, as NAMESPACE/NAME."""
@@ -148,7 +149,7 @@ class Backends:
                 continue
             ready = ready or endpoint.ready
             instance: dict[str, Any] = {
-                "Kind": "api-gateway",
+                "Kind": ServiceKind.API_GATEWAY,
                 "ID": pod.metadata.name,
                 "Service": gateway_service_name(namespace, name),
                 "Address": pod_address(pod, endpoint),

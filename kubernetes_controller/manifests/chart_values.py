@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple
 
-from kubernetes_controller.installed_gateways import DEFAULT_PORT, INGRESS, MESH, TERMINATING, WAN_SOURCES
+from kubernetes_controller.installed_gateways import DEFAULT_PORT, WAN_SOURCES
 from kubernetes_controller.manifests.values import (
     GATEWAY_NAME,
     GATEWAY_RESOURCES,
@@ -13,6 +13,7 @@ from kubernetes_controller.manifests.values import (
     SERVICE_TYPES,
     WAN_PORT,
 )
+from model.kinds import ServiceKind
 
 
 class Setting(NamedTuple):
@@ -134,7 +135,7 @@ SETTINGS = (
         "syncCatalog.toK8S", True, "Show the catalog's other services as Services, in the release's namespace.", _BOOL
     ),
     Setting("meshGateway.enabled", False, "Run a mesh gateway, through which other clusters call this one.", _BOOL),
-    Setting("meshGateway.consulServiceName", MESH, "Its name in the catalog.", _GATEWAY_NAME),
+    Setting("meshGateway.consulServiceName", ServiceKind.MESH_GATEWAY, "Its name in the catalog.", _GATEWAY_NAME),
     *_of_gateway("meshGateway"),
     Setting("meshGateway.containerPort", DEFAULT_PORT, "Port at which its Pods listen.", _PORT),
     Setting("meshGateway.hostPort", None, "Port of their nodes that leads there.", _OPTIONAL_PORT),
@@ -152,7 +153,7 @@ SETTINGS = (
     Setting("ingressGateways.enabled", False, "Run ingress gateways, which lead into the mesh.", _BOOL),
     *_with_gateways(
         "ingressGateways",
-        INGRESS,
+        ServiceKind.INGRESS_GATEWAY,
         *_of_gateway("ingressGateways.defaults"),
         *_of_service("ingressGateways.defaults", "ClusterIP"),
         Setting(
@@ -165,7 +166,7 @@ SETTINGS = (
     Setting("terminatingGateways.enabled", False, "Run terminating gateways, which lead out of the mesh.", _BOOL),
     *_with_gateways(
         "terminatingGateways",
-        TERMINATING,
+        ServiceKind.TERMINATING_GATEWAY,
         *_of_gateway("terminatingGateways.defaults"),
         Setting(
             "terminatingGateways.defaults.extraVolumes",

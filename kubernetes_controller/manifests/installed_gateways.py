@@ -16,6 +16,7 @@ from kubernetes_controller.manifests.yaml_text import (
     items_for,
 )
 from kubernetes_controller.pods.injection import READY_PORT, Injection, proxy_container, volumes
+from model.kinds import ServiceKind
 
 _FILES = "/consul/userconfig"
 """Where a terminating gateway's volumes are mounted, as in consul-k8s."""
@@ -36,17 +37,17 @@ def _mesh_gateway(values: TemplateValues, gateway: MeshGateway) -> Iterator[str]
         installed.WAN_PORT: str(gateway.wan_port),
     }
     port = {"containerPort": gateway.container_port, "hostPort": Conditional(gateway.has_host_port, gateway.host_port)}
-    yield from _workload(values, installed.MESH, gateway, annotations, ports=[port])
+    yield from _workload(values, ServiceKind.MESH_GATEWAY, gateway, annotations, ports=[port])
     yield _service("Where other clusters reach the services of this one.", values, gateway, gateway.container_port)
 
 
 def _ingress_gateway(values: TemplateValues, gateway: Gateway) -> Iterator[str]:
-    yield from _workload(values, installed.INGRESS, gateway, {})
+    yield from _workload(values, ServiceKind.INGRESS_GATEWAY, gateway, {})
     yield _service("The document IngressGateway of its name says what is at these ports.", values, gateway)
 
 
 def _terminating_gateway(values: TemplateValues, gateway: Gateway) -> Iterator[str]:
-    yield from _workload(values, installed.TERMINATING, gateway, {})
+    yield from _workload(values, ServiceKind.TERMINATING_GATEWAY, gateway, {})
     spec = {"clusterIP": "None", "selector": _selector(gateway)}
     service = {"apiVersion": "v1", "kind": "Service", "metadata": _metadata(values, gateway), "spec": spec}
     yield document("The controller finds the gateway's Pods by it.", service)

@@ -13,6 +13,7 @@ from kubernetes_controller.documents.definitions import ACCEPTOR, PEERING_KINDS
 from mesh.documents.consul import RESOURCES
 from model.codec.wire import DURATION, READABLE_DURATION, Field, Wire, fields_of
 from model.go.time import GoTime
+from model.kinds import EntryKind
 from model.structs.api_gateway import APIGatewayPolicy
 from model.structs.config_rpc import CONFIG_ENTRY_KINDS
 
@@ -46,7 +47,7 @@ def spec_schema(kind: str) -> Schema:
     if entry is None:
         return _token_schema(kind)
     schema = _struct_schema(CONFIG_ENTRY_KINDS[entry], _ENTRY_FIELDS)
-    if entry == "service-intentions":
+    if entry == EntryKind.SERVICE_INTENTIONS:
         schema["properties"] = {"destination": _DESTINATION, **schema["properties"]}
     return schema
 

@@ -6,8 +6,9 @@ from typing import Any
 
 import msgspec
 
-from kubernetes_controller.installed_gateways import DEFAULT_PORT, MESH
+from kubernetes_controller.installed_gateways import DEFAULT_PORT
 from kubernetes_controller.manifests.yaml_text import Condition, Expression, Loop
+from model.kinds import ServiceKind
 
 DATA_PORT = 8501
 XDS_PORT = 8503
@@ -107,7 +108,7 @@ class Values(msgspec.Struct, frozen=True, kw_only=True):
             raise InvalidValue(problem)
 
     def _gateway_problems(self) -> Iterator[str]:
-        taken = {*RESERVED_NAMES, *([MESH] if self.mesh_gateway else [])}
+        taken = {*RESERVED_NAMES, *([ServiceKind.MESH_GATEWAY] if self.mesh_gateway else [])}
         for flag, names in (("ingress", self.ingress_gateways), ("terminating", self.terminating_gateways)):
             for name in names:
                 if re.fullmatch(GATEWAY_NAME, name) is None:
@@ -147,7 +148,7 @@ class Values(msgspec.Struct, frozen=True, kw_only=True):
             peering=self.peering,
             has_mesh_gateway=self.mesh_gateway,
             mesh_gateway=MeshGateway(
-                name=MESH,
+                name=ServiceKind.MESH_GATEWAY,
                 replicas=replicas,
                 service_type=self.mesh_gateway_service,
                 ports=(ServicePort(WAN_PORT),),

@@ -14,6 +14,7 @@ import msgspec
 from kubernetes_controller.client.objects import Pod
 from mesh.services.metadata import metadata_problem
 from mesh.services.ports import MAX_PORTS, is_port_name
+from model.go.booleans import BOOLEANS
 
 PREFIX = "consul.hashicorp.com/"
 INJECT = f"{PREFIX}connect-inject"
@@ -46,10 +47,6 @@ _UNSUPPORTED_ANNOTATIONS = (
     "merged-metrics-port",
     "use-proxy-health-check",
 )
-_BOOLS = {
-    **dict.fromkeys(("1", "t", "T", "TRUE", "true", "True"), True),
-    **dict.fromkeys(("0", "f", "F", "FALSE", "false", "False"), False),
-}
 
 _TARGET_FIELDS = ("DestinationType", "DestinationName", "DestinationPeer", "Datacenter", "DestinationPort")
 """The fields that identify an upstream."""
@@ -192,7 +189,7 @@ class _Parser:
             return default
 
     def _pop_flag(self, name: str, default: bool) -> bool:
-        label = _BOOLS.get(self._labels.get(PREFIX + name, ""), default)
+        label = BOOLEANS.get(self._labels.get(PREFIX + name, ""), default)
         return self._pop(name, _parse_bool, label)
 
     def _uses_node_proxy(self, proxies: str, has_several: bool, transparent: bool) -> bool:
@@ -369,9 +366,9 @@ def _parse_service(text: str) -> str:
 
 
 def _parse_bool(text: str) -> bool:
-    if text not in _BOOLS:
+    if text not in BOOLEANS:
         raise _InvalidValue(f"must be true or false, not {text[:64]!r}")
-    return _BOOLS[text]
+    return BOOLEANS[text]
 
 
 def split_tags(text: str) -> tuple[str, ...]:

@@ -12,6 +12,7 @@ from collections.abc import Callable, ItemsView, Iterable
 from kubernetes_controller.client.objects import Service
 from kubernetes_controller.services.registrations import METADATA_KEY, Registrations
 from mesh.documents.names import INVALID_KIND, Part, Unresolved
+from model.kinds import CONNECT_PROXY, PASSING
 
 Key = tuple[str, str]
 
@@ -35,7 +36,7 @@ class MeshServices:
         proxies = [
             body["Service"]["Proxy"]
             for body in registrations.values()
-            if body["Service"].get("Kind") == "connect-proxy" and body["Check"]["Status"] == "passing"
+            if body["Service"].get("Kind") == CONNECT_PROXY and body["Check"]["Status"] == PASSING
         ]
         before = self._names.get(key, ""), self._ports.get(key, frozenset())
         after = before if registrations else ("", frozenset[str]())

@@ -28,6 +28,8 @@ from kubernetes_controller.pods.injection import INBOUND_PORT
 from mesh.proxy_code import UNPRIVILEGED, is_raw_setting
 from mesh.services.metadata import MAX_PAIRS, metadata_problem
 from mesh.services.ports import MAX_PORTS
+from model.go.booleans import FALSE, TRUE
+from model.kinds import CONNECT_PROXY, CRITICAL, PASSING
 
 SYNTHETIC = "synthetic-node"
 """Metadata of nodes that stand for Kubernetes' nodes; no agent runs there."""
@@ -174,7 +176,7 @@ def _mesh_registrations(
             {"Name": port_name, "Port": port, "Default": port == settings.port} for port_name, port in ports.items()
         ]
     sidecar = {
-        "Kind": "connect-proxy",
+        "Kind": CONNECT_PROXY,
         "ID": f"{pod.metadata.name}-{proxy_name}",
         "Service": proxy_name,
         "Port": INBOUND_PORT + number,
@@ -232,7 +234,7 @@ def _check(namespace: str, service_id: str, ready: bool, output: str) -> dict[st
         "CheckID": f"{namespace}/{service_id}",
         "Name": "Kubernetes Readiness Check",
         "Type": "kubernetes-readiness",
-        "Status": "passing" if ready else "critical",
+        "Status": PASSING if ready else CRITICAL,
         "ServiceID": service_id,
         "Output": output,
     }
@@ -292,9 +294,7 @@ class _ExternalService:
         annotations = service.metadata.annotations
         sync_annotation = annotations.get(f"{PREFIX}service-sync", "").lower()
         is_system = service.metadata.namespace in ("kube-system", "kube-public", "kube-node-lease")
-        self.is_wanted = sync_annotation in ("true", "t", "1") or (
-            options.sync and sync_annotation not in ("false", "f", "0") and not is_system
-        )
+        self.is_wanted = sync_annotation in TRUE or (options.sync and sync_annotation not in FALSE and not is_system)
         self.name = annotations.get(f"{PREFIX}service-name") or f"{options.prefix}{service.metadata.name}"
         self._port = annotations.get(f"{PREFIX}service-port", "")
         self._number = int(self._port) if re.fullmatch("[0-9]{1,5}", self._port) else 0

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from mesh.documents.tokens import Token, refuse_invalid_tokens
+from model.kinds import EntryKind
 from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.intentions import (
     IntentionHTTPPermission,
@@ -68,7 +69,7 @@ class Baseline(NamedTuple):
 
     def sources_of(self, service: str, peer: str = "") -> dict[str, SourceIntention]:
         """Return the manual intentions for a service's callers in this cluster or in a peer."""
-        entry = self.entries.get(("service-intentions", service))
+        entry = self.entries.get((EntryKind.SERVICE_INTENTIONS, service))
         return {
             source.name: source
             for source in (entry.sources if entry is not None else None) or ()
@@ -125,7 +126,7 @@ def compose_intentions(
     if tokens:
         sources = [refuse_invalid_tokens(item, tokens, baseline.default_allow) for item in merged.entry.sources or ()]
         merged = merged._replace(entry=_compose_entry(service, sources))
-    present = baseline.entries.get(("service-intentions", service))
+    present = baseline.entries.get((EntryKind.SERVICE_INTENTIONS, service))
     if present is None:
         return merged
     of_peers = [item for item in present.sources or () if item.peer]  # Documents do not cover them.
@@ -136,7 +137,7 @@ def compose_intentions(
 
 
 def _compose_entry(service: str, sources: Sequence[SourceIntention]) -> ServiceIntentionsConfigEntry:
-    return ServiceIntentionsConfigEntry(kind="service-intentions", name=service, sources=list(sources))
+    return ServiceIntentionsConfigEntry(kind=EntryKind.SERVICE_INTENTIONS, name=service, sources=list(sources))
 
 
 def _denies_all(source: SourceIntention | None) -> bool:
@@ -204,7 +205,7 @@ def _merge_allowing(
 
 def merge_native_intentions(entry: ServiceIntentionsConfigEntry, baseline: Baseline) -> MergedIntentions:
     """Merge a document's native intentions with the manual ones, separately for each peer's callers."""
-    present = baseline.entries.get(("service-intentions", entry.name))
+    present = baseline.entries.get((EntryKind.SERVICE_INTENTIONS, entry.name))
     rows = [*(entry.sources or ()), *((present.sources if present is not None else None) or ())]
     merged = [_merge_native(entry, baseline, peer) for peer in sorted({"", *(item.peer for item in rows)})]
     sources = [source for item in merged for source in item.entry.sources or ()]

@@ -16,7 +16,6 @@ from mesh.documents.generated_entries import GeneratedEntries, age_key, generate
 from mesh.documents.manual_changes import find_conflicts, remove_documented
 from mesh.documents.state import (
     FILES,
-    INTENTIONS,
     MADE_IN,
     MADE_OF,
     MAX_MARK_LENGTH,
@@ -43,6 +42,7 @@ from mesh.entries.plan import (
     strip_server_fields,
     write_sort_key,
 )
+from model.kinds import EntryKind
 
 MAX_ROUNDS = 100
 """Maximum number of translation passes; each omits the documents that the previous one rejected."""
@@ -176,7 +176,9 @@ class _Compilation:
             item = generated.entries[key]
             if item.shared or generated.documents(key).isdisjoint(unknown):
                 continue
-            if key[0] == INTENTIONS and all(row.name != "*" for row in self._manual[key].sources or ()):
+            if key[0] == EntryKind.SERVICE_INTENTIONS and all(
+                row.name != "*" for row in self._manual[key].sources or ()
+            ):
                 continue  # No release generated it from documents.
             if _are_equivalent(item.entry, self._manual[key]):
                 del self._manual[key]
@@ -265,7 +267,7 @@ class _Compilation:
         candidates = {
             key
             for key in keys & self._manual.keys() - self._state.records.keys() - self._submission.entries.keys()
-            if key[0] == INTENTIONS
+            if key[0] == EntryKind.SERVICE_INTENTIONS
             and key[1] != "*"
             and any(source.name == "*" for source in self._manual[key].sources or ())
             and keep_denials(self._manual[key]) is not self._manual[key]  # Denials may be manual: keep them.
@@ -296,7 +298,7 @@ class _Compilation:
             return _without_equal_extensions(generated.entry, by_hand) if is_new and takeover else by_hand
         if takeover == Takeover.ALWAYS:
             return None
-        if generated.key[0] == INTENTIONS:  # The manual part must survive the document's removal.
+        if generated.key[0] == EntryKind.SERVICE_INTENTIONS:  # The manual part must survive the document's removal.
             return keep_denials(by_hand) if takeover == Takeover.SHOWN else by_hand
         if takeover == Takeover.SHOWN:
             return None
@@ -323,7 +325,12 @@ class _Compilation:
         self._raise_if_refused()
         for key in state.records.keys() - generated.entries.keys() - self._frozen:
             desired[key] = self._manual.get(key)
-            if key[0] == INTENTIONS and key in self._manual and key in affected and not submission.partly:
+            if (
+                key[0] == EntryKind.SERVICE_INTENTIONS
+                and key in self._manual
+                and key in affected
+                and not submission.partly
+            ):
                 text = f"{'/'.join(key)} stays, as people or an earlier release made it"
                 hint = f"lictor config delete -kind={key[0]} -name={key[1]} removes it"
                 self._problems.append(SubmissionProblem(None, "", f"{text}: {hint}"))
@@ -338,7 +345,7 @@ class _Compilation:
     def _merge_entry(self, generated: GeneratedEntries, item: Entry) -> Any:
         """Merge the documented and the manual part of an entry. Raises Contradiction with the reason."""
         by_hand = self._manual.get(item.key)
-        if item.key[0] == INTENTIONS and item.overruled:
+        if item.key[0] == EntryKind.SERVICE_INTENTIONS and item.overruled:
             if not self._submission.partly:
                 raise ConflictingFields(f"says something else of {', '.join(item.overruled)}")
             # The documents' denials still apply.
@@ -346,7 +353,7 @@ class _Compilation:
             self._add_problem(generated.documents(item.key), f"{text} {', '.join(item.overruled)}")
         if by_hand is None:
             return self._add_marks(generated, item)
-        if item.key[0] == INTENTIONS:
+        if item.key[0] == EntryKind.SERVICE_INTENTIONS:
             return item.entry
         if item.shared:
             if fields := list(find_conflicts(item.entry, by_hand)):
@@ -355,7 +362,7 @@ class _Compilation:
             if protocol and item.key in self._submission.entries:  # It was just written, so a conflict is reported.
                 entry = msgspec.structs.replace(entry, protocol=protocol)
             return entry
-        if item.key[0] == "service-resolver":
+        if item.key[0] == EntryKind.SERVICE_RESOLVER:
             try:
                 return merge_parts(by_hand, item.entry)
             except ConflictingFields as field:

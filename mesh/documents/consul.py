@@ -8,11 +8,11 @@ from mesh.documents.access import WILDCARD, AccessRule
 from mesh.documents.document import Document, DocumentRefused, Reference
 from mesh.documents.draft import Draft
 from mesh.documents.names import Names
-from mesh.entries.plan import SINGLETON_NAMES
 from mesh.entries.validation import normalize_entry
 from mesh.proxy_code import code_of_entry, mark_entry
 from model.errors import RpcError
 from model.go.weak_decode import WeakError
+from model.kinds import SINGLETON_NAMES, EntryKind
 from model.parsers.config_entry_input import parse_entry
 from model.structs.config_entries import ServiceConfigEntry
 from model.structs.config_rpc import CONFIG_ENTRY_KINDS
@@ -21,17 +21,17 @@ GROUP = "consul.hashicorp.com"
 NATIVE_GROUP = "entry"
 """The group of configuration entries in their native form."""
 RESOURCES = {
-    "ExportedServices": "exported-services",
-    "IngressGateway": "ingress-gateway",
-    "JWTProvider": "jwt-provider",
-    "Mesh": "mesh",
-    "ProxyDefaults": "proxy-defaults",
-    "ServiceDefaults": "service-defaults",
-    "ServiceIntentions": "service-intentions",
-    "ServiceResolver": "service-resolver",
-    "ServiceRouter": "service-router",
-    "ServiceSplitter": "service-splitter",
-    "TerminatingGateway": "terminating-gateway",
+    "ExportedServices": EntryKind.EXPORTED_SERVICES,
+    "IngressGateway": EntryKind.INGRESS_GATEWAY,
+    "JWTProvider": EntryKind.JWT_PROVIDER,
+    "Mesh": EntryKind.MESH,
+    "ProxyDefaults": EntryKind.PROXY_DEFAULTS,
+    "ServiceDefaults": EntryKind.SERVICE_DEFAULTS,
+    "ServiceIntentions": EntryKind.SERVICE_INTENTIONS,
+    "ServiceResolver": EntryKind.SERVICE_RESOLVER,
+    "ServiceRouter": EntryKind.SERVICE_ROUTER,
+    "ServiceSplitter": EntryKind.SERVICE_SPLITTER,
+    "TerminatingGateway": EntryKind.TERMINATING_GATEWAY,
 }
 """The kinds of entries by the kinds of their documents."""
 
@@ -55,7 +55,7 @@ def _translate_resource(document: Document, draft: Draft) -> None:
     if not isinstance(value, dict):
         raise document.refuse("spec", "must be an object")
     name = document.reference.name
-    if kind == "service-intentions":
+    if kind == EntryKind.SERVICE_INTENTIONS:
         destination = value.get("destination")
         if not isinstance(destination, dict) or not isinstance(destination.get("name"), str):
             raise document.refuse("spec.destination.name", "is required")
@@ -64,7 +64,7 @@ def _translate_resource(document: Document, draft: Draft) -> None:
         return
     if kind in SINGLETON_NAMES and name != SINGLETON_NAMES[kind]:
         raise document.refuse("metadata.name", f"must be {SINGLETON_NAMES[kind]}")
-    name_field = {} if kind == "mesh" else {"Name": name}
+    name_field = {} if kind == EntryKind.MESH else {"Name": name}
     _add_entry(document, draft, {**value, "Kind": kind, **name_field}, "spec")
 
 
@@ -74,13 +74,13 @@ def _add_intentions(document: Document, draft: Draft, service: str, spec: dict[s
     if restricted:
         document.mark_restricting()
     try:
-        _add_entry(document, draft, {**spec, "Kind": "service-intentions", "Name": service}, "spec")
+        _add_entry(document, draft, {**spec, "Kind": EntryKind.SERVICE_INTENTIONS, "Name": service}, "spec")
     except DocumentRefused as refusal:
         if not service or (WILDCARD in service and service != WILDCARD):
             raise
         document.deny_instead(refusal, "the callers that it restricts are denied, and it allows nothing")
         # A name takes precedence over `*`, also in the document that has the entry.
-        other = draft.parts.get(("service-intentions", service))
+        other = draft.parts.get((EntryKind.SERVICE_INTENTIONS, service))
         named = [
             source.name for source in (other.entry.sources if other is not None else None) or () if not source.peer
         ]
@@ -118,6 +118,6 @@ def _add_entry(document: Document, draft: Draft, value: dict[str, Any], field: s
     draft.add(document, entry)
 
 
-KINDS = {(NATIVE_GROUP, kind): _translate_native for kind in CONFIG_ENTRY_KINDS if kind != "bound-api-gateway"} | {
-    (GROUP, kind): _translate_resource for kind in RESOURCES
-}
+KINDS = {
+    (NATIVE_GROUP, kind): _translate_native for kind in CONFIG_ENTRY_KINDS if kind != EntryKind.BOUND_API_GATEWAY
+} | {(GROUP, kind): _translate_resource for kind in RESOURCES}

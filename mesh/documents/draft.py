@@ -16,6 +16,7 @@ from mesh.documents.routing import Backend, Route, Scope, compose_entries, compo
 from mesh.documents.tokens import Issuer, Token
 from mesh.entries.plan import Key, key_of
 from model.codec.wire import Wire
+from model.kinds import EntryKind
 from model.structs.catalog import EnvoyExtension
 from model.structs.config_entries import PortConfig, ProxyConfigEntry, ServiceConfigEntry
 from model.structs.routing import (
@@ -25,7 +26,7 @@ from model.structs.routing import (
     ServiceRouteHTTPMatch,
 )
 
-PARTIAL_KINDS = ("service-defaults", "proxy-defaults", "mesh")
+PARTIAL_KINDS = (EntryKind.SERVICE_DEFAULTS, EntryKind.PROXY_DEFAULTS, EntryKind.MESH)
 """Entry kinds that documents define only in part."""
 
 
@@ -155,12 +156,14 @@ class Draft:
                 continue
             combined, reason = existing.entry, ""
             others = ", ".join(str(item.reference) for item in existing.documents)
-            if key[0] in (*PARTIAL_KINDS, "service-resolver"):
+            if key[0] in (*PARTIAL_KINDS, EntryKind.SERVICE_RESOLVER):
                 try:
                     combined = merge_parts(existing.entry, entry)
                 except ConflictingFields as field:
                     reason = f"wants another {field} in the entry {key[0]}/{key[1]} than {others}"
-            elif key[0] != "jwt-provider" or entry != existing.entry:  # Several clusters may have the same issuer.
+            elif (
+                key[0] != EntryKind.JWT_PROVIDER or entry != existing.entry
+            ):  # Several clusters may have the same issuer.
                 reason = f"makes the entry {key[0]}/{key[1]}, which {others} makes already"
             if reason and not self._is_survey:
                 raise document.refuse("", reason)
@@ -225,7 +228,7 @@ class Draft:
     def protocol(self, service: str, port: str = "") -> str:
         """Return the protocol for the requests to a service, at a named port or its default one."""
         service = self.main_service(service)
-        part = self.parts.get(("service-defaults", service))
+        part = self.parts.get((EntryKind.SERVICE_DEFAULTS, service))
         defaults = part.entry if part is not None else ServiceConfigEntry()
         own = (
             next((item.protocol for item in defaults.ports or () if item.name == port), "")
@@ -236,7 +239,7 @@ class Draft:
 
     def documented_protocol(self, service: str) -> str:
         """Return the protocol that documents have given a service so far, or ""."""
-        part = self.parts.get(("service-defaults", self.main_service(service)))
+        part = self.parts.get((EntryKind.SERVICE_DEFAULTS, self.main_service(service)))
         return str(part.entry.protocol) if part is not None else ""
 
     def amend(self, document: Document, entry: Any) -> None:
@@ -250,10 +253,12 @@ class Draft:
             filtered = ServiceResolverSubset(filter=names.label_filter(part.labels))
             self.add(
                 document,
-                ServiceResolverConfigEntry(kind="service-resolver", name=part.service, subsets={subset: filtered}),
+                ServiceResolverConfigEntry(
+                    kind=EntryKind.SERVICE_RESOLVER, name=part.service, subsets={subset: filtered}
+                ),
             )
         to_part = ServiceResolverRedirect(service=part.service, service_subset=subset)
-        self.add(document, ServiceResolverConfigEntry(kind="service-resolver", name=service, redirect=to_part))
+        self.add(document, ServiceResolverConfigEntry(kind=EntryKind.SERVICE_RESOLVER, name=service, redirect=to_part))
         self._main_services[service] = self.main_service(part.service)
 
     def require_protocol(self, document: Document, services: Iterable[str], protocol: str = "", port: str = "") -> None:
@@ -263,7 +268,7 @@ class Draft:
         """
         for service in dict.fromkeys(map(self.main_service, services)):
             required_protocol = protocol or self.names.protocol(service, port) or "http"
-            entry = ServiceConfigEntry(kind="service-defaults", name=service)
+            entry = ServiceConfigEntry(kind=EntryKind.SERVICE_DEFAULTS, name=service)
             fields: dict[str, Any] = (
                 {"ports": [PortConfig(port, required_protocol)]} if port else {"protocol": required_protocol}
             )
@@ -275,8 +280,8 @@ class Draft:
 
     def _finish_default_ports(self) -> None:
         """Add these protocols last, when it is known whether other documents set one for all ports of a service."""
-        documented = {key[1]: part.entry for key, part in self.parts.items() if key[0] == "service-defaults"}
-        common = getattr(self.parts.get(("proxy-defaults", "global")), "entry", ProxyConfigEntry()).config or {}
+        documented = {key[1]: part.entry for key, part in self.parts.items() if key[0] == EntryKind.SERVICE_DEFAULTS}
+        common = getattr(self.parts.get((EntryKind.PROXY_DEFAULTS, "global")), "entry", ProxyConfigEntry()).config or {}
         for document, service, protocol, named in self._default_ports:
             self.names = document.names
             defaults = documented.get(service, ServiceConfigEntry())
@@ -354,8 +359,8 @@ class Draft:
 def compose_defaults(service: str, **fields: Any) -> ServiceConfigEntry | ProxyConfigEntry:
     """Return a part of the defaults of a service, or of all."""
     if service == WILDCARD:
-        return ProxyConfigEntry(kind="proxy-defaults", name="global", **fields)
-    return ServiceConfigEntry(kind="service-defaults", name=service, **fields)
+        return ProxyConfigEntry(kind=EntryKind.PROXY_DEFAULTS, name="global", **fields)
+    return ServiceConfigEntry(kind=EntryKind.SERVICE_DEFAULTS, name=service, **fields)
 
 
 def _sort_routes(items: Sequence[PortRoutes]) -> list[Route]:

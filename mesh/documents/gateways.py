@@ -8,6 +8,7 @@ import msgspec
 from mesh.documents.document import Document
 from mesh.documents.routing import Backend, Route, compose_splitter
 from mesh.snapshot.gateway_routes import ranked_matches
+from model.kinds import EntryKind
 from model.structs.api_gateway import (
     HTTPFilters,
     HTTPHeaderFilter,
@@ -53,7 +54,7 @@ def compose_http_route(
         backends = [item for item in route.backends if item.weight]
         if any(item.subset for item in backends):
             splitter_name = f"{name}-gateway-route-{len(rules) + 1}"
-            yield ServiceConfigEntry(kind="service-defaults", name=splitter_name, protocol="http")
+            yield ServiceConfigEntry(kind=EntryKind.SERVICE_DEFAULTS, name=splitter_name, protocol="http")
             yield compose_splitter(splitter_name, backends)
             backends = [Backend(splitter_name)]
         services = [
@@ -75,7 +76,9 @@ def compose_http_route(
                 services=services or None,
             )
         )
-    entry = HTTPRouteConfigEntry(kind="http-route", name=name, parents=list(parents), rules=rules, **host_fields(hosts))
+    entry = HTTPRouteConfigEntry(
+        kind=EntryKind.HTTP_ROUTE, name=name, parents=list(parents), rules=rules, **host_fields(hosts)
+    )
     ranks = [rank for rank, _, _ in ranked_matches(entry)]
     yield msgspec.structs.replace(entry, ordered=ranks != sorted(ranks))
 

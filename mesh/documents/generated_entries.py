@@ -9,6 +9,7 @@ from mesh.documents.recorded_names import ConfiguredNames, RecordedNames
 from mesh.documents.state import DocumentId, StoredDocument, SubmissionProblem
 from mesh.documents.translation import Entry, SourceDocument, Translation, translate_all
 from mesh.entries.plan import Key
+from model.kinds import EntryKind
 
 
 class GeneratedEntries(NamedTuple):
@@ -80,7 +81,7 @@ def generate_entries(documents: Mapping[DocumentId, StoredDocument], baseline: B
     )
 
 
-_PROTOCOL_KINDS = ("service-defaults", "proxy-defaults", "service-resolver")
+_PROTOCOL_KINDS = (EntryKind.SERVICE_DEFAULTS, EntryKind.PROXY_DEFAULTS, EntryKind.SERVICE_RESOLVER)
 """Kinds of entries that define the protocols of services."""
 
 

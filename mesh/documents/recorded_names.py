@@ -12,6 +12,7 @@ import msgspec
 
 from mesh.chains import L7_PROTOCOLS, Lookup, find_protocol_source, protocol_of
 from mesh.documents.names import ACCOUNT_PATTERN, NOT_FOUND, Callers, Names, Part, Place, Port, Selection, Unresolved
+from model.kinds import EntryKind
 
 RecordedResults = dict[str, Any]
 """Results by query, which is the method name and its arguments as JSON."""
@@ -201,8 +202,8 @@ def configured_protocol(lookup: Lookup, service: str, port: str = "") -> str:
     TCP as the default protocol does not apply to other ports.
     """
     defaults, proxy_defaults = (
-        lookup("service-defaults", find_protocol_source(lookup, service)),
-        lookup("proxy-defaults", "global"),
+        lookup(EntryKind.SERVICE_DEFAULTS, find_protocol_source(lookup, service)),
+        lookup(EntryKind.PROXY_DEFAULTS, "global"),
     )
     ports = {item.name: item.protocol for item in getattr(defaults, "ports", None) or ()}
     default_protocol = getattr(defaults, "protocol", "") or str(

@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from mesh.chains import merge_header_modifiers
+from model.kinds import EntryKind
 from model.structs.config_entries import ServiceConfigEntry
 from model.structs.routing import (
     HTTPDirectResponse,
@@ -118,7 +119,7 @@ def compose_router(
                 divided.append(route.backends)
             name = f"{service}-route-{divided.index(route.backends) + 1}"
             if is_new:
-                yield ServiceConfigEntry(kind="service-defaults", name=name, protocol=protocols[scope.port])
+                yield ServiceConfigEntry(kind=EntryKind.SERVICE_DEFAULTS, name=name, protocol=protocols[scope.port])
                 yield compose_splitter(name, route.backends)
             destination = msgspec.structs.replace(route.how, service=name)
         service_routes += [
@@ -126,7 +127,7 @@ def compose_router(
             for match in _route_conditions(route)
         ]
     if service_routes:
-        yield ServiceRouterConfigEntry(kind="service-router", name=service, routes=service_routes)
+        yield ServiceRouterConfigEntry(kind=EntryKind.SERVICE_ROUTER, name=service, routes=service_routes)
 
 
 def _within(scope: Scope, match: ServiceRouteMatch | None) -> ServiceRouteMatch | None:
@@ -195,7 +196,7 @@ def compose_splitter(service: str, backends: Sequence[Backend]) -> ServiceSplitt
         )
         for target, share in zip(targets, _round_shares(weights), strict=True)
     ]
-    return ServiceSplitterConfigEntry(kind="service-splitter", name=service, splits=splits)
+    return ServiceSplitterConfigEntry(kind=EntryKind.SERVICE_SPLITTER, name=service, splits=splits)
 
 
 def _round_shares(weights: Sequence[float]) -> list[int]:

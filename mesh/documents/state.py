@@ -17,6 +17,7 @@ from mesh.documents.draft import PARTIAL_KINDS
 from mesh.documents.manual_changes import extract_manual_part, find_revoked
 from mesh.documents.recorded_names import RecordedResults
 from mesh.entries.plan import Change, Key, strip_server_fields
+from model.kinds import EntryKind
 from model.structs.intentions import SourceIntention
 
 FILES = ""
@@ -27,7 +28,6 @@ ORIGIN, MADE_IN, MADE_OF = "external-source", "external-k8s-cluster", "external-
 """The metadata keys on entries from documents in Kubernetes: "kubernetes", the cluster, and the documents."""
 MAX_MARK_LENGTH = 512
 """Maximum length of a value of metadata."""
-INTENTIONS = "service-intentions"
 
 DocumentId = tuple[str, Reference]
 """A document: its source, and its reference there."""
@@ -145,9 +145,9 @@ def extract_manual_entries(state: State, normalize: Callable[[Any], Any] = strip
         present = normalize(entry)
         by_hand = record.by_hand
         if present not in record.made:
-            merged = key[0] in (*PARTIAL_KINDS, INTENTIONS, "service-resolver")
+            merged = key[0] in (*PARTIAL_KINDS, EntryKind.SERVICE_INTENTIONS, EntryKind.SERVICE_RESOLVER)
             by_hand = extract_manual_part(by_hand, record.made[-1], present) if merged else present
-            if key[0] == INTENTIONS and (denials := _find_revoked(state, record, present)):
+            if key[0] == EntryKind.SERVICE_INTENTIONS and (denials := _find_revoked(state, record, present)):
                 by_hand = by_hand or msgspec.structs.replace(present, sources=None, meta=None)
                 by_hand = msgspec.structs.replace(by_hand, sources=[*(by_hand.sources or ()), *denials])
         if by_hand is not None:
@@ -157,7 +157,7 @@ def extract_manual_entries(state: State, normalize: Callable[[Any], Any] = strip
 
 def _find_revoked(state: State, record: Record, present: Any) -> list[SourceIntention]:
     """Return the denials for intentions of documents that were removed manually."""
-    common = state.entries.get((INTENTIONS, "*")) if present.name != "*" else None
+    common = state.entries.get((EntryKind.SERVICE_INTENTIONS, "*")) if present.name != "*" else None
     return find_revoked(
         record.by_hand, record.made, present, [common] if common is not None else [], state.default_allow
     )

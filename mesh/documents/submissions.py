@@ -14,19 +14,11 @@ import msgspec
 from mesh.documents import consul
 from mesh.documents.document import Reference
 from mesh.documents.istio import security
-from mesh.documents.state import (
-    FILES,
-    INTENTIONS,
-    DocumentId,
-    Record,
-    StoredDocument,
-    Submission,
-    SubmissionProblem,
-    Takeover,
-)
+from mesh.documents.state import FILES, DocumentId, Record, StoredDocument, Submission, SubmissionProblem, Takeover
 from mesh.documents.translation import is_supported, read_reference, translate
 from mesh.entries.plan import Key
 from model.codec.wire import MAX_DEPTH, WireError, is_nested_deeper, pack, unpack
+from model.kinds import EntryKind
 from model.structs.config_rpc import ConfigEntryRequest
 
 T = TypeVar("T")
@@ -152,7 +144,9 @@ class _SubmissionParser:
             self._refuse(position, reference, "is defined more than once")
             return
         self._positions[self._body.source, reference] = position
-        if reference.group == consul.NATIVE_GROUP and (reference.kind != INTENTIONS or not self._body.owner):
+        if reference.group == consul.NATIVE_GROUP and (
+            reference.kind != EntryKind.SERVICE_INTENTIONS or not self._body.owner
+        ):
             for entry in translate([value]).entries:
                 self._entries[entry.key] = entry.entry
             return

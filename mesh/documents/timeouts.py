@@ -13,7 +13,8 @@ from mesh.documents.consul import GROUP, NATIVE_GROUP
 from mesh.documents.document import Document
 from mesh.documents.draft import Draft, SharedState
 from mesh.snapshot.settings import Settings
-from model.go.durations import SECOND, format_duration
+from model.go.durations import MILLISECOND, SECOND, format_duration
+from model.kinds import EntryKind
 from model.structs.api_gateway import HTTPRouteConfigEntry, HTTPRouteRule, TimeoutFilter
 from model.structs.config_entries import ServiceConfigEntry
 from model.structs.routing import ServiceRoute, ServiceRouteDestination, ServiceRouterConfigEntry
@@ -22,7 +23,6 @@ ENVOY_TIMEOUT = 15 * SECOND
 LIFTED_TIMEOUT_MS = 24 * 3600_000
 """The `LocalRequestTimeoutMs` for slow services, since that field cannot express an unlimited timeout."""
 _NO_TIMEOUT = -1
-_MILLISECOND = SECOND // 1000
 
 
 class Timeouts:
@@ -36,12 +36,12 @@ class Timeouts:
         """Remove the default timeout from Istio's routes, and lift that of the services behind slow routes."""
         parts = self._state.parts
         for service, document in self._state.sole_routers.items():
-            key = "service-router", service
+            key: tuple[str, str] = EntryKind.SERVICE_ROUTER, service
             if _is_istio(document) and key not in parts and key not in self._state.standing.entries:
-                self._draft.add(document, ServiceRouterConfigEntry(kind="service-router", name=service))
+                self._draft.add(document, ServiceRouterConfigEntry(kind=EntryKind.SERVICE_ROUTER, name=service))
         for key, part in list(parts.items()):
             documents = [item for item in part.documents if item.reference.group not in (GROUP, NATIVE_GROUP)]
-            if not documents or key[0] not in ("service-router", "http-route"):
+            if not documents or key[0] not in (EntryKind.SERVICE_ROUTER, EntryKind.HTTP_ROUTE):
                 continue
             is_istio = all(map(_is_istio, documents))
             entry = self._without_default(part.entry) if is_istio else part.entry
@@ -56,12 +56,14 @@ class Timeouts:
         return [entry for entry in entries if entry is not None]
 
     def _has_own_timeout(self, service: str) -> bool:
-        resolvers = (self._find_entries("service-resolver", name) for name in (service, *self._list_targets(service)))
+        resolvers = (
+            self._find_entries(EntryKind.SERVICE_RESOLVER, name) for name in (service, *self._list_targets(service))
+        )
         return any(entry.request_timeout for entries in resolvers for entry in entries)
 
     def _list_targets(self, service: str) -> list[str]:
         """Return the services with instances that get the requests for a service."""
-        splitters = self._find_entries("service-splitter", service)
+        splitters = self._find_entries(EntryKind.SERVICE_SPLITTER, service)
         names = [split.service or service for split in splitters[0].splits or ()] if splitters else [service]
         return [self._draft.main_service(name) for name in names]
 
@@ -109,14 +111,14 @@ class Timeouts:
     def _lift(self, documents: list[Document], service: str, timeout: int) -> None:
         """Lift the limit of a service's own sidecars, or report a timeout that their limit cuts short."""
         limit = self._find_limit(service)
-        part = self._state.parts.get(("service-defaults", service))
+        part = self._state.parts.get((EntryKind.SERVICE_DEFAULTS, service))
         # Documents configure neither the services of other namespaces nor terminating gateways.
         is_settable = part is not None and part.entry.destination is None
         owners = [document for document in documents if part and is_settable and document in part.documents]
         if limit is None and owners:
-            limit = LIFTED_TIMEOUT_MS * _MILLISECOND
+            limit = LIFTED_TIMEOUT_MS * MILLISECOND
             lifted = ServiceConfigEntry(
-                kind="service-defaults", name=service, local_request_timeout_ms=LIFTED_TIMEOUT_MS
+                kind=EntryKind.SERVICE_DEFAULTS, name=service, local_request_timeout_ms=LIFTED_TIMEOUT_MS
             )
             self._draft.add(owners[0], lifted)
         limit = ENVOY_TIMEOUT if limit is None else limit
@@ -126,8 +128,8 @@ class Timeouts:
 
     def _find_limit(self, service: str) -> int | None:
         """Return the nanoseconds that entries give the sidecars of a service, 0 for no limit; None if they do not."""
-        own = [entry.local_request_timeout_ms for entry in self._find_entries("service-defaults", service)]
-        configs = (entry.config or {} for entry in self._find_entries("proxy-defaults", "global"))
+        own = [entry.local_request_timeout_ms for entry in self._find_entries(EntryKind.SERVICE_DEFAULTS, service)]
+        configs = (entry.config or {} for entry in self._find_entries(EntryKind.PROXY_DEFAULTS, "global"))
         common = (Settings(config, "", lambda _: None).milliseconds("local_request_timeout_ms") for config in configs)
         seconds = [*(value / 1000 for value in own if value), *(value for value in common if value is not None)]
         return round(seconds[0] * SECOND) if seconds else None

@@ -32,6 +32,7 @@ from mesh.entries.traffic import methods_problem, regex_problem, retry_problem
 from mesh.gateways.tokens import requirement_problem
 from mesh.services.ports import port_problem
 from model.errors import RpcError
+from model.kinds import EntryKind
 from model.structs.api_gateway import (
     APIGatewayConfigEntry,
     APIGatewayListener,
@@ -55,9 +56,7 @@ from model.structs.api_gateway import (
 )
 from model.structs.config_entries import GatewayTLSConfig
 
-GATEWAY, BOUND, CERTIFICATE = "api-gateway", "bound-api-gateway", "inline-certificate"
-CERTIFICATE_KINDS = (CERTIFICATE, "file-system-certificate")
-HTTP_ROUTE, TCP_ROUTE = "http-route", "tcp-route"
+CERTIFICATE_KINDS = (EntryKind.INLINE_CERTIFICATE, EntryKind.FILE_SYSTEM_CERTIFICATE)
 _HEADER_KINDS = ("present", "exact", "prefix", "suffix", "regex")
 _QUERY_KINDS = ("present", "exact", "regex")
 _ORIGIN = re.compile(r"\*|https?://(\*|(\*\.)?([a-zA-Z0-9-]+\.)*[a-zA-Z0-9-]+)(:[0-9]{1,5})?")
@@ -105,7 +104,12 @@ def normalize_gateway(entry: APIGatewayConfigEntry) -> APIGatewayConfigEntry:
     # Go's client writes the section even when it is empty.
     tls = None if gateway_tls == GatewayTLSConfig() else gateway_tls
     return msgspec.structs.replace(
-        entry, kind=GATEWAY, tls=tls, listeners=listeners, client_certificate=client_certificate, status=Status()
+        entry,
+        kind=EntryKind.API_GATEWAY,
+        tls=tls,
+        listeners=listeners,
+        client_certificate=client_certificate,
+        status=Status(),
     )
 
 
@@ -163,7 +167,7 @@ def _normalize_listener(listener: APIGatewayListener) -> APIGatewayListener:
 
 
 def _with_kind(certificate: ResourceReference) -> ResourceReference:
-    return msgspec.structs.replace(certificate, kind=certificate.kind or CERTIFICATE)
+    return msgspec.structs.replace(certificate, kind=certificate.kind or EntryKind.INLINE_CERTIFICATE)
 
 
 def _unless_empty(policy: APIGatewayPolicy | None) -> APIGatewayPolicy | None:
@@ -193,16 +197,20 @@ def _check_listener(listener: APIGatewayListener) -> None:
 
 def _check_certificate_reference(certificate: ResourceReference) -> None:
     if certificate.kind not in CERTIFICATE_KINDS:
-        raise RpcError(f"unsupported certificate kind: \"{certificate.kind}\", must be '{CERTIFICATE}'")
+        raise RpcError(
+            f"unsupported certificate kind: \"{certificate.kind}\", must be '{EntryKind.INLINE_CERTIFICATE}'"
+        )
     if not certificate.name:
         raise RpcError("certificate reference must have a name")
 
 
 def _normalize_parents(parents: Sequence[ResourceReference] | None) -> list[ResourceReference] | None:
-    references = [msgspec.structs.replace(reference, kind=reference.kind or GATEWAY) for reference in parents or ()]
+    references = [
+        msgspec.structs.replace(reference, kind=reference.kind or EntryKind.API_GATEWAY) for reference in parents or ()
+    ]
     for reference in references:
-        if reference.kind != GATEWAY:
-            raise RpcError(f"unsupported parent kind: \"{reference.kind}\", must be '{GATEWAY}'")
+        if reference.kind != EntryKind.API_GATEWAY:
+            raise RpcError(f"unsupported parent kind: \"{reference.kind}\", must be '{EntryKind.API_GATEWAY}'")
     if len({(reference.name, reference.section_name) for reference in references}) < len(references):
         raise RpcError("route parents must be unique")
     return references or None
@@ -228,7 +236,9 @@ def normalize_tcp_route(entry: TCPRouteConfigEntry) -> TCPRouteConfigEntry:
     for host in entry.server_names or ():
         if not HOST.fullmatch(host.lower().removeprefix("*.")):
             raise RpcError(f'host "{host}" must be a valid DNS hostname')
-    return msgspec.structs.replace(entry, kind=TCP_ROUTE, parents=_normalize_parents(entry.parents), status=Status())
+    return msgspec.structs.replace(
+        entry, kind=EntryKind.TCP_ROUTE, parents=_normalize_parents(entry.parents), status=Status()
+    )
 
 
 def normalize_http_route(entry: HTTPRouteConfigEntry) -> HTTPRouteConfigEntry:
@@ -252,7 +262,9 @@ def normalize_http_route(entry: HTTPRouteConfigEntry) -> HTTPRouteConfigEntry:
         for service in rule.services or ():
             if service.limits is not None:
                 check_limits(f'Rule[{number}], service "{service.name}"', service.limits)
-    return msgspec.structs.replace(entry, kind=HTTP_ROUTE, parents=parents, rules=rules or None, status=Status())
+    return msgspec.structs.replace(
+        entry, kind=EntryKind.HTTP_ROUTE, parents=parents, rules=rules or None, status=Status()
+    )
 
 
 def _normalize_rule(rule: HTTPRouteRule) -> HTTPRouteRule:
@@ -393,7 +405,7 @@ def normalize_certificate(entry: InlineCertificateConfigEntry) -> InlineCertific
         raise RpcError("tls: private key type does not match public key type")
     if isinstance(key, rsa.RSAPrivateKey | ec.EllipticCurvePrivateKey) and key.public_key() != public:
         raise RpcError("tls: private key does not match public key")
-    return msgspec.structs.replace(entry, kind=CERTIFICATE)
+    return msgspec.structs.replace(entry, kind=EntryKind.INLINE_CERTIFICATE)
 
 
 def normal_certificate_files(entry: FileSystemCertificateConfigEntry) -> FileSystemCertificateConfigEntry:

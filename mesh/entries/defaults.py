@@ -20,6 +20,7 @@ from mesh.services.ports import MAX_PORTS, is_port_name
 from mesh.services.validation import exposed_path_problems
 from model.errors import RpcError
 from model.go.json import JsonError, parse_json
+from model.kinds import EntryKind
 from model.structs.catalog import AccessLogsConfig, ExposePath
 from model.structs.config_entries import (
     DestinationConfig,
@@ -91,7 +92,9 @@ def normalize_service_defaults(entry: ServiceConfigEntry) -> ServiceConfigEntry:
         if override.name == "*":
             raise RpcError("error in upstream override for *: Wildcard name is not supported")
         _check_upstream(f"error in upstream override for {override.name}", override)
-    return msgspec.structs.replace(entry, kind="service-defaults", protocol=entry.protocol.lower(), ports=ports or None)
+    return msgspec.structs.replace(
+        entry, kind=EntryKind.SERVICE_DEFAULTS, protocol=entry.protocol.lower(), ports=ports or None
+    )
 
 
 def _normalize_port(number: int, port: PortConfig) -> PortConfig:
@@ -214,7 +217,7 @@ def normalize_proxy_defaults(entry: ProxyConfigEntry) -> ProxyConfigEntry:
     if problem := telemetry_socket.directory_problem(str((entry.config or {}).get(old, "")), old):
         raise RpcError(f"Config: {problem}")
     check_localities(entry.prioritize_by_locality, entry.failover_policy)
-    return msgspec.structs.replace(entry, kind="proxy-defaults", name="global")
+    return msgspec.structs.replace(entry, kind=EntryKind.PROXY_DEFAULTS, name="global")
 
 
 def _check_tls_mode(mode: str) -> None:

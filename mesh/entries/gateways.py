@@ -11,6 +11,7 @@ from mesh.entries.tls import check_tls
 from mesh.entries.traffic import header_changes_problem
 from mesh.services.ports import is_port_name
 from model.errors import RpcError
+from model.kinds import EntryKind
 from model.structs.config_entries import (
     GatewayTLSConfig,
     GatewayTLSSDSConfig,
@@ -42,7 +43,7 @@ def normalize_ingress(entry: IngressGatewayConfigEntry) -> IngressGatewayConfigE
             raise RpcError(f"port {listener.port} declared on two listeners")
         ports.add(listener.port)
         _check_listener(entry, listener)
-    return msgspec.structs.replace(entry, kind="ingress-gateway", listeners=listeners or None)
+    return msgspec.structs.replace(entry, kind=EntryKind.INGRESS_GATEWAY, listeners=listeners or None)
 
 
 def _check_tls(tls: GatewayTLSConfig) -> None:
@@ -165,4 +166,4 @@ def normalize_terminating(entry: TerminatingGatewayConfigEntry) -> TerminatingGa
             raise RpcError(
                 f'Service "{service.name}" must have a CertFile, CAFile, and KeyFile specified for TLS origination'
             )
-    return msgspec.structs.replace(entry, kind="terminating-gateway")
+    return msgspec.structs.replace(entry, kind=EntryKind.TERMINATING_GATEWAY)

@@ -14,6 +14,7 @@ from mesh.entries.exports import check_exports
 from mesh.entries.jwt_providers import check_links
 from mesh.entries.permissions import check_protocols
 from model.errors import RpcError
+from model.kinds import CHAIN_KINDS, LINKING_KINDS, EntryKind
 from model.structs.config_entries import (
     IngressGatewayConfigEntry,
     MeshConfigEntry,
@@ -26,9 +27,6 @@ from model.structs.routing import (
     ServiceRouterConfigEntry,
     ServiceSplitterConfigEntry,
 )
-
-_CHAIN_KINDS = frozenset(("service-defaults", "service-router", "service-splitter", "service-resolver"))
-_GATEWAY_KINDS = ("ingress-gateway", "terminating-gateway")
 
 
 def referenced_services(entry: Any) -> set[str]:
@@ -53,30 +51,36 @@ def check_change(lookup: Lookup, entries: Iterable[Any], kind: str, name: str, e
     An `entry` of None removes the existing one. `lookup` finds an entry before the change, `entries` are all of them;
     `datacenter` is the name shown in errors.
     """
-    if kind in _GATEWAY_KINDS and entry is not None:
+    if kind in LINKING_KINDS and entry is not None:
         _check_gateway_name(lookup, kind, name)
     check_links(lookup, entries, kind, name, entry)
     if isinstance(entry, ServiceConfigEntry | ProxyConfigEntry):
         _check_plain_connections(lookup, kind, name, entry)
-    kinds = (*_CHAIN_KINDS, "proxy-defaults", "ingress-gateway", "service-intentions", "exported-services")
+    kinds = (
+        *CHAIN_KINDS,
+        EntryKind.PROXY_DEFAULTS,
+        EntryKind.INGRESS_GATEWAY,
+        EntryKind.SERVICE_INTENTIONS,
+        EntryKind.EXPORTED_SERVICES,
+    )
     if kind not in kinds:
         return
 
     def lookup_after(wanted_kind: str, wanted_name: str) -> Any:
         return entry if (wanted_kind, wanted_name) == (kind, name) else lookup(wanted_kind, wanted_name)
 
-    if kind == "service-intentions":
+    if kind == EntryKind.SERVICE_INTENTIONS:
         check_protocols(lookup_after, (entry,), (name,))
         return
     after = [other for other in entries if (kind_of(other), getattr(other, "name", "")) != (kind, name)]
     if entry is not None:
         after.append(entry)
-    if kind == "exported-services":
+    if kind == EntryKind.EXPORTED_SERVICES:
         check_exports(lookup_after, after, None, datacenter)
         return
-    if kind == "service-defaults":
+    if kind == EntryKind.SERVICE_DEFAULTS:
         check_protocols(lookup_after, after, (name,))
-    elif kind == "proxy-defaults":
+    elif kind == EntryKind.PROXY_DEFAULTS:
         # An intention may already be invalid, after a change to a service that its own service redirects to. Always
         # check, as servers at e5ce09d do: they still validate log entries while a cluster is being upgraded.
         check_protocols(lookup_after, after, {getattr(item, "name", "") for item in after})
@@ -84,7 +88,7 @@ def check_change(lookup: Lookup, entries: Iterable[Any], kind: str, name: str, e
             return  # Nothing else in proxy-defaults can invalidate a chain, and they touch every chain.
     protocols: dict[str, str] = {}
     affected = _affected_services(kind, name, after)
-    if kind in _CHAIN_KINDS:
+    if kind in CHAIN_KINDS:
         check_exports(lookup_after, after, affected, datacenter)
     for service in affected:
         chain = compile_chain(service, lookup_after, datacenter)
@@ -95,10 +99,14 @@ def check_change(lookup: Lookup, entries: Iterable[Any], kind: str, name: str, e
     for gateway in sorted(
         (item for item in after if isinstance(item, IngressGatewayConfigEntry)), key=lambda g: g.name
     ):
-        if kind == "ingress-gateway" and gateway.name != name:
+        if kind == EntryKind.INGRESS_GATEWAY and gateway.name != name:
             continue
         _check_listeners(
-            gateway, lookup_after, protocols, datacenter, check_all=kind in ("ingress-gateway", "proxy-defaults")
+            gateway,
+            lookup_after,
+            protocols,
+            datacenter,
+            check_all=kind in (EntryKind.INGRESS_GATEWAY, EntryKind.PROXY_DEFAULTS),
         )
 
 
@@ -106,7 +114,7 @@ def _check_plain_connections(
     lookup: Lookup, kind: str, name: str, entry: ServiceConfigEntry | ProxyConfigEntry
 ) -> None:
     """Check that services start accepting connections without TLS only where the mesh entry allows it."""
-    before, mesh = lookup(kind, name), lookup("mesh", "mesh")
+    before, mesh = lookup(kind, name), lookup(EntryKind.MESH, "mesh")
     if entry.mutual_tls_mode != PERMISSIVE or (before is not None and before.mutual_tls_mode == PERMISSIVE):
         return
     if not isinstance(mesh, MeshConfigEntry) or not mesh.allow_enabling_permissive_mutual_tls:
@@ -117,7 +125,7 @@ def _check_plain_connections(
 
 
 def _check_gateway_name(lookup: Lookup, kind: str, name: str) -> None:
-    for other in _GATEWAY_KINDS:
+    for other in LINKING_KINDS:
         if other != kind and lookup(other, name) is not None:
             raise RpcError(
                 f'cannot create a "{kind}" config entry with name "{name}", a "{other}" config entry with that name '
@@ -127,14 +135,14 @@ def _check_gateway_name(lookup: Lookup, kind: str, name: str) -> None:
 
 def _affected_services(kind: str, name: str, entries: list[Any]) -> list[str]:
     """Return the services whose chains a change may alter: itself, and in order all that lead to it."""
-    if kind == "ingress-gateway":
+    if kind == EntryKind.INGRESS_GATEWAY:
         return []
-    if kind == "proxy-defaults":
-        return sorted({entry.name for entry in entries if kind_of(entry) in _CHAIN_KINDS})
+    if kind == EntryKind.PROXY_DEFAULTS:
+        return sorted({entry.name for entry in entries if kind_of(entry) in CHAIN_KINDS})
     affected, queue = {name}, {name}
     while queue:
         queue = {
-            entry.name for entry in entries if kind_of(entry) in _CHAIN_KINDS and referenced_services(entry) & queue
+            entry.name for entry in entries if kind_of(entry) in CHAIN_KINDS and referenced_services(entry) & queue
         } - affected
         affected |= queue
     return [name, *sorted(affected - {name})]
@@ -142,7 +150,7 @@ def _affected_services(kind: str, name: str, entries: list[Any]) -> list[str]:
 
 def _check_ports(lookup: Lookup, service: str, datacenter: str) -> None:
     """Check that a chain compiles for each named port: they lead to the same instances as the default one."""
-    defaults = lookup("service-defaults", service)
+    defaults = lookup(EntryKind.SERVICE_DEFAULTS, service)
     for port in (defaults.ports or ()) if isinstance(defaults, ServiceConfigEntry) else ():
         try:
             compile_chain(service, lookup, datacenter, port=port.name)
@@ -153,7 +161,7 @@ def _check_ports(lookup: Lookup, service: str, datacenter: str) -> None:
 
 def _check_routed_ports(lookup: Lookup, service: str, datacenter: str) -> None:
     """Check that a chain compiles for each named port that its router has routes for."""
-    router = lookup("service-router", service)
+    router = lookup(EntryKind.SERVICE_ROUTER, service)
     routes = router.routes if isinstance(router, ServiceRouterConfigEntry) else None
     for port in sorted({match_of(route).port for route in routes or ()} - {""}):
         context = f'service-router "{service}" has routes for port "{port}"'

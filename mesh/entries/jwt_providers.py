@@ -15,6 +15,7 @@ from model.errors import RpcError
 from model.go.durations import MILLISECOND, SECOND
 from model.go.json import decode_base64
 from model.go.weak_decode import format_errors
+from model.kinds import EntryKind
 from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.intentions import IntentionJWTProvider, IntentionJWTRequirement
 from model.structs.jwt import (
@@ -27,7 +28,6 @@ from model.structs.jwt import (
     RetryPolicyBackOff,
 )
 
-KIND = "jwt-provider"
 CLOCK_SKEW = 30
 _YEAR = 365 * 86400 * SECOND
 _DISCOVERY_TYPES = ("", "STATIC", "STRICT_DNS", "LOGICAL_DNS", "EDS", "ORIGINAL_DST")
@@ -53,7 +53,9 @@ def normalize_provider(entry: JWTProviderConfigEntry) -> JWTProviderConfigEntry:
         raise RpcError("Header name required for forwarding config")
     if problem := provider_problem(entry):
         raise RpcError(problem)
-    return msgspec.structs.replace(entry, kind=KIND, clock_skew_seconds=entry.clock_skew_seconds or CLOCK_SKEW)
+    return msgspec.structs.replace(
+        entry, kind=EntryKind.JWT_PROVIDER, clock_skew_seconds=entry.clock_skew_seconds or CLOCK_SKEW
+    )
 
 
 def provider_problem(entry: JWTProviderConfigEntry) -> str:
@@ -188,12 +190,12 @@ def check_links(lookup: Lookup, entries: Iterable[object], kind: str, name: str,
     """Raise RpcError when intentions would require a missing provider after a change."""
     if isinstance(entry, ServiceIntentionsConfigEntry):
         provider_names = dict.fromkeys(provider.name for provider in required_providers(entry))
-        missing = [item for item in provider_names if lookup(KIND, item) is None]
+        missing = [item for item in provider_names if lookup(EntryKind.JWT_PROVIDER, item) is None]
         if missing:
             raise RpcError(
                 format_errors([f"Referenced JWT Provider does not exist. Provider Name: {item}" for item in missing])
             )
-    if kind == KIND and entry is None:
+    if kind == EntryKind.JWT_PROVIDER and entry is None:
         for other in entries:
             if isinstance(other, ServiceIntentionsConfigEntry) and any(
                 item.name == name for item in required_providers(other)

@@ -9,6 +9,7 @@ from mesh.chains import L7_PROTOCOLS, Lookup, protocol_of
 from mesh.entries.headers import line_problem
 from mesh.entries.traffic import count_set, methods_problem, regex_problem
 from model.errors import RpcError
+from model.kinds import EntryKind
 from model.structs.config_entries import ServiceConfigEntry, ServiceIntentionsConfigEntry
 from model.structs.intentions import IntentionHTTPHeaderPermission, IntentionHTTPPermission, IntentionPermission
 
@@ -74,7 +75,7 @@ def check_protocols(lookup: Lookup, entries: Iterable[object], services: Iterabl
             continue
         if not any(source.permissions for source in entry.sources or ()):
             continue
-        protocol, defaults = protocol_of(lookup, entry.name), lookup("service-defaults", entry.name)
+        protocol, defaults = protocol_of(lookup, entry.name), lookup(EntryKind.SERVICE_DEFAULTS, entry.name)
         ports = (defaults.ports or ()) if isinstance(defaults, ServiceConfigEntry) else ()
         protocols = {protocol, *(port.protocol for port in ports)}
         if not protocols & L7_PROTOCOLS:

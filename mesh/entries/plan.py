@@ -13,17 +13,30 @@ from mesh.entries.validation import normalize_entry
 from mesh.proxy_code import unmark_entry
 from model.errors import RpcError
 from model.go.json import to_json
+from model.kinds import SERVICE_ENTRY_KINDS, SINGLETON_NAMES, EntryKind
 from model.structs.api_gateway import Status
 from model.structs.config_rpc import kind_of
 
 Key = tuple[str, str]
 """Kind and name of an entry."""
-SINGLETON_NAMES = {"mesh": "mesh", "proxy-defaults": "global", "exported-services": "default"}
-"""The names of singleton entries."""
 WRITE_ORDER = (
-    *("proxy-defaults", "mesh", "jwt-provider", "service-defaults", "service-resolver", "service-splitter"),
-    *("service-router", "service-intentions", "inline-certificate", "ingress-gateway", "terminating-gateway"),
-    *("file-system-certificate", "api-gateway", "http-route", "tcp-route", "exported-services", "rate-limit"),
+    EntryKind.PROXY_DEFAULTS,
+    EntryKind.MESH,
+    EntryKind.JWT_PROVIDER,
+    EntryKind.SERVICE_DEFAULTS,
+    EntryKind.SERVICE_RESOLVER,
+    EntryKind.SERVICE_SPLITTER,
+    EntryKind.SERVICE_ROUTER,
+    EntryKind.SERVICE_INTENTIONS,
+    EntryKind.INLINE_CERTIFICATE,
+    EntryKind.INGRESS_GATEWAY,
+    EntryKind.TERMINATING_GATEWAY,
+    EntryKind.FILE_SYSTEM_CERTIFICATE,
+    EntryKind.API_GATEWAY,
+    EntryKind.HTTP_ROUTE,
+    EntryKind.TCP_ROUTE,
+    EntryKind.EXPORTED_SERVICES,
+    EntryKind.RATE_LIMIT,
 )
 """Kinds of entries, each after those that its entries refer to."""
 
@@ -90,9 +103,6 @@ def _simplify_numbers(value: Any) -> Any:
     return int(value) if isinstance(value, float) and value.is_integer() else value
 
 
-_OF_SERVICES = ("service-defaults", "service-resolver", "service-splitter", "service-router", "service-intentions")
-
-
 def _group_related(entries: Iterable[Any]) -> dict[Key, Collection[Key]]:
     """Return for each entry of a service the entries that its change may affect.
 
@@ -104,7 +114,7 @@ def _group_related(entries: Iterable[Any]) -> dict[Key, Collection[Key]]:
     by_service: dict[str, list[Key]] = {}
     for entry in entries:
         key = key_of(entry)
-        if key[0] not in _OF_SERVICES or key[1] == "*":
+        if key[0] not in SERVICE_ENTRY_KINDS or key[1] == "*":
             common[key] = None
             continue
         by_service.setdefault(key[1], []).append(key)
@@ -180,7 +190,7 @@ def plan_without_routes(
     routes = {
         key: {key[1], *referenced_services(current[key])}
         for key in replaceable.keys() & current.keys()
-        if key[0] in ("service-router", "service-splitter")
+        if key[0] in (EntryKind.SERVICE_ROUTER, EntryKind.SERVICE_SPLITTER)
     }
     services, removed = {name for _, name in error.reasons}, dict[Key, Any]()
     while leading := [key for key, names in routes.items() if key not in removed and names & services]:

@@ -30,6 +30,7 @@ from model.filter import FilterError
 from model.filter.grammar import parse as parse_filter
 from model.go.durations import MILLISECOND, format_duration
 from model.go.regexp import RegexpError, compile_regexp
+from model.kinds import EntryKind
 from model.structs.config_entries import IngressService
 from model.structs.routing import (
     HashPolicy,
@@ -89,7 +90,7 @@ def normalize_resolver(entry: ServiceResolverConfigEntry) -> ServiceResolverConf
         _check_failover(entry, subset, failover)
     _check_connection_settings(entry)
     check_localities(entry.prioritize_by_locality, None)
-    return msgspec.structs.replace(entry, kind="service-resolver")
+    return msgspec.structs.replace(entry, kind=EntryKind.SERVICE_RESOLVER)
 
 
 @functools.lru_cache(4096)
@@ -286,7 +287,7 @@ def normalize_splitter(entry: ServiceSplitterConfigEntry) -> ServiceSplitterConf
     total = sum(_to_hundredths(split.weight) for split in splits)
     if total != 100_00:
         raise RpcError(f"the sum of all split weights must be 100, not {total / 100:f}")
-    return msgspec.structs.replace(entry, kind="service-splitter", splits=splits)
+    return msgspec.structs.replace(entry, kind=EntryKind.SERVICE_SPLITTER, splits=splits)
 
 
 def _to_hundredths(weight: float) -> int:
@@ -316,7 +317,7 @@ def normalize_router(entry: ServiceRouterConfigEntry) -> ServiceRouterConfigEntr
         problem = _route_problem(route)
         if problem:
             raise RpcError(f"Route[{number}] {problem}")
-    return msgspec.structs.replace(entry, kind="service-router", routes=routes or None)
+    return msgspec.structs.replace(entry, kind=EntryKind.SERVICE_ROUTER, routes=routes or None)
 
 
 def _uppercase_methods(route: ServiceRoute) -> ServiceRoute:

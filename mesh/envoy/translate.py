@@ -44,6 +44,7 @@ from mesh.snapshot.parts import (
 from mesh.snapshot.requests import Normalization, RouteTable
 from mesh.taps import TapFilter
 from model.budget import charge
+from model.kinds import ServiceKind
 
 log = logging.getLogger("lictor.mesh.envoy")
 
@@ -116,7 +117,7 @@ def translate_snapshot(
         if not add(ROUTES, f"route table {table.name}", make_table):
             # Envoy ignores the removal of a table, and would keep its earlier rules.
             result[ROUTES].append(encode_resource(table.name, refusing_table_message(table.name)))
-    by_route = snapshot.kind == "api-gateway"
+    by_route = snapshot.kind == ServiceKind.API_GATEWAY
     if authorizations or (by_route and snapshot.routes):
         config = jwt_authentication(issuers, by_route, any(item.validates for item in authorizations))
         jwt_resource = encode_resource(JWT_FILTER, extension_config(JWT_FILTER, config))

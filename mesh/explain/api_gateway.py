@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from mesh.entries.api_gateways import BOUND, GATEWAY, hosts_of
+from mesh.entries.api_gateways import hosts_of
 from mesh.explain.authorization import check_tokens
 from mesh.explain.facts import Call, CallPath, Cluster, InstanceQuery, Unknown
 from mesh.explain.findings import Findings
@@ -15,6 +15,7 @@ from mesh.intentions import jwt_requirements
 from mesh.snapshot.endpoints import endpoints_of
 from mesh.snapshot.gateway_routes import Rank, ranked_matches
 from mesh.snapshot.requests import RequestMatch
+from model.kinds import EntryKind
 from model.structs.api_gateway import (
     APIGatewayConfigEntry,
     APIGatewayListener,
@@ -46,7 +47,10 @@ class _Way(NamedTuple):
 
 def list_gateway_branches(call: Call, cluster: Cluster, findings: Findings) -> list[Branch]:
     """Return the branches that calls take from a gateway into the mesh, and report what stops them earlier."""
-    gateway, bound = cluster.entry(GATEWAY, call.source), cluster.entry(BOUND, call.source)
+    gateway, bound = (
+        cluster.entry(EntryKind.API_GATEWAY, call.source),
+        cluster.entry(EntryKind.BOUND_API_GATEWAY, call.source),
+    )
     ways: list[_Way] = []
     hidden = [item for item in (gateway, bound) if isinstance(item, Unknown)]
     if isinstance(gateway, APIGatewayConfigEntry) and isinstance(bound, BoundAPIGatewayConfigEntry):

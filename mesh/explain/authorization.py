@@ -8,6 +8,7 @@ from mesh.explain.requests import ALL_REQUESTS, Request, describe_match, has_tok
 from mesh.intentions import PLAIN_CALLERS, decide, rules_of
 from mesh.snapshot.draft import request_normalization
 from mesh.snapshot.requests import JwtRequirement, Permission, Rule
+from model.kinds import EntryKind
 from model.structs.config_entries import MeshConfigEntry
 from model.structs.jwt import JWTProviderConfigEntry
 
@@ -68,7 +69,7 @@ def _check_request(call: Call, rule: Rule, words: str, cluster: Cluster, finding
     request = call.request
     assert request is not None
     description = f"{request.method} {request.path}"
-    mesh = cluster.entry("mesh", "mesh")
+    mesh = cluster.entry(EntryKind.MESH, "mesh")
     config = request_normalization(mesh) if isinstance(mesh, MeshConfigEntry) else None
     normalizes = config is None or not config.insecure_disable_path_normalization
     matching = [permission for permission in rule.permissions if permission_matches(permission, request, normalizes)]
@@ -128,7 +129,7 @@ def _describe_permission(permission: Permission) -> str:
 
 def may_have_token(request: Request, requirements: tuple[JwtRequirement, ...], cluster: Cluster) -> bool:
     """Return whether a request may have a token from one of the providers; only the proxy verifies it."""
-    providers = [cluster.entry("jwt-provider", item.provider) for item in requirements]
+    providers = [cluster.entry(EntryKind.JWT_PROVIDER, item.provider) for item in requirements]
     configured = [item for item in providers if isinstance(item, JWTProviderConfigEntry)]
     return any(has_token(request, item.locations or ()) for item in configured) or any(
         isinstance(item, Unknown) and has_token(request, ()) for item in providers
@@ -143,7 +144,7 @@ def check_tokens(
         return True
     names = sorted({requirement.provider for requirement in requirements})
     listed = " or ".join(names)
-    if all(cluster.entry("jwt-provider", name) is None for name in names):
+    if all(cluster.entry(EntryKind.JWT_PROVIDER, name) is None for name in names):
         findings.fault("jwt-provider-missing", f"{words} requires a token from {listed}, which is not configured")
         return False
     if call.request is not None and not may_have_token(call.request, requirements, cluster):

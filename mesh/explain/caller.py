@@ -6,25 +6,23 @@ from typing import Any
 import msgspec
 
 from mesh.chains import UDP
-from mesh.entries.api_gateways import GATEWAY
 from mesh.explain.extensions import takes_plain_calls
 from mesh.explain.facts import Call, CallPath, Cluster, InstanceQuery, ProxyReport, Unknown
 from mesh.explain.findings import Findings, Level
-from mesh.explain.instances import CRITICAL, NODE_CHECK, Rows, describe_check, is_alias, is_maintenance
+from mesh.explain.instances import NODE_CHECK, Rows, describe_check, is_alias, is_maintenance
 from mesh.explain.proxies import check_proxy, find_report
 from mesh.services.central_defaults import TRANSPARENT, UPSTREAM_ROUTERS, resolve_defaults, upstreams_of, with_defaults
 from mesh.services.localities import locality_of
 from mesh.services.stopped_agents import is_stopping
-from mesh.services.validation import GATEWAY_KINDS, service_problems
+from mesh.services.validation import service_problems
 from mesh.snapshot.datagrams import find_outbound_obstacle
-from mesh.snapshot.dependencies import TERMINATING, Endpoints
+from mesh.snapshot.dependencies import Endpoints
 from mesh.snapshot.endpoints import direct_addresses, served_ports
 from mesh.snapshot.sidecar import PREPARED_QUERY
+from model.kinds import CONNECT_PROXY, CRITICAL, GATEWAY_KINDS, EntryKind, ServiceKind
 from model.structs.catalog import CheckServiceNode, ConnectProxyConfig, NodeService, Upstream
 from model.structs.catalog_rpc import IndexedCheckServiceNodes
 from model.structs.config_entries import MeshConfigEntry
-
-CONNECT_PROXY = "connect-proxy"
 
 
 def check_caller(call: Call, cluster: Cluster, now: float, findings: Findings) -> CallPath:
@@ -44,7 +42,7 @@ def check_caller(call: Call, cluster: Cluster, now: float, findings: Findings) -
         return CallPath()
     if services[0].kind in GATEWAY_KINDS:
         _check_proxies(call, cluster, now, rows, findings)
-        return CallPath(api_gateway=services[0].kind == GATEWAY)
+        return CallPath(api_gateway=services[0].kind == EntryKind.API_GATEWAY)
     if any(service.connect.native for service in services):
         return CallPath(place=locality_of(rows[0]))
     proxies = cluster.instances(InstanceQuery(call.source, connect=True))
@@ -158,7 +156,7 @@ class _ProxyCheck:
     def _serves_destination(self) -> bool:
         """Return whether a gateway calls the destination: an ingress gateway only calls services of its entry."""
         entry = self._cluster.entry(self._service.kind, self._service.service)
-        if self._service.kind != "ingress-gateway" or isinstance(entry, Unknown):
+        if self._service.kind != ServiceKind.INGRESS_GATEWAY or isinstance(entry, Unknown):
             return True
         listeners = (entry.listeners if entry is not None else None) or ()
         served = {service.name for listener in listeners for service in listener.services or ()}
@@ -224,7 +222,7 @@ class _ProxyCheck:
         """Return whether the entries make the proxy transparent, as its registration has no mode."""
         if self._service.proxy.mode:
             return False
-        for kind, name in (("service-defaults", self._call.source), ("proxy-defaults", "global")):
+        for kind, name in ((EntryKind.SERVICE_DEFAULTS, self._call.source), (EntryKind.PROXY_DEFAULTS, "global")):
             entry = self._cluster.entry(kind, name)
             mode = getattr(entry, "mode", "")
             if mode:
@@ -250,7 +248,7 @@ class _ProxyCheck:
         rows = self._cluster.instances(InstanceQuery(self._call.destination, peer=peer, connect=True))
         if isinstance(rows, Unknown) or not rows:
             return  # The check of the destination reports it.
-        if any(row.service is not None and row.service.kind == TERMINATING for row in rows):
+        if any(row.service is not None and row.service.kind == ServiceKind.TERMINATING_GATEWAY for row in rows):
             registered = self._cluster.instances(InstanceQuery(self._call.destination))
             rows = [*rows, *(() if isinstance(registered, Unknown) else registered)]
         port_names = {
@@ -280,7 +278,7 @@ class _ProxyCheck:
 
     def _allows_passthrough(self) -> bool:
         """Return whether transparent proxies pass through connections to destinations outside the mesh."""
-        mesh = self._cluster.entry("mesh", "mesh")
+        mesh = self._cluster.entry(EntryKind.MESH, "mesh")
         settings = mesh.transparent_proxy if isinstance(mesh, MeshConfigEntry) else None
         return settings is None or not settings.mesh_destinations_only
 

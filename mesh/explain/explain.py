@@ -17,9 +17,9 @@ from mesh.explain.routing import Branch, check_protocol, list_branches, report_m
 from mesh.intentions import PLAIN_CALLERS
 from mesh.services.localities import UNKNOWN_LOCALITY, distance, locality_of
 from mesh.snapshot.datagrams import NO_DATAGRAMS, find_inbound_obstacle
-from mesh.snapshot.dependencies import TERMINATING
 from mesh.snapshot.endpoints import endpoints_of
 from mesh.snapshot.redelivery import RETRIES
+from model.kinds import CONNECT_PROXY, EntryKind, ServiceKind
 from model.structs.catalog import CheckServiceNode, MeshGatewayConfig, NodeService
 from model.structs.config_entries import MeshConfigEntry
 from model.structs.discovery_chain import CompiledDiscoveryChain, DiscoveryTarget
@@ -173,11 +173,11 @@ class _Destination(NamedTuple):
         results = []
         for row in rows:
             row_findings = InstanceFindings()
-            if row.service is not None and row.service.kind == "connect-proxy":
+            if row.service is not None and row.service.kind == CONNECT_PROXY:
                 self._check_sidecar(row, row.service, reports, judges_requests, row_findings)
             elif row.service is not None and self.protocol == UDP:
                 row_findings.fault("udp-not-received", f"{row.service.id} takes no datagrams: only sidecars do")
-            elif row.service is not None and row.service.kind == TERMINATING:
+            elif row.service is not None and row.service.kind == ServiceKind.TERMINATING_GATEWAY:
                 self._check_exit(row, row.service, target.service, datacenter, row_findings)
             if not row_findings.has_fault:
                 self._check_endpoint(row, unreachable, row_findings)
@@ -345,7 +345,7 @@ def _merge_findings(results: Sequence[Findings], findings: Findings, is_partial:
 
 def _check_tls(cluster: Cluster, findings: Findings) -> None:
     """Check that the TLS bounds for outgoing and incoming connections, which all proxies share, are compatible."""
-    mesh = cluster.entry("mesh", "mesh")
+    mesh = cluster.entry(EntryKind.MESH, "mesh")
     if not isinstance(mesh, MeshConfigEntry) or mesh.tls is None:
         return
     outgoing, incoming = mesh.tls.outgoing, mesh.tls.incoming

@@ -9,13 +9,12 @@ from mesh.services.idle_sidecars import remove_advice
 from mesh.services.localities import UNKNOWN_LOCALITY, distance, locality_of
 from mesh.services.stopped_agents import GRACE_PERIOD, ignore_stopping
 from mesh.snapshot.endpoints import MAINTENANCE, endpoints_of, is_reachable
-from mesh.snapshot.traffic import MESH_GATEWAY
+from model.kinds import CONNECT_PROXY, CRITICAL, WARNING, ServiceKind
 from model.structs.catalog import CheckServiceNode, HealthCheck, Locality, PeeringServiceMeta
 from model.structs.discovery_chain import DiscoveryTarget
 from model.structs.peering import ACTIVE
 
 Rows = Sequence[CheckServiceNode]
-CRITICAL = "critical"
 NODE_CHECK = "serfHealth"
 _NODE_MAINTENANCE = "_node_maintenance"
 _MAX_OUTPUT = 200
@@ -124,7 +123,7 @@ def _report_unknown(target: DiscoveryTarget, unknown: Unknown, words: str, findi
 
 
 def _check_gateways(target: DiscoveryTarget, cluster: Cluster, datacenter: str, findings: Findings) -> None:
-    gateways = cluster.instances(InstanceQuery(datacenter=datacenter, kind=MESH_GATEWAY))
+    gateways = cluster.instances(InstanceQuery(datacenter=datacenter, kind=ServiceKind.MESH_GATEWAY))
     if not isinstance(gateways, Unknown) and not endpoints_of(ignore_stopping(gateways), bool(datacenter)):
         gateway_datacenter = datacenter or cluster.datacenter
         text = (
@@ -151,7 +150,7 @@ def _explain_absence(
     services = [] if isinstance(plain, Unknown) else [row.service for row in plain if row.service is not None]
     if not services:
         findings.fault("destination-unknown", f"No instance of {words} is registered")
-    elif services[0].kind == "connect-proxy":
+    elif services[0].kind == CONNECT_PROXY:
         proxied_service = services[0].proxy.destination_service_name
         findings.fault("destination-is-proxy", f"{target.service} is the proxy of {proxied_service}")
     else:
@@ -213,11 +212,11 @@ def _explain_instance(row: CheckServiceNode, plain: Rows, only_passing: bool, wo
         findings.fault("service-maintenance", text, ID=maintenance[0].service_id)
     elif causes:
         for check in causes:
-            is_proxy_check = check.service_id == service.id and service.kind == "connect-proxy" and not is_alias(check)
+            is_proxy_check = check.service_id == service.id and service.kind == CONNECT_PROXY and not is_alias(check)
             kind = "proxy-failing" if is_proxy_check else "check-failing"
             service_id = service.proxy.destination_service_id or service.id
             findings.fault(kind, f"{words} gets no traffic: {describe_check(check)}", ID=service_id)
-    elif only_passing and any(check.status == "warning" for check in checks.values()):
+    elif only_passing and any(check.status == WARNING for check in checks.values()):
         findings.fault("subset-only-passing", f"{words} uses only instances without warnings, and {service.id} has one")
     elif is_reachable(service.address or node.address, service.port):
         findings.fault("weight-zero", f"{service.id} has the weight 0, so it gets no traffic")

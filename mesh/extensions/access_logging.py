@@ -7,10 +7,11 @@ from typing import Any
 
 from mesh.entries.numbers import count_problem
 from mesh.extensions.authorization import GrpcService, Target
-from mesh.extensions.base import CONNECT_PROXY, DIRECTIONS, Arguments, RetryPolicy
+from mesh.extensions.base import DIRECTIONS, Arguments, RetryPolicy
 from model.codec.wire import ReadableDuration, Wire
 from model.go.durations import SECOND
 from model.go.weak_decode import format_errors
+from model.kinds import CONNECT_PROXY
 
 MAX_DEPTH = 20
 

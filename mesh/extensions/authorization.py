@@ -5,9 +5,10 @@ Source: error texts as recorded from Consul 1.16, the rest from its documentatio
 
 from http import HTTPStatus
 
-from mesh.extensions.base import CONNECT_PROXY, DIRECTIONS, Arguments
+from mesh.extensions.base import DIRECTIONS, Arguments
 from model.codec.wire import ReadableDuration, Wire
 from model.go.weak_decode import format_errors
+from model.kinds import CONNECT_PROXY
 from model.structs.catalog import ServiceName
 
 _LOCAL = ("localhost", "127.0.0.1", "::1")

@@ -4,7 +4,6 @@ from typing import ClassVar
 
 from model.codec.wire import ReadableDuration, Wire
 
-CONNECT_PROXY = "connect-proxy"
 DIRECTIONS = ("inbound", "outbound")
 
 

@@ -5,8 +5,9 @@ Source: error texts as recorded from Consul 1.16, the rest from its documentatio
 
 from typing import Any
 
-from mesh.extensions.base import CONNECT_PROXY, DIRECTIONS, Arguments, RetryPolicy
+from mesh.extensions.base import DIRECTIONS, Arguments, RetryPolicy
 from model.codec.wire import ReadableDuration, Wire
+from model.kinds import CONNECT_PROXY
 from model.structs.catalog import ServiceName
 
 

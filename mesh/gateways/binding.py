@@ -6,19 +6,11 @@ from typing import Any, NamedTuple
 import msgspec
 
 from mesh.chains import L7_PROTOCOLS, UDP, Lookup, protocol_of
-from mesh.entries.api_gateways import (
-    BOUND,
-    CERTIFICATE,
-    GATEWAY,
-    HTTP_ROUTE,
-    TCP_ROUTE,
-    has_local_responses,
-    hosts_of,
-    target_ports,
-)
+from mesh.entries.api_gateways import has_local_responses, hosts_of, target_ports
 from mesh.gateways.hosts import ANY, common_hosts
 from mesh.gateways.tokens import providers_of
 from model.go.time import GoTime
+from model.kinds import EntryKind
 from model.structs.api_gateway import (
     APIGatewayConfigEntry,
     APIGatewayListener,
@@ -34,7 +26,7 @@ from model.structs.api_gateway import (
     TCPRouteConfigEntry,
 )
 
-BOUND_KINDS = (GATEWAY, BOUND, HTTP_ROUTE, TCP_ROUTE)
+BOUND_KINDS = (EntryKind.API_GATEWAY, EntryKind.BOUND_API_GATEWAY, EntryKind.HTTP_ROUTE, EntryKind.TCP_ROUTE)
 """The entry kinds that `bind` needs in full; it looks up the others."""
 NO_REFERENCE = ResourceReference()
 BoundRoutes = dict[tuple[str, str], dict[ResourceReference, None]]
@@ -105,7 +97,7 @@ def _condition(kind: str, holds: bool, reason: str, message: str, about: Resourc
 def _missing_providers(sources: Iterable[APIGatewayPolicy | HTTPRouteRule | None], lookup: Lookup) -> str:
     """Return a message that names the required providers which do not exist, or ""."""
     names = {provider.name for source in sources for provider in providers_of(source)}
-    missing = sorted(name for name in names if lookup("jwt-provider", name) is None)
+    missing = sorted(name for name in names if lookup(EntryKind.JWT_PROVIDER, name) is None)
     return f"JWT providers not found: {', '.join(missing)}" if missing else ""
 
 
@@ -174,7 +166,7 @@ def _missing_certificates(listener: APIGatewayListener, lookup: Lookup) -> list[
     return [
         certificate
         for certificate in listener.tls.certificates or ()
-        if lookup(certificate.kind or CERTIFICATE, certificate.name) is None
+        if lookup(certificate.kind or EntryKind.INLINE_CERTIFICATE, certificate.name) is None
     ]
 
 
@@ -183,7 +175,7 @@ def _gateway_conditions(
 ) -> Iterator[Condition]:
     valid = True
     for listener in gateway.listeners or ():
-        reference = ResourceReference(GATEWAY, gateway.name, listener.name)
+        reference = ResourceReference(EntryKind.API_GATEWAY, gateway.name, listener.name)
         missing = _missing_certificates(listener, lookup)
         for one in missing:
             valid = False
@@ -226,4 +218,6 @@ def _compose_bound_gateway(
             for service, _ in target_ports(by_reference[reference.kind, reference.name]):
                 services.setdefault(service, {})[reference] = None
     references_by_service = {service: list(route_references) for service, route_references in sorted(services.items())}
-    return BoundAPIGatewayConfigEntry(BOUND, gateway.name, listeners or None, references_by_service)
+    return BoundAPIGatewayConfigEntry(
+        EntryKind.BOUND_API_GATEWAY, gateway.name, listeners or None, references_by_service
+    )

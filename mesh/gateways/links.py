@@ -2,11 +2,11 @@
 
 from collections.abc import Callable, Iterable
 
+from model.kinds import ServiceKind
 from model.structs.catalog import GatewayService, ServiceName
 from model.structs.config_entries import IngressGatewayConfigEntry, TerminatingGatewayConfigEntry
 
 WILDCARD = "*"
-GATEWAY_KINDS = ("ingress-gateway", "terminating-gateway")
 
 GatewayEntry = IngressGatewayConfigEntry | TerminatingGatewayConfigEntry
 
@@ -37,7 +37,7 @@ def _ingress_links(
                 GatewayService(
                     gateway=ServiceName(name=entry.name),
                     service=ServiceName(name=name),
-                    gateway_kind="ingress-gateway",
+                    gateway_kind=ServiceKind.INGRESS_GATEWAY,
                     port=listener.port,
                     protocol=listener.protocol,
                     hosts=service.hosts or None,
@@ -58,7 +58,7 @@ def _terminating_links(entry: TerminatingGatewayConfigEntry, services: Iterable[
             GatewayService(
                 gateway=ServiceName(name=entry.name),
                 service=ServiceName(name=name),
-                gateway_kind="terminating-gateway",
+                gateway_kind=ServiceKind.TERMINATING_GATEWAY,
                 ca_file=service.ca_file,
                 cert_file=service.cert_file,
                 key_file=service.key_file,

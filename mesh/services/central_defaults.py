@@ -11,6 +11,7 @@ import msgspec
 from mesh.chains import Lookup, find_protocol_source
 from mesh.proxy_code import is_marked, mark_service
 from model.go.json import to_json
+from model.kinds import CONNECT_PROXY, EntryKind
 from model.structs.catalog import (
     AccessLogsConfig,
     ConnectProxyConfig,
@@ -37,8 +38,6 @@ DEFAULT = "default"
 """The only namespace, and the only partition."""
 ALL_UPSTREAMS = "*"
 """The wildcard upstream, for all services that a transparent proxy calls without listing them."""
-PROXY_KINDS = frozenset(("connect-proxy", "ingress-gateway", "mesh-gateway", "terminating-gateway", "api-gateway"))
-"""The kinds of services that inherit central defaults."""
 
 
 def _settings_key(upstream: Upstream) -> str:
@@ -53,9 +52,9 @@ def resolve_defaults(lookup: Lookup, service: str, upstreams: Sequence[str], mod
     A transparent proxy (`mode` is that of its registration) calls services that it does not list: it gets all
     upstreams that have settings, and under the name "*" the settings for the others.
     """
-    common = lookup("proxy-defaults", "global")
+    common = lookup(EntryKind.PROXY_DEFAULTS, "global")
     common = common if isinstance(common, ProxyConfigEntry) else ProxyConfigEntry()
-    service_defaults = lookup("service-defaults", service)
+    service_defaults = lookup(EntryKind.SERVICE_DEFAULTS, service)
     service_defaults = service_defaults if isinstance(service_defaults, ServiceConfigEntry) else ServiceConfigEntry()
     gateway = service_defaults.mesh_gateway if service_defaults.mesh_gateway.mode else common.mesh_gateway
     names = [*upstreams]
@@ -120,8 +119,8 @@ def _upstream_defaults(
     settings_found: dict[str, Any] = {}
     name, _, peer = name.partition(_PEER_SEPARATOR)
     protocol = (common.config or {}).get("protocol") if not peer else ""
-    target = lookup("service-defaults", name) if not peer else None
-    protocol_entry = lookup("service-defaults", find_protocol_source(lookup, name)) if not peer else None
+    target = lookup(EntryKind.SERVICE_DEFAULTS, name) if not peer else None
+    protocol_entry = lookup(EntryKind.SERVICE_DEFAULTS, find_protocol_source(lookup, name)) if not peer else None
     if isinstance(protocol_entry, ServiceConfigEntry) and protocol_entry.protocol:
         protocol = protocol_entry.protocol
     if protocol:
@@ -162,7 +161,7 @@ def upstreams_of(service: NodeService) -> list[str]:
 
 def defaults_name(service: NodeService) -> str:
     """Return the service whose defaults a proxy or gateway inherits."""
-    return service.proxy.destination_service_name if service.kind == "connect-proxy" else service.service
+    return service.proxy.destination_service_name if service.kind == CONNECT_PROXY else service.service
 
 
 def with_defaults(service: NodeService, defaults: ServiceConfigResponse) -> NodeService:
@@ -175,7 +174,7 @@ def with_defaults(service: NodeService, defaults: ServiceConfigResponse) -> Node
         for item in proxy.upstreams or ()
     ]
     # Consul's agents also do this for gateways, which must not have upstreams, so their registrations are rejected.
-    if (proxy.mode or defaults.mode) == TRANSPARENT and service.kind == "connect-proxy":
+    if (proxy.mode or defaults.mode) == TRANSPARENT and service.kind == CONNECT_PROXY:
         listed = {_settings_key(item) for item in upstreams}
         upstreams += [
             _create_central_upstream(name, config, proxy, common)

@@ -4,6 +4,7 @@ import re
 from collections.abc import Mapping
 
 from mesh.snapshot.endpoints import EXPOSES_SERVERS
+from model.kinds import ServiceKind
 
 _KEY = re.compile(r"[A-Za-z0-9_-]+")
 _MAX_KEY = 128
@@ -51,4 +52,4 @@ def metadata_problem(meta: Mapping[str, str] | None, allowed_key: str = "") -> s
 
 def service_metadata_problem(kind: str, meta: Mapping[str, str] | None) -> str:
     """Like `metadata_problem`, for a service of a kind: mesh gateways may declare that they expose servers."""
-    return metadata_problem(meta, EXPOSES_SERVERS if kind == "mesh-gateway" else "")
+    return metadata_problem(meta, EXPOSES_SERVERS if kind == ServiceKind.MESH_GATEWAY else "")

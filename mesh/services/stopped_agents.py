@@ -8,6 +8,7 @@ from collections.abc import Sequence
 
 import msgspec
 
+from model.kinds import CRITICAL
 from model.structs.catalog import CheckServiceNode, HealthCheck
 
 CHECK_ID = "_agent_stopping"
@@ -20,7 +21,7 @@ GRACE_PERIOD = 30.0
 def stopping_check(node: str) -> HealthCheck:
     """Return the check by which an agent announces that it is stopping."""
     output = "Callers use the proxies of this node only if there are no others"
-    return HealthCheck(node=node, check_id=CHECK_ID, name="Agent is stopping", status="critical", output=output)
+    return HealthCheck(node=node, check_id=CHECK_ID, name="Agent is stopping", status=CRITICAL, output=output)
 
 
 def is_stopping(check: HealthCheck) -> bool:

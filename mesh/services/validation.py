@@ -6,9 +6,9 @@ The agent checks its own services, the catalog those that others register.
 import re
 
 from mesh.services.ports import is_port_name, port_problems, service_port_problems
+from model.kinds import CONNECT_PROXY, GATEWAY_KINDS, ServiceKind
 from model.structs.catalog import ExposePath, NodeService, Upstream
 
-GATEWAY_KINDS = ("mesh-gateway", "terminating-gateway", "ingress-gateway", "api-gateway")
 _SOCKET_MODE = re.compile(r"(0o?)?[0-7]{0,3}", re.ASCII)
 _UPSTREAM_TYPES = ("", "service", "prepared_query")
 _EXPOSED_PROTOCOLS = ("", "http", "http2")
@@ -17,7 +17,7 @@ _EXPOSED_PROTOCOLS = ("", "http", "http2")
 def service_problems(service: NodeService) -> list[str]:
     """Return what is wrong with a service, using Consul's messages."""
     problems = service_port_problems(service)
-    if service.kind == "connect-proxy":
+    if service.kind == CONNECT_PROXY:
         return problems + _proxy_problems(service)
     if service.kind in GATEWAY_KINDS:
         return problems + _gateway_problems(service)
@@ -138,7 +138,7 @@ def exposed_path_problems(paths: list[ExposePath]) -> list[str]:
 
 def _gateway_problems(service: NodeService) -> list[str]:
     problems = []
-    if service.port == 0 and service.kind not in ("ingress-gateway", "api-gateway"):
+    if service.port == 0 and service.kind not in (ServiceKind.INGRESS_GATEWAY, ServiceKind.API_GATEWAY):
         problems.append(f"Port must be non-zero for a {service.kind}")
     proxy = service.proxy
     for field, value in (

@@ -6,7 +6,7 @@ from typing import Any
 import msgspec
 
 from mesh.chains import L7_PROTOCOLS, UDP
-from mesh.entries.api_gateways import BOUND, GATEWAY, has_own_certificate, hosts_of
+from mesh.entries.api_gateways import has_own_certificate, hosts_of
 from mesh.gateways.hosts import ANY, common_hosts, covers, most_specific_listener
 from mesh.gateways.tokens import accepted_tokens
 from mesh.intentions import jwt_requirements
@@ -20,6 +20,7 @@ from mesh.snapshot.gateways import listener_addresses
 from mesh.snapshot.parts import Cluster, Endpoint, HttpProxy, Limits, Listener, TcpProxy, UdpListener
 from mesh.snapshot.requests import DirectResponse, Normalization, RequestMatch, Route, RouteTable, VirtualHost
 from mesh.snapshot.route_filters import pin_shares, with_filters
+from model.kinds import EntryKind
 from model.structs.api_gateway import (
     APIGatewayConfigEntry,
     APIGatewayListener,
@@ -44,8 +45,8 @@ _Bound = tuple[APIGatewayListener, BoundAPIGatewayListener]
 def compose_api_gateway(draft: Draft, trust_domain: str) -> None:
     """Fill a draft for an API gateway."""
     name = draft.service.service
-    entry = draft.require(Entry(GATEWAY, name, draft.datacenter))
-    bound = draft.require(Entry(BOUND, name, draft.datacenter))
+    entry = draft.require(Entry(EntryKind.API_GATEWAY, name, draft.datacenter))
+    bound = draft.require(Entry(EntryKind.BOUND_API_GATEWAY, name, draft.datacenter))
     if not isinstance(entry, APIGatewayConfigEntry) or not isinstance(bound, BoundAPIGatewayConfigEntry):
         return
     bound_by_name = {bound_listener.name: bound_listener for bound_listener in bound.listeners or ()}

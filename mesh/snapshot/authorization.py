@@ -12,6 +12,7 @@ from mesh.snapshot.dependencies import Entry, Intentions, PeerRoots
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.requests import Authorization, JwtProvider, Permission, Rule
 from model.go.json import to_json
+from model.kinds import EntryKind
 from model.structs.jwt import JWTProviderConfigEntry
 
 
@@ -77,7 +78,7 @@ def _provider_names(rule: Rule) -> Iterator[str]:
 
 def compose_provider(draft: Draft, name: str) -> JwtProvider:
     """Return a JWT provider; a missing provider verifies no token."""
-    entry = draft.require(Entry("jwt-provider", name, draft.datacenter))
+    entry = draft.require(Entry(EntryKind.JWT_PROVIDER, name, draft.datacenter))
     if not isinstance(entry, JWTProviderConfigEntry):
         return JwtProvider(name, "")
     if problem := provider_problem(entry):

@@ -19,20 +19,17 @@ from mesh.snapshot.ingress import compose_ingress
 from mesh.snapshot.parts import AccessLog, Listener, Snapshot, Telemetry
 from mesh.snapshot.redelivery import add_safe_retries
 from mesh.snapshot.sidecar import add_telemetry_listener, compose_sidecar
+from model.kinds import CONNECT_PROXY, ServiceKind
 from model.structs.catalog import AccessLogsConfig
 
 _COMPOSERS: dict[str, Callable[[Draft, str], None]] = {
-    "connect-proxy": compose_sidecar,
-    "ingress-gateway": compose_ingress,
-    "api-gateway": compose_api_gateway,
-    "mesh-gateway": compose_mesh_gateway,
-    "terminating-gateway": compose_terminating_gateway,
+    CONNECT_PROXY: compose_sidecar,
+    ServiceKind.INGRESS_GATEWAY: compose_ingress,
+    ServiceKind.API_GATEWAY: compose_api_gateway,
+    ServiceKind.MESH_GATEWAY: compose_mesh_gateway,
+    ServiceKind.TERMINATING_GATEWAY: compose_terminating_gateway,
 }
 """The functions that fill a draft for each kind of proxy, given the trust domain."""
-
-PROXY_KINDS = frozenset(_COMPOSERS)
-GATEWAY_KINDS = PROXY_KINDS - {"connect-proxy"}
-"""The kinds that may lead to every service."""
 
 
 class Composition(NamedTuple):
@@ -49,7 +46,7 @@ def compose(registration: Registration, results: Results) -> Composition:
     """Compose the snapshot of a proxy whose kind is one of `PROXY_KINDS`."""
     draft = Draft(registration, results)
     service = registration.service
-    name = service.proxy.destination_service_name if service.kind == "connect-proxy" else service.service
+    name = service.proxy.destination_service_name if service.kind == CONNECT_PROXY else service.service
     roots = draft.require(Roots(draft.datacenter))
     trust_domain = roots.trust_domain if roots is not None else ""
     _COMPOSERS[service.kind](draft, trust_domain)

@@ -24,6 +24,7 @@ from mesh.snapshot.endpoints import (
 )
 from mesh.snapshot.parts import Endpoint, Leaf, TrustBundle
 from mesh.snapshot.requests import Part, Rule
+from model.kinds import CRITICAL, ServiceKind
 from model.structs.base import Query
 from model.structs.catalog import (
     VIRTUAL_TAG,
@@ -66,7 +67,6 @@ from model.structs.operator import IndexedFeatureNames
 from model.structs.peering import IndexedPeerings, IndexedTrustBundles, PeeringQuery
 from model.structs.queries import PreparedQueryExecuteRequest, PreparedQueryExecuteResponse
 
-TERMINATING = "terminating-gateway"
 T_co = TypeVar("T_co", covariant=True)
 
 
@@ -274,7 +274,9 @@ class Endpoints(Dependency[Instances], frozen=True):
             endpoints = endpoints_of(rows, self.wan, self.only_passing, self.port)
         services = [row.service for row in rows if row.service is not None]
         gateway_tag = f"{VIRTUAL_TAG}:{self.service}"  # The tag that a terminating gateway has for a service behind it.
-        assigned = _tagged_addresses(services, lambda item: gateway_tag if item.kind == TERMINATING else VIRTUAL_TAG)
+        assigned = _tagged_addresses(
+            services, lambda item: gateway_tag if item.kind == ServiceKind.TERMINATING_GATEWAY else VIRTUAL_TAG
+        )
         # A Kubernetes address in a peer may belong to a different service here.
         reported = _tagged_addresses(services, lambda item: CLUSTER) if not self.peer else set()
         metas = [item.connect.peer_meta for item in services if item.connect.peer_meta is not None]
@@ -291,7 +293,9 @@ class Endpoints(Dependency[Instances], frozen=True):
             ports=named_ports(services),
             direct_ports=direct_ports(services),
             outside=endpoints_of(
-                (row for row in rows if row.service and row.service.kind == TERMINATING), self.wan, self.only_passing
+                (row for row in rows if row.service and row.service.kind == ServiceKind.TERMINATING_GATEWAY),
+                self.wan,
+                self.only_passing,
             ),
             protocol=meta.protocol if not self.port else _port_protocol(meta, self.port),
             server_name=(meta.sni or [""])[0],
@@ -531,7 +535,7 @@ class Servers(Dependency[tuple[Endpoint, ...]], frozen=True):
         endpoints = set()
         for row in reply.nodes or ():
             port = (row.service.meta or {}).get("grpc_tls_port", "") if row.service is not None else ""
-            if row.node is not None and port.isdigit() and "critical" not in {item.status for item in row.checks or ()}:
+            if row.node is not None and port.isdigit() and CRITICAL not in {item.status for item in row.checks or ()}:
                 endpoints.add(Endpoint(row.node.address, int(port)))
         return tuple(sorted(endpoints, key=lambda item: (item.address, item.port)))
 

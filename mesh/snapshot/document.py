@@ -19,6 +19,7 @@ from mesh.snapshot.parts import (
     TrustBundle,
 )
 from mesh.snapshot.requests import Authorization, Part, Rule, WeightedCluster
+from model.kinds import CONNECT_PROXY
 
 LOCAL_CLUSTER = "local_app"
 
@@ -195,7 +196,7 @@ def _convert_first_release(document: Document) -> Snapshot:
         listeners.append(_listener(item.name, item.bind_address, item.bind_port, clusters[-1].name))
     return Snapshot(
         proxy_id=document.proxy_id,
-        kind="connect-proxy",
+        kind=CONNECT_PROXY,
         service=document.service,
         datacenter=document.datacenter,
         trust_domain=document.trust_domain,

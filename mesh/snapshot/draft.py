@@ -29,6 +29,7 @@ from mesh.snapshot.parts import (
 from mesh.snapshot.requests import Normalization, RouteTable
 from mesh.snapshot.settings import PROXY_KEYS, Settings
 from model.budget import charge
+from model.kinds import EntryKind
 from model.structs.catalog import ExposePath, Locality, NodeService
 from model.structs.config_entries import (
     MeshConfigEntry,
@@ -161,7 +162,7 @@ class Draft:
     @property
     def mesh(self) -> MeshConfigEntry:
         """The settings of the whole mesh."""
-        entry = self.require(Entry("mesh", "mesh", self.datacenter))
+        entry = self.require(Entry(EntryKind.MESH, "mesh", self.datacenter))
         return entry if isinstance(entry, MeshConfigEntry) else MeshConfigEntry()
 
     @property

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Sequence
 
 from mesh.services.ports import find_port_number
 from mesh.snapshot.parts import Endpoint
+from model.kinds import CONNECT_PROXY, CRITICAL, WARNING
 from model.structs.catalog import CheckServiceNode, NodeService, ServicePort
 
 CLUSTER = "virtual"
@@ -20,7 +21,6 @@ MAINTENANCE = "_service_maintenance:"
 """The ID prefix of a service's maintenance check."""
 MAX_WEIGHT = MAX_PORT = 65535
 _MAX_PATH_BYTES = 107
-_PROXY = "connect-proxy"
 
 
 @functools.lru_cache(65536)
@@ -53,7 +53,7 @@ def exposes_servers(gateway: NodeService | None) -> bool:
 def has_failed(row: CheckServiceNode) -> bool:
     """Return whether a check of an instance itself is critical, other than for maintenance."""
     own = [check for check in row.checks or () if check.service_id and not check.check_id.startswith(MAINTENANCE)]
-    return any(check.status == "critical" for check in own)
+    return any(check.status == CRITICAL for check in own)
 
 
 def direct_addresses(rows: Iterable[CheckServiceNode]) -> tuple[str, ...]:
@@ -72,7 +72,7 @@ def served_ports(service: NodeService) -> Sequence[ServicePort]:
     """
     if service.connect.peer_meta is not None:
         return service.connect.peer_meta.ports or ()
-    return (service.proxy.local_service_ports if service.kind == _PROXY else service.ports) or ()
+    return (service.proxy.local_service_ports if service.kind == CONNECT_PROXY else service.ports) or ()
 
 
 def named_ports(services: Iterable[NodeService]) -> tuple[tuple[str, int], ...]:
@@ -116,22 +116,22 @@ def endpoint_of(row: CheckServiceNode, wan: bool, only_passing: bool = False, po
     if service is None or node is None:
         return None
     statuses = {check.status for check in row.checks or ()}
-    if "critical" in statuses or (only_passing and "warning" in statuses):
+    if CRITICAL in statuses or (only_passing and WARNING in statuses):
         return None
     weights = service.weights
-    weight = 1 if weights is None else weights.warning if "warning" in statuses else weights.passing
+    weight = 1 if weights is None else weights.warning if WARNING in statuses else weights.passing
     if weight <= 0:
         return None
     address, port = service.address or node.address, service.port
     number = find_port_number(served_ports(service), port_name) if port_name else 0
     if port_name and not number:
         return None
-    if number and service.kind != _PROXY:
+    if number and service.kind != CONNECT_PROXY:
         port = number
     if wan:
         tagged = (service.tagged_addresses or {}).get("wan")
         if tagged is not None and tagged.address:
-            address, port = tagged.address, port if number and service.kind != _PROXY else tagged.port or port
+            address, port = tagged.address, port if number and service.kind != CONNECT_PROXY else tagged.port or port
         elif not service.address:
             address = (node.tagged_addresses or {}).get("wan") or node.address
     return Endpoint(address, port, min(weight, MAX_WEIGHT)) if is_reachable(address, port) else None

@@ -6,12 +6,13 @@ from collections.abc import Iterable
 import msgspec
 from cryptography import x509
 
-from mesh.entries.api_gateways import CERTIFICATE, has_own_certificate, hosts_of
+from mesh.entries.api_gateways import has_own_certificate, hosts_of
 from mesh.gateways.hosts import ANY, covers
 from mesh.snapshot.dependencies import Entry
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.parts import AppProtocol, FilterChain, HttpProxy, KeyPair, ServerTls, TcpProxy, TlsVersions
 from mesh.snapshot.traffic import alpn_protocols
+from model.kinds import EntryKind
 from model.structs.api_gateway import (
     APIGatewayConfigEntry,
     APIGatewayListener,
@@ -26,7 +27,7 @@ from model.structs.config_entries import GatewayTLSConfig
 
 def add_key_pair(draft: Draft, reference: ResourceReference) -> KeyPair | None:
     """Add the certificate of an entry to the draft, and return it; None if there is no such entry."""
-    entry = draft.require(Entry(reference.kind or CERTIFICATE, reference.name, draft.datacenter))
+    entry = draft.require(Entry(reference.kind or EntryKind.INLINE_CERTIFICATE, reference.name, draft.datacenter))
     if isinstance(entry, InlineCertificateConfigEntry):
         pair = KeyPair(entry.name, entry.certificate, entry.private_key)
     elif isinstance(entry, FileSystemCertificateConfigEntry):  # An inline one may have the same name.

@@ -42,8 +42,9 @@ from mesh.snapshot.parts import (
 )
 from mesh.snapshot.requests import RequestMatch, Route, RouteTable, VirtualHost, WeightedCluster
 from mesh.snapshot.settings import Settings
-from mesh.snapshot.traffic import MESH_GATEWAY, alpn_protocols, hash_policies, subset_balancing, timeout_seconds
+from mesh.snapshot.traffic import alpn_protocols, hash_policies, subset_balancing, timeout_seconds
 from model.go.durations import SECOND
+from model.kinds import EntryKind, ServiceKind
 from model.structs.catalog import VIRTUAL_TAG, GatewayService
 from model.structs.config_entries import DestinationConfig
 from model.structs.routing import ServiceResolverConfigEntry, ServiceResolverSubset
@@ -102,7 +103,7 @@ def compose_mesh_gateway(draft: Draft, trust_domain: str) -> None:
         chains.append(_datacenter_chain(datacenter, cluster))
     resolvers = {
         entry.name: entry
-        for entry in draft.require(Entries("service-resolver", datacenter_name)) or ()
+        for entry in draft.require(Entries(EntryKind.SERVICE_RESOLVER, datacenter_name)) or ()
         if isinstance(entry, ServiceResolverConfigEntry)
     }
     exports = draft.require(Entry(*EXPORTS, datacenter_name))
@@ -141,7 +142,7 @@ def _remote_gateways(draft: Draft) -> Iterator[tuple[str, tuple[Endpoint, ...] |
         return
     for datacenter in draft.require(Datacenters()) or ():
         if datacenter != local_datacenter:
-            yield datacenter, draft.require(Gateways(MESH_GATEWAY, datacenter, wan=True))
+            yield datacenter, draft.require(Gateways(ServiceKind.MESH_GATEWAY, datacenter, wan=True))
 
 
 def _datacenter_chain(datacenter: str, cluster: str) -> FilterChain:
@@ -247,7 +248,7 @@ def _service_chains(draft: Draft, link: GatewayService, trust_domain: str) -> It
     service, datacenter = link.service.name, draft.datacenter
     leaf = draft.require(Identity(service))
     defaults = draft.require(Defaults(service, datacenter))
-    resolver = draft.require(Entry("service-resolver", service, datacenter))
+    resolver = draft.require(Entry(EntryKind.SERVICE_RESOLVER, service, datacenter))
     resolver = resolver if isinstance(resolver, ServiceResolverConfigEntry) else None
     authorization_rules = compose_authorization(draft, service, trust_domain)
     if leaf is None:

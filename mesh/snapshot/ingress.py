@@ -19,6 +19,7 @@ from mesh.snapshot.requests import RouteTable, VirtualHost
 from mesh.snapshot.route_filters import with_filters
 from mesh.snapshot.traffic import Traffic, UpstreamOptions, alpn_protocols, chain_traffic, header_changes
 from model.go.durations import SECOND
+from model.kinds import EntryKind
 from model.structs.catalog import GatewayService
 from model.structs.config_entries import (
     GatewayTLSConfig,
@@ -30,12 +31,10 @@ from model.structs.config_entries import (
     PassiveHealthCheck,
 )
 
-KIND = "ingress-gateway"
-
 
 def compose_ingress(draft: Draft, trust_domain: str) -> None:
     """Fill a draft for an ingress gateway."""
-    entry = draft.require(Entry(KIND, draft.service.service, draft.datacenter))
+    entry = draft.require(Entry(EntryKind.INGRESS_GATEWAY, draft.service.service, draft.datacenter))
     links = draft.require(GatewayServices(draft.service.service, draft.datacenter)) or ()
     if not isinstance(entry, IngressGatewayConfigEntry):
         return

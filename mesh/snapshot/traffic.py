@@ -39,6 +39,7 @@ from mesh.snapshot.requests import (
 from mesh.snapshot.route_filters import compose_fault, compose_persistence, pin_shares
 from mesh.snapshot.settings import HEALTH_CHECK_KEYS, LIMIT_KEYS, Settings
 from model.go.durations import SECOND
+from model.kinds import ServiceKind
 from model.structs.api_gateway import HTTPHeaderFilter
 from model.structs.catalog import Upstream
 from model.structs.discovery_chain import (
@@ -67,7 +68,6 @@ from model.structs.routing import (
     HashPolicy as HashPolicyConfig,
 )
 
-MESH_GATEWAY = "mesh-gateway"
 FAILOVER_PREFIX = "failover-target~"
 OUTSIDE_PREFIX = "outside~"
 _DEFAULT_RING_SIZE = 1024
@@ -427,7 +427,9 @@ def target_instances(draft: Draft, target: DiscoveryTarget, port: str = "", conn
     if target.peer and mode == "remote":
         return instances  # The instances that a peer reports are its gateways.
     gateways = (
-        Gateways(MESH_GATEWAY, datacenter) if mode == "local" else Gateways(MESH_GATEWAY, target.datacenter, wan=True)
+        Gateways(ServiceKind.MESH_GATEWAY, datacenter)
+        if mode == "local"
+        else Gateways(ServiceKind.MESH_GATEWAY, target.datacenter, wan=True)
     )
     gateway_endpoints = draft.require(gateways)
     return msgspec.structs.replace(

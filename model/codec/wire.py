@@ -334,7 +334,7 @@ def _scalar_reader(kind: Any, optional: bool, where: str) -> Callable[[Any], Any
     zero = None if optional else kind()
 
     def text(value: Any) -> Any:
-        if value.__class__ is str:
+        if isinstance(value, str):
             return value
         if value is None:
             return zero

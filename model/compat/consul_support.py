@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from model.codec.wire import Field, Wire, fields_of
+from model.kinds import EntryKind
 from model.structs import acl, api_gateway, catalog, config_entries, intentions, jwt, kv, operator, routing
 
 RECORD_TYPES = frozenset(
@@ -23,9 +24,22 @@ RECORD_TYPES = frozenset(
 """The types of records that Consul restores."""
 ENTRY_KINDS = frozenset(
     (
-        *("api-gateway", "bound-api-gateway", "exported-services", "http-route", "ingress-gateway"),
-        *("inline-certificate", "jwt-provider", "mesh", "proxy-defaults", "service-defaults", "service-intentions"),
-        *("service-resolver", "service-router", "service-splitter", "tcp-route", "terminating-gateway"),
+        EntryKind.API_GATEWAY,
+        EntryKind.BOUND_API_GATEWAY,
+        EntryKind.EXPORTED_SERVICES,
+        EntryKind.HTTP_ROUTE,
+        EntryKind.INGRESS_GATEWAY,
+        EntryKind.INLINE_CERTIFICATE,
+        EntryKind.JWT_PROVIDER,
+        EntryKind.MESH,
+        EntryKind.PROXY_DEFAULTS,
+        EntryKind.SERVICE_DEFAULTS,
+        EntryKind.SERVICE_INTENTIONS,
+        EntryKind.SERVICE_RESOLVER,
+        EntryKind.SERVICE_ROUTER,
+        EntryKind.SERVICE_SPLITTER,
+        EntryKind.TCP_ROUTE,
+        EntryKind.TERMINATING_GATEWAY,
     )
 )
 """The kinds of configuration entries that Consul restores."""

@@ -11,6 +11,7 @@ from model.codec.wire import Field, Wire, fields_of, unwrap
 from model.filter import grammar
 from model.filter.errors import FilterError
 from model.filter.grammar import And, Comparison, Not, Tree
+from model.go.booleans import FALSE, TRUE
 from model.go.regexp import RegexpError, compile_regexp
 from model.go.time import GoTime
 
@@ -23,8 +24,6 @@ _UNFILTERABLE = frozenset(
 _MISSING = object()
 MAX_PATTERNS = 32
 """Maximum regular expressions in one filter; fewer than the cache holds."""
-_TRUE = frozenset(("1", "t", "T", "true", "TRUE", "True"))
-_FALSE = frozenset(("0", "f", "F", "false", "FALSE", "False"))
 _INTEGER = re.compile(
     r"[+-]?(?:0[xX](?:_?[0-9a-fA-F])+|0[bB](?:_?[01])+|0[oO](?:_?[0-7])+|0(?:_?[0-7])*|[1-9](?:_?[0-9])*)"
 )
@@ -165,9 +164,9 @@ def _parse_value(match: Comparison, kind: Any) -> int | float | bool:
     """Parse the value of a comparison with a number or a boolean."""
     text, problem = match.value, "invalid syntax"
     if kind is bool:
-        if text in _TRUE:
+        if text in TRUE:
             return True
-        if text in _FALSE:
+        if text in FALSE:
             return False
         function = "ParseBool"
     elif kind is int:

@@ -375,7 +375,7 @@ def _value_from_json(
 ) -> Any:
     actual = value.__class__
     if kind is str:
-        if actual is str:
+        if actual is str or isinstance(value, str):
             return value
     elif kind is int:
         if marker in (DURATION, READABLE_DURATION):

@@ -8,6 +8,8 @@ import re
 import struct
 from typing import NamedTuple
 
+from model.go.durations import SECOND
+
 _YEAR_ONE = 62135596800
 """Seconds from 0001-01-01T00:00:00Z to the Unix epoch."""
 
@@ -45,7 +47,7 @@ class GoTime(NamedTuple):
     @classmethod
     def from_unix_nanoseconds(cls, nanoseconds: int) -> "GoTime":
         """Return the UTC instant `nanoseconds` after the Unix epoch."""
-        return cls(nanoseconds // 1_000_000_000, nanoseconds % 1_000_000_000)
+        return cls(nanoseconds // SECOND, nanoseconds % SECOND)
 
     def to_bytes(self) -> bytes:
         """Encode the binary form (version byte, seconds since year one, nanoseconds, offset)."""

@@ -11,13 +11,12 @@ import typing
 from typing import Any, TypeVar
 
 from model.codec.wire import DURATION, READABLE_DURATION, UNSIGNED, Field, Wire, fields_of, unwrap
+from model.go.booleans import BOOLEANS, TRUE
 from model.go.durations import DurationError, parse_duration
 from model.go.json import JsonError, decode_base64, free_form_from_json
 from model.go.time import GoTime
 
 W = TypeVar("W", bound=Wire)
-_TRUE = frozenset(("1", "t", "T", "true", "TRUE", "True"))
-_FALSE = frozenset(("", "0", "f", "F", "false", "FALSE", "False"))
 
 
 _LIMIT = 1 << 63
@@ -239,8 +238,8 @@ def _decode_bool(item: Any, path: str) -> bool:
     if isinstance(item, bool | int | float):
         return bool(item)
     if isinstance(item, str):
-        if item in _TRUE or item in _FALSE:
-            return item in _TRUE
+        if not item or item in BOOLEANS:
+            return item in TRUE
         raise _Mismatch(f"cannot parse '{path}' as bool: {_syntax_error('ParseBool', item)}")
     raise _type_error(path, "bool", item)
 

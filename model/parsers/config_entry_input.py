@@ -3,6 +3,7 @@
 from typing import Any
 
 from model.go.weak_decode import WeakError, decode_weakly
+from model.kinds import EntryKind
 from model.structs.config_rpc import CONFIG_ENTRY_KINDS
 
 _JSON_KINDS = {str: "string", list: "array", int: "number", float: "number", bool: "bool", type(None): "null"}
@@ -10,9 +11,9 @@ _JSON_KINDS = {str: "string", list: "array", int: "number", float: "number", boo
 
 _FILTERS = frozenset(("jwt", "extproc", "extauthz"))
 _UNUSED = {
-    ("api-gateway",): frozenset(("tls",)),
-    ("http-route", "rules", "filters"): _FILTERS,
-    ("http-route", "rules", "services", "filters"): _FILTERS,
+    (EntryKind.API_GATEWAY,): frozenset(("tls",)),
+    (EntryKind.HTTP_ROUTE, "rules", "filters"): _FILTERS,
+    (EntryKind.HTTP_ROUTE, "rules", "services", "filters"): _FILTERS,
 }
 """Keys that newer clients send even when unset, by location. With a value they are treated as unknown keys."""
 

@@ -3,6 +3,7 @@
 from typing import Annotated, Any
 
 from model.codec.wire import HIDDEN, INPUT_ONLY, NEVER_NULL, OMIT, OMIT_ZERO, WIRE_OMIT, Name, ReadableDuration, Wire
+from model.kinds import CONNECT_PROXY
 
 VIRTUAL_TAG = "consul-virtual"
 """The tagged address that the catalog adds to the instances of a mesh service: the service's virtual IP."""
@@ -443,5 +444,5 @@ class PeeredServiceName(Wire, frozen=True):
 
 def service_names(service: NodeService) -> list[str]:
     """Return the names that a registration needs write permission for: a proxy also counts as its destination."""
-    destination = service.proxy.destination_service_name if service.kind == "connect-proxy" else ""
+    destination = service.proxy.destination_service_name if service.kind == CONNECT_PROXY else ""
     return list(dict.fromkeys((service.service, destination or service.service)))

@@ -16,6 +16,7 @@ from model.codec.wire import (
     unpack_sequence,
 )
 from model.go.time import ZERO_TIME, GoTime
+from model.kinds import EntryKind
 from model.structs.api_gateway import (
     APIGatewayConfigEntry,
     BoundAPIGatewayConfigEntry,
@@ -170,35 +171,35 @@ ConfigEntry = (
 """Any configuration entry; `mesh` and `exported-services` have no kind field on the wire."""
 
 CONFIG_ENTRY_KINDS: dict[str, type[ConfigEntry]] = {
-    "service-defaults": ServiceConfigEntry,
-    "proxy-defaults": ProxyConfigEntry,
-    "service-router": ServiceRouterConfigEntry,
-    "service-splitter": ServiceSplitterConfigEntry,
-    "service-resolver": ServiceResolverConfigEntry,
-    "ingress-gateway": IngressGatewayConfigEntry,
-    "terminating-gateway": TerminatingGatewayConfigEntry,
-    "service-intentions": ServiceIntentionsConfigEntry,
-    "mesh": MeshConfigEntry,
-    "exported-services": ExportedServicesConfigEntry,
-    "jwt-provider": JWTProviderConfigEntry,
-    "api-gateway": APIGatewayConfigEntry,
-    "bound-api-gateway": BoundAPIGatewayConfigEntry,
-    "http-route": HTTPRouteConfigEntry,
-    "tcp-route": TCPRouteConfigEntry,
-    "inline-certificate": InlineCertificateConfigEntry,
-    "file-system-certificate": FileSystemCertificateConfigEntry,
-    "rate-limit": GlobalRateLimitConfigEntry,
+    EntryKind.SERVICE_DEFAULTS: ServiceConfigEntry,
+    EntryKind.PROXY_DEFAULTS: ProxyConfigEntry,
+    EntryKind.SERVICE_ROUTER: ServiceRouterConfigEntry,
+    EntryKind.SERVICE_SPLITTER: ServiceSplitterConfigEntry,
+    EntryKind.SERVICE_RESOLVER: ServiceResolverConfigEntry,
+    EntryKind.INGRESS_GATEWAY: IngressGatewayConfigEntry,
+    EntryKind.TERMINATING_GATEWAY: TerminatingGatewayConfigEntry,
+    EntryKind.SERVICE_INTENTIONS: ServiceIntentionsConfigEntry,
+    EntryKind.MESH: MeshConfigEntry,
+    EntryKind.EXPORTED_SERVICES: ExportedServicesConfigEntry,
+    EntryKind.JWT_PROVIDER: JWTProviderConfigEntry,
+    EntryKind.API_GATEWAY: APIGatewayConfigEntry,
+    EntryKind.BOUND_API_GATEWAY: BoundAPIGatewayConfigEntry,
+    EntryKind.HTTP_ROUTE: HTTPRouteConfigEntry,
+    EntryKind.TCP_ROUTE: TCPRouteConfigEntry,
+    EntryKind.INLINE_CERTIFICATE: InlineCertificateConfigEntry,
+    EntryKind.FILE_SYSTEM_CERTIFICATE: FileSystemCertificateConfigEntry,
+    EntryKind.RATE_LIMIT: GlobalRateLimitConfigEntry,
 }
-KINDS_TO_READ = frozenset((*CONFIG_ENTRY_KINDS, "sameness-group"))
+KINDS_TO_READ = frozenset((*CONFIG_ENTRY_KINDS, EntryKind.SAMENESS_GROUP))
 """The kinds that reads accept: those that only Consul Enterprise has are always empty."""
 
 
 def kind_of(entry: ConfigEntry) -> str:
     """Return the kind of an entry, even if its struct does not have the field."""
     if isinstance(entry, MeshConfigEntry):
-        return "mesh"
+        return EntryKind.MESH
     if isinstance(entry, ExportedServicesConfigEntry):
-        return "exported-services"
+        return EntryKind.EXPORTED_SERVICES
     return entry.kind
 
 

@@ -14,7 +14,7 @@ from urllib.parse import unquote
 import msgspec
 from cryptography import x509
 
-from mesh.entries.api_gateways import BOUND, GATEWAY, hosts_of
+from mesh.entries.api_gateways import hosts_of
 from mesh.identity import certificates
 from mesh.identity.allowed_names import allowed_names, requested_names
 from mesh.identity.certificates import CertificateError, IssuedCertificate
@@ -24,6 +24,7 @@ from model.commands import CommandType
 from model.errors import RpcError
 from model.go.durations import SECOND
 from model.go.time import GoTime
+from model.kinds import EntryKind, ServiceKind
 from model.structs.api_gateway import APIGatewayConfigEntry, HTTPRouteConfigEntry
 from model.structs.config_entries import IngressGatewayConfigEntry
 from model.structs.connect import CAConfiguration, CALeafRequest, CARequest, CARoot, IndexedCARoots, IssuedCert
@@ -381,7 +382,7 @@ class CertificateAuthority:
         if isinstance(identity, ServiceIdentity):
             return msgspec.structs.replace(certificate, service=identity.service, service_uri=identity.uri)
         if isinstance(identity, GatewayIdentity):
-            return msgspec.structs.replace(certificate, kind="mesh-gateway", kind_uri=identity.uri)
+            return msgspec.structs.replace(certificate, kind=ServiceKind.MESH_GATEWAY, kind_uri=identity.uri)
         if isinstance(identity, ServerIdentity):
             return msgspec.structs.replace(certificate, server_uri=identity.uri)
         return msgspec.structs.replace(certificate, agent=identity.node, agent_uri=identity.uri)
@@ -460,14 +461,14 @@ def _pem(certificate: x509.Certificate | None) -> str:
 
 def _gateway_hosts(store: Store, service: str) -> list[str] | None:
     """Return the host names in the entries of an ingress or API gateway; None for other services."""
-    gateway, _ = store.config_entries.get(GATEWAY, service)
+    gateway, _ = store.config_entries.get(EntryKind.API_GATEWAY, service)
     if isinstance(gateway, APIGatewayConfigEntry):
-        bound, _ = store.config_entries.get(BOUND, service)
+        bound, _ = store.config_entries.get(EntryKind.BOUND_API_GATEWAY, service)
         references = {route for listener in (bound and bound.listeners) or () for route in listener.routes or ()}
         routes = [store.config_entries.get(reference.kind, reference.name)[0] for reference in references]
         route_hosts = [host for route in routes if isinstance(route, HTTPRouteConfigEntry) for host in hosts_of(route)]
         return [*(listener.hostname for listener in gateway.listeners or ()), *route_hosts]
-    entry, _ = store.config_entries.get("ingress-gateway", service)
+    entry, _ = store.config_entries.get(EntryKind.INGRESS_GATEWAY, service)
     if not isinstance(entry, IngressGatewayConfigEntry):
         return None
     return [

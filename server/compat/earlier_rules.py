@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 
 from model.errors import RpcError
 from model.go.regexp import RegexpError, compile_regexp
+from model.kinds import EntryKind
 from model.structs.config_entries import (
     IngressGatewayConfigEntry,
     MeshConfigEntry,
@@ -31,8 +32,10 @@ from server.compat.releases import Release
 Lookup = Callable[[str, str], Any]
 """Finds an entry by kind and name."""
 
-_CHAIN_KINDS = frozenset(("service-defaults", "service-router", "service-splitter", "service-resolver"))
-_GATEWAY_KINDS = ("ingress-gateway", "terminating-gateway")
+_CHAIN_KINDS = frozenset(
+    (EntryKind.SERVICE_DEFAULTS, EntryKind.SERVICE_ROUTER, EntryKind.SERVICE_SPLITTER, EntryKind.SERVICE_RESOLVER)
+)
+_GATEWAY_KINDS = (EntryKind.INGRESS_GATEWAY, EntryKind.TERMINATING_GATEWAY)
 _HTTP = frozenset(("http", "http2", "grpc"))
 _MAX_NESTED = 100
 _MAX_SPLITS = 2000
@@ -52,9 +55,13 @@ def check_change(
     if release >= Release.SECOND:
         _check_providers(lookup, entries, kind, name, entry)
         _check_plain_connections(lookup, kind, name, entry)
-    elif kind == "service-intentions":
+    elif kind == EntryKind.SERVICE_INTENTIONS:
         return
-    if kind not in _CHAIN_KINDS and kind not in ("proxy-defaults", "ingress-gateway", "service-intentions"):
+    if kind not in _CHAIN_KINDS and kind not in (
+        EntryKind.PROXY_DEFAULTS,
+        EntryKind.INGRESS_GATEWAY,
+        EntryKind.SERVICE_INTENTIONS,
+    ):
         return
     after = [other for other in entries if (kind_of(other), getattr(other, "name", "")) != (kind, name)]
     if entry is not None:
@@ -64,13 +71,13 @@ def check_change(
         return entry if (wanted_kind, wanted_name) == (kind, name) else lookup(wanted_kind, wanted_name)
 
     if release >= Release.SECOND:
-        if kind in ("service-intentions", "service-defaults"):
+        if kind in (EntryKind.SERVICE_INTENTIONS, EntryKind.SERVICE_DEFAULTS):
             _check_permitted(lookup_after, after, (name,))
-        elif kind == "proxy-defaults":
+        elif kind == EntryKind.PROXY_DEFAULTS:
             _check_permitted(lookup_after, after, {getattr(item, "name", "") for item in after})
             if _common_protocol(lookup_after) == _common_protocol(lookup):
                 return
-        if kind == "service-intentions":
+        if kind == EntryKind.SERVICE_INTENTIONS:
             return
     protocols: dict[str, str] = {}
     for service in _affected_services(kind, name, after):
@@ -80,8 +87,10 @@ def check_change(
             for port in _ports(lookup_after, service):
                 _Chain(release, service, lookup_after, datacenter, port.name)
     for gateway in after:
-        if isinstance(gateway, IngressGatewayConfigEntry) and (kind != "ingress-gateway" or gateway.name == name):
-            every = kind in ("ingress-gateway", "proxy-defaults")
+        if isinstance(gateway, IngressGatewayConfigEntry) and (
+            kind != EntryKind.INGRESS_GATEWAY or gateway.name == name
+        ):
+            every = kind in (EntryKind.INGRESS_GATEWAY, EntryKind.PROXY_DEFAULTS)
             _check_listeners(release, gateway, lookup_after, protocols, datacenter, every)
 
 
@@ -158,10 +167,10 @@ def _required_providers(entry: ServiceIntentionsConfigEntry) -> list[str]:
 def _check_providers(lookup: Lookup, entries: Iterable[Any], kind: str, name: str, entry: Any) -> None:
     if isinstance(entry, ServiceIntentionsConfigEntry):
         _require(
-            all(lookup("jwt-provider", item) is not None for item in _required_providers(entry)),
+            all(lookup(EntryKind.JWT_PROVIDER, item) is not None for item in _required_providers(entry)),
             "a JWT provider is missing",
         )
-    if kind == "jwt-provider" and entry is None:
+    if kind == EntryKind.JWT_PROVIDER and entry is None:
         intentions = (item for item in entries if isinstance(item, ServiceIntentionsConfigEntry))
         _require(
             not any(name in _required_providers(item) for item in intentions), "an intention needs the JWT provider"
@@ -171,7 +180,7 @@ def _check_providers(lookup: Lookup, entries: Iterable[Any], kind: str, name: st
 def _check_plain_connections(lookup: Lookup, kind: str, name: str, entry: Any) -> None:
     if not isinstance(entry, ServiceConfigEntry | ProxyConfigEntry) or entry.mutual_tls_mode != "permissive":
         return
-    before, mesh = lookup(kind, name), lookup("mesh", "mesh")
+    before, mesh = lookup(kind, name), lookup(EntryKind.MESH, "mesh")
     was_permissive = before is not None and before.mutual_tls_mode == "permissive"
     is_allowed = isinstance(mesh, MeshConfigEntry) and mesh.allow_enabling_permissive_mutual_tls
     _require(was_permissive or is_allowed, "MutualTLSMode=permissive")
@@ -187,7 +196,7 @@ def _check_permitted(lookup: Lookup, entries: Iterable[Any], services: Iterable[
 
 
 def _ports(lookup: Lookup, service: str) -> Iterable[Any]:
-    defaults = lookup("service-defaults", service)
+    defaults = lookup(EntryKind.SERVICE_DEFAULTS, service)
     return (defaults.ports or ()) if isinstance(defaults, ServiceConfigEntry) else ()
 
 
@@ -226,9 +235,9 @@ def _references(entry: Any) -> set[str]:
 
 def _affected_services(kind: str, name: str, entries: list[Any]) -> set[str]:
     """Return the services whose chains a change may alter."""
-    if kind == "ingress-gateway":
+    if kind == EntryKind.INGRESS_GATEWAY:
         return set()
-    if kind == "proxy-defaults":
+    if kind == EntryKind.PROXY_DEFAULTS:
         return {item.name for item in entries if kind_of(item) in _CHAIN_KINDS}
     services, pending = {name}, {name}
     while pending:
@@ -242,14 +251,14 @@ def _affected_services(kind: str, name: str, entries: list[Any]) -> set[str]:
 def _protocol_of(lookup: Lookup, service: str, port: str = "", release: Release = Release.SECOND) -> str:
     """Return a service's protocol; in the second release, a service that is only redirected inherits its target's."""
     seen = {service}
-    while release >= Release.SECOND and lookup("service-defaults", service) is None:
-        entry = lookup("service-resolver", service)
+    while release >= Release.SECOND and lookup(EntryKind.SERVICE_DEFAULTS, service) is None:
+        entry = lookup(EntryKind.SERVICE_RESOLVER, service)
         redirect = entry.redirect if isinstance(entry, ServiceResolverConfigEntry) else None
         if redirect is None or redirect.peer or redirect.service in ("", *seen):
             break
         service = redirect.service
         seen.add(service)
-    defaults = lookup("service-defaults", service)
+    defaults = lookup(EntryKind.SERVICE_DEFAULTS, service)
     if isinstance(defaults, ServiceConfigEntry):
         named = (
             port_entry.protocol
@@ -262,7 +271,7 @@ def _protocol_of(lookup: Lookup, service: str, port: str = "", release: Release 
 
 
 def _common_protocol(lookup: Lookup) -> str:
-    common = lookup("proxy-defaults", "global")
+    common = lookup(EntryKind.PROXY_DEFAULTS, "global")
     if isinstance(common, ProxyConfigEntry):
         protocol = (common.config or {}).get("protocol")
         if isinstance(protocol, float) and protocol.is_integer():
@@ -291,7 +300,7 @@ class _Chain:
         """The number of parts of each splitter visited."""
         self.resolved: set[_Target] = set()
         self.routing = not port or _protocol_of(lookup, name, port) in _HTTP
-        router = lookup("service-router", name) if self.routing and not port else None
+        router = lookup(EntryKind.SERVICE_ROUTER, name) if self.routing and not port else None
         if isinstance(router, ServiceRouterConfigEntry):
             self._route(router)
         else:
@@ -307,7 +316,7 @@ class _Chain:
         _require(protocol == self.protocol, "a chain of several protocols")
 
     def _resolver(self, service: str) -> ServiceResolverConfigEntry | None:
-        entry = self.lookup("service-resolver", service)
+        entry = self.lookup(EntryKind.SERVICE_RESOLVER, service)
         return entry if isinstance(entry, ServiceResolverConfigEntry) else None
 
     def _route(self, router: ServiceRouterConfigEntry) -> None:
@@ -323,7 +332,7 @@ class _Chain:
 
     def _split_or_resolve(self, service: str, above: tuple[str, ...]) -> int:
         """Continue at a service without a subset; returns the number of parts that requests are split into there."""
-        splitter = self.lookup("service-splitter", service) if self.routing else None
+        splitter = self.lookup(EntryKind.SERVICE_SPLITTER, service) if self.routing else None
         if not isinstance(splitter, ServiceSplitterConfigEntry):
             self._resolve(_Target(service, "", self.datacenter))
             return 1
@@ -379,7 +388,7 @@ class _Chain:
         return place._replace(service=service, subset=subset, datacenter=redirect.datacenter or place.datacenter)
 
     def _check_target(self, place: _Target, entry: ServiceResolverConfigEntry | None) -> None:
-        defaults = self.lookup("service-defaults", place.service)
+        defaults = self.lookup(EntryKind.SERVICE_DEFAULTS, place.service)
         if entry is not None and isinstance(defaults, ServiceConfigEntry) and defaults.external_sni:
             _require(not entry.subsets and not entry.failover, "subsets or failover with an external SNI")
         subsets = (entry.subsets if entry is not None else None) or {}

@@ -8,6 +8,7 @@ import logging
 from typing import Any, NamedTuple
 
 from model.errors import RpcError
+from model.kinds import EntryKind
 from model.structs.config_rpc import (
     ConfigEntryListAllRequest,
     ConfigEntryRequest,
@@ -24,7 +25,7 @@ from server.state.config_entries import content_hash, entry_name
 log = logging.getLogger("lictor.leader")
 
 PACE = Pace(wait=60.0, least=1.0, first_pause=0.5, longest_pause=30.0)
-_BASE_KINDS = ("proxy-defaults", "service-defaults")
+_BASE_KINDS = (EntryKind.PROXY_DEFAULTS, EntryKind.SERVICE_DEFAULTS)
 """Kinds that others depend on: a route, say, needs a service with the protocol HTTP."""
 
 

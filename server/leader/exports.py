@@ -7,12 +7,12 @@ reached through our mesh gateways, which the peer treats as the service's proxie
 from collections.abc import Iterable, Sequence
 
 from mesh.identity.spiffe import GatewayIdentity, ServiceIdentity, peered_sni
-from mesh.intention_changes import KIND as INTENTIONS
 from mesh.intentions import WILDCARD, decide, intentions_of
 from mesh.services.central_defaults import PORT_PROTOCOLS, resolve_defaults
 from mesh.snapshot.endpoints import served_ports, virtual_port
 from mesh.snapshot.settings import Settings
 from model.feature_gates import PEERED_PORTS
+from model.kinds import CHECK_STATUSES, CONNECT_PROXY, CRITICAL, PASSING, EntryKind, ServiceKind
 from model.store.tables import Watch
 from model.structs.catalog import (
     CheckServiceNode,
@@ -29,10 +29,7 @@ from model.structs.catalog import (
 from model.structs.config_entries import ServiceIntentionsConfigEntry
 from server.endpoints.operator.feature_gates import is_enabled
 from server.endpoints.peering.exports import PROXY_SUFFIX
-from server.state.catalog_tables import CONNECT_PROXY
 from server.state.store import Store
-
-_BY_SEVERITY = ("critical", "warning", "passing")
 
 
 def exported_service(
@@ -50,7 +47,7 @@ def exported_service(
     ]
     proxies = catalog.with_checks(catalog.connect_instances(name, watch)[0])
     if proxies:
-        status = max((_worst_status(row.checks or ()) for row in proxies), key=_BY_SEVERITY.index)
+        status = min((_worst_status(row.checks or ()) for row in proxies), key=CHECK_STATUSES.index)
         defaults = resolve_defaults(store.config_entries.lookup(watch), name, []).proxy_config
         settings = Settings(defaults, name, lambda problem: None)  # Its own proxies report problems.
         service = ServiceIdentity(trust_domain, "default", datacenter, name)
@@ -64,9 +61,9 @@ def exported_service(
             sni=[peered_sni(name, peer, trust_domain)],
             spiffe_id=[service.uri, GatewayIdentity(trust_domain, datacenter).uri],
         )
-        gateways, _ = catalog.instances_of_kind("mesh-gateway", watch)
+        gateways, _ = catalog.instances_of_kind(ServiceKind.MESH_GATEWAY, watch)
         proxy_rows = [
-            _gateway_as_proxy(row, name, meta, max(status, _worst_status(row.checks or ()), key=_severity))
+            _gateway_as_proxy(row, name, meta, max(status, _worst_status(row.checks or ()), key=CHECK_STATUSES.index))
             for row in catalog.with_checks(gateways)
         ]
         return {name: rows, name + PROXY_SUFFIX: proxy_rows}
@@ -75,7 +72,7 @@ def exported_service(
 
 def _decide_callers(store: Store, name: str, peer: str, default_allow: bool, watch: Watch) -> PeeredDecisions:
     """Return the intention decisions for a peer's services that call ours."""
-    entries = [store.config_entries.get(INTENTIONS, item, watch)[0] for item in (name, WILDCARD)]
+    entries = [store.config_entries.get(EntryKind.SERVICE_INTENTIONS, item, watch)[0] for item in (name, WILDCARD)]
     intentions = intentions_of(item for item in entries if isinstance(item, ServiceIntentionsConfigEntry))
     decisions = PeeredDecisions(allowed=[], by_request=[], denied=[])
     for source in sorted({WILDCARD, *(item.source_name for item in intentions if item.source_peer == peer)}):
@@ -95,7 +92,7 @@ def _allowed_callers(decisions: PeeredDecisions) -> PeeredCallers | None:
 
 def _named_ports(proxies: Sequence[CheckServiceNode], settings: Settings) -> list[PeeredPort]:
     """Return the named ports common to all working proxies: our gateways pick any proxy, whatever the port."""
-    healthy = [row for row in proxies if _worst_status(row.checks or ()) != _BY_SEVERITY[0]] or proxies
+    healthy = [row for row in proxies if _worst_status(row.checks or ()) != CRITICAL] or proxies
     services = [row.service for row in healthy if row.service is not None]
     if any(service.kind != CONNECT_PROXY for service in services):
         return []  # A service with native mesh TLS accepts calls at the ports themselves.
@@ -108,14 +105,10 @@ def _named_ports(proxies: Sequence[CheckServiceNode], settings: Settings) -> lis
     ]
 
 
-def _severity(status: str) -> int:
-    return -_BY_SEVERITY.index(status)
-
-
 def _worst_status(checks: Iterable[HealthCheck]) -> str:
     """Return the worst status."""
     statuses = {check.status for check in checks}
-    return next((status for status in _BY_SEVERITY if status in statuses), "passing")
+    return next((status for status in reversed(CHECK_STATUSES) if status in statuses), PASSING)
 
 
 def _exported_row(node: Node, service: NodeService, status: str) -> CheckServiceNode:

@@ -11,6 +11,7 @@ import msgspec
 from model.commands import CommandType
 from model.errors import RpcError
 from model.go.time import GoTime
+from model.kinds import ServiceKind
 from model.store.tables import Watch
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.config_rpc import FederationState, FederationStateRequest, IndexedFederationStates
@@ -54,7 +55,7 @@ class FederationStateReplication:
         """Report the gateways if they have changed; returns whether they had. Raises RpcError."""
         context = self._context
         catalog = context.fsm.store.catalog
-        rows, _ = catalog.instances_of_kind("mesh-gateway", watch)
+        rows, _ = catalog.instances_of_kind(ServiceKind.MESH_GATEWAY, watch)
         gateways = catalog.with_checks(rows)
         current = context.fsm.store.federation_states.rows.get(context.datacenter)
         if current is None and not gateways:

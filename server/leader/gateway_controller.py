@@ -8,6 +8,7 @@ from mesh.gateways.binding import BOUND_KINDS, Changes, bind
 from model.budget import charge
 from model.errors import RpcError
 from model.go.time import GoTime
+from model.kinds import EntryKind
 from model.store.tables import ChangesDuringRead, Topic, Watch
 from model.structs.api_gateway import BoundAPIGatewayConfigEntry
 from model.structs.config_rpc import ConfigEntryRequest
@@ -69,7 +70,7 @@ class GatewayController:
         for entry in changes.written:
             await self._propose("upsert-cas" if entry.modify_index else "upsert", entry)
         for name in changes.removed:
-            await self._propose("delete", BoundAPIGatewayConfigEntry(kind="bound-api-gateway", name=name))
+            await self._propose("delete", BoundAPIGatewayConfigEntry(kind=EntryKind.BOUND_API_GATEWAY, name=name))
         return bool(changes.written or changes.removed) or concurrent_changes.affects(watch)
 
     async def _propose(self, op: str, entry: object) -> None:

@@ -11,12 +11,13 @@ from mesh.services.ports import MAX_PORTS as MOST_PORTS
 from mesh.services.ports import is_port_name
 from model.commands import CommandType
 from model.errors import RpcError
+from model.kinds import CONNECT_PROXY
 from model.structs.catalog import VIRTUAL_TAG, CheckServiceNode, NodeService, PeeringServiceMeta, ServiceAddress
 from model.structs.catalog_rpc import DeregisterRequest, RegisterRequest
 from server.endpoints.discovery.registration import prepare_registration
 from server.endpoints.peering.exports import PROXY_SUFFIX
 from server.state.catalog import Catalog
-from server.state.catalog_tables import CONNECT_PROXY, CatalogTables
+from server.state.catalog_tables import CatalogTables
 
 MAX_INSTANCES = 10_000
 """Maximum instances of one service."""

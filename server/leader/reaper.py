@@ -11,6 +11,7 @@ from model.commands import CommandType
 from model.dead_services import NodeState, is_in_maintenance, removal_timeout
 from model.errors import RpcError
 from model.go.durations import SECOND
+from model.kinds import CRITICAL
 from model.structs.catalog import HealthCheck, NodeService
 from model.structs.catalog_rpc import DeregisterRequest
 from model.structs.operator import Retention
@@ -53,7 +54,7 @@ def find_timeout(catalog: Catalog, check: HealthCheck, settings: Retention) -> i
 
 
 def _is_critical(check: HealthCheck) -> bool:
-    return check.status == "critical"
+    return check.status == CRITICAL
 
 
 class Reaper:
@@ -78,7 +79,7 @@ class Reaper:
         store = self._context.fsm.store
         settings = store.metadata.retention()
         is_enabled = settings.dead_node_timeout or settings.dead_service_timeout
-        critical = store.catalog.checks.find_by("status", "critical") if is_enabled else []
+        critical = store.catalog.checks.find_by("status", CRITICAL) if is_enabled else []
         dead_since = {}
         for number, listed in enumerate(critical, 1):
             check = store.catalog.check(listed.node, listed.check_id)  # It may have changed during this sweep.

@@ -18,6 +18,7 @@ from gossip.core import Member, Status
 from mesh.services import stopped_agents
 from model.commands import CommandType
 from model.errors import RpcError
+from model.kinds import CRITICAL, PASSING
 from model.structs.base import Empty
 from model.structs.catalog import HealthCheck, NodeService, Weights
 from model.structs.catalog_rpc import DeregisterRequest, RegisterRequest
@@ -54,7 +55,7 @@ def serf_check(node: str, alive: bool) -> HealthCheck:
         node=node,
         check_id=SERF_CHECK_ID,
         name="Serf Health Status",
-        status="passing" if alive else "critical",
+        status=PASSING if alive else CRITICAL,
         output=ALIVE_OUTPUT if alive else FAILED_OUTPUT,
         service_tags=None,
     )

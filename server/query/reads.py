@@ -15,6 +15,7 @@ from eventloop.offload import BudgetExceeded, run_or_offload, run_within_budget
 from eventloop.offload import Unanswered as Unanswerable
 from model.acl.topics import ANONYMOUS_SECRET
 from model.errors import RpcError
+from model.go.durations import SECOND
 from model.metrics import METRICS
 from model.structs.base import Meta, Query
 from rpc.caller import Finish
@@ -24,7 +25,6 @@ from server.query.context import READS, Context, confirm_leadership
 if TYPE_CHECKING:
     from server.query.state_cache import StateReply
 
-_SECOND = 1_000_000_000
 SETTLING = 10.0
 """Seconds after a restore during which clients may still send an older index, as they pause between queries."""
 _CONSISTENT_READ_TIMES = METRICS.sample("rpc.consistentRead")
@@ -151,7 +151,7 @@ def has_other_leader(context: Context) -> bool:
 def seconds_to_wait(context: Context, max_query_time: int) -> float:
     """Return how long a blocking read waits, given its wait in nanoseconds (0: the default)."""
     limits = context.limits
-    seconds = max_query_time / _SECOND if max_query_time > 0 else limits.default_query_time
+    seconds = max_query_time / SECOND if max_query_time > 0 else limits.default_query_time
     seconds = min(seconds, limits.max_query_time)
     return seconds + seconds / 16 * context.random()
 
@@ -177,5 +177,5 @@ def with_meta(context: Context, args: Query, reply: Any, as_leader: bool = False
         reply,
         index=max(reply.index, 1),
         known_leader=raft.leader is not None,
-        last_contact=int(raft.staleness * _SECOND),
+        last_contact=int(raft.staleness * SECOND),
     )

@@ -8,11 +8,12 @@ then the reply's length, order, timing or `X-Consul-Results-Filtered-By-ACLs` wo
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple, TypeVar
 
-from mesh.services.central_defaults import PROXY_KINDS, defaults_name, resolve_defaults, upstreams_of, with_defaults
+from mesh.services.central_defaults import defaults_name, resolve_defaults, upstreams_of, with_defaults
 from model.budget import charge
 from model.codec.wire import Wire
 from model.errors import RpcError
 from model.filter import BAD_FILTER, FilterError, compile_filter
+from model.kinds import PROXY_KINDS
 from model.store.tables import Watch
 from model.structs.base import Meta
 from model.structs.catalog import NodeService

@@ -24,6 +24,7 @@ import msgspec
 
 from model.acl.topics import RIGHTS_TOPIC, token_topic
 from model.errors import RpcError
+from model.go.durations import SECOND
 from model.store.clock_cache import OVERHEAD, ClockCache
 from model.store.tables import ChangesDuringRead, IndexRead, Topic, Watch
 from model.structs.base import Meta, Query, index_of
@@ -47,7 +48,7 @@ from server.raft.errors import RaftError
 
 MAX_BYTES = 96 << 20
 """Approximate limit in bytes for all replies, including their encoded forms."""
-FOREIGN_WAIT = 1_000_000_000
+FOREIGN_WAIT = SECOND
 """Maximum wait in nanoseconds for an index that this cluster has not reached, as when its servers lost their disks."""
 SLICE = 0.001
 """Seconds spent waking readers before yielding to other tasks."""

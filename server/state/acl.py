@@ -11,6 +11,7 @@ import msgspec
 from model.acl.topics import RIGHTS_TOPIC, token_topic
 from model.commands import Command, CommandType, Record
 from model.errors import BOOTSTRAP_NOT_ALLOWED, RpcError
+from model.go.durations import SECOND
 from model.go.text import go_quote
 from model.store.tables import Indexes, Journal, Table, Watch
 from model.structs.acl import (
@@ -383,7 +384,7 @@ def check_uuid(identifier: str, kind: str) -> None:
 def is_expired(token: ACLToken, now: int) -> bool:
     """Return whether a token has expired at `now` (nanoseconds since the epoch)."""
     end = token.expiration_time
-    return end is not None and not end.is_zero and (end.seconds, end.nanoseconds) <= divmod(now, 1_000_000_000)
+    return end is not None and not end.is_zero and (end.seconds, end.nanoseconds) <= divmod(now, SECOND)
 
 
 def _has_privileges(token: ACLToken) -> bool:

@@ -8,6 +8,7 @@ from kv.sessions import Sessions
 from model.codec.wire import to_wire
 from model.commands import Command, CommandType, Record
 from model.errors import RpcError
+from model.kinds import CRITICAL
 from model.store.tables import Indexes, Journal
 from model.structs.catalog import VIRTUAL_TAG, HealthCheck, Node, NodeService, ServiceAddress, Weights
 from model.structs.catalog_rpc import DeregisterRequest, RegisterRequest
@@ -25,7 +26,6 @@ from server.state.catalog_tables import (
 from server.state.virtual_ips import VirtualIps
 
 SERF_HEALTH = "serfHealth"
-CRITICAL = "critical"
 
 
 class Catalog(CatalogTables):

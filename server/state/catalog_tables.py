@@ -14,6 +14,7 @@ from collections.abc import Iterable
 
 import msgspec
 
+from model.kinds import CONNECT_PROXY
 from model.store.tables import Indexes, Journal, Table, Watch
 from model.structs.catalog import CheckServiceNode, HealthCheck, Node, NodeService, ServiceNode, Weights
 
@@ -21,7 +22,6 @@ LOCAL = "peer.~:"
 """The prefix of index rows about this cluster's own nodes, as opposed to imported ones."""
 SERVICE_EXTINCTION = f"{LOCAL}service_last_extinction"
 NODE_EXTINCTION = f"{LOCAL}node_last_extinction"
-CONNECT_PROXY = "connect-proxy"
 
 
 class PeerIndexes(Indexes):

@@ -9,11 +9,12 @@ from typing import Any
 
 import msgspec
 
-from mesh.intention_changes import KIND, apply_change, skip_check
+from mesh.intention_changes import apply_change, skip_check
 from mesh.intentions import WILDCARD
 from model.codec.wire import pack_builtins, to_wire
 from model.commands import Command, CommandType, Record
 from model.errors import RpcError
+from model.kinds import EntryKind
 from model.store.tables import Indexes, Journal, Table, Watch
 from model.structs.api_gateway import BoundAPIGatewayConfigEntry
 from model.structs.config_entries import ServiceIntentionsConfigEntry
@@ -146,7 +147,10 @@ class ConfigEntries:
 
     def changed_by(self, change: IntentionMutation) -> list[ServiceIntentionsConfigEntry]:
         """Return the entries that a change of an intention can affect, by name."""
-        entries = (*self.intentions_with_id(change.id), self.rows.get((KIND, change.destination.name)))
+        entries = (
+            *self.intentions_with_id(change.id),
+            self.rows.get((EntryKind.SERVICE_INTENTIONS, change.destination.name)),
+        )
         return sorted(filter(None, entries), key=entry_name)
 
     def apply(self, index: int, request: ConfigEntryRequest) -> bool:
@@ -237,7 +241,7 @@ class ConfigEntries:
     def _mark_changed(self, index: int, kind: str, name: str) -> None:
         self._indexes.set(index, INDEX)
         self._journal.touch(("config",), ("config", kind), ("config", kind, name))
-        if kind == KIND:
+        if kind == EntryKind.SERVICE_INTENTIONS:
             self._journal.touch(("intentions", name.lower()))
         for hook in self.on_change:
             hook(index, kind, name)

@@ -9,7 +9,8 @@ from typing import Any
 
 import msgspec
 
-from mesh.gateways.links import GATEWAY_KINDS, WILDCARD, compose_links
+from mesh.gateways.links import WILDCARD, compose_links
+from model.kinds import LINKING_KINDS, EntryKind, ServiceKind
 from model.store.tables import Indexes, Journal, Table, Watch
 from model.structs.catalog import GatewayService
 from model.structs.config_entries import TerminatingGatewayConfigEntry
@@ -53,13 +54,13 @@ class Gateways:
 
     def rebuild(self) -> None:
         """Rebuild all links after a restore; they get the indexes of their sources."""
-        for kind in GATEWAY_KINDS:
+        for kind in LINKING_KINDS:
             for entry in self._entries.list_kind(kind)[0]:
                 self._replace_links(entry.modify_index, entry.name, self._compute_links(entry))
                 for row in self.rows.find_by("gateway", entry.name):
                     if not row.service_kind and self._appeared_after(row.service.name, entry.create_index):
                         self.rows.put(msgspec.structs.replace(row, service_kind="service"))
-        for entry in self._entries.list_kind("service-defaults")[0]:
+        for entry in self._entries.list_kind(EntryKind.SERVICE_DEFAULTS)[0]:
             self._label_destination(entry.modify_index, entry.name)
 
     def _appeared_after(self, name: str, index: int) -> bool:
@@ -68,15 +69,15 @@ class Gateways:
         return any(instance.service.create_index > index for instance in instances)
 
     def _on_entry_change(self, index: int, kind: str, name: str) -> None:
-        if kind == "service-defaults":
+        if kind == EntryKind.SERVICE_DEFAULTS:
             linked, labelled = self._link_destination(index, name), self._label_destination(index, name)
             if linked or labelled:
                 self._mark_changed(index)
-        if kind not in GATEWAY_KINDS:
+        if kind not in LINKING_KINDS:
             return
         entry = self._entries.get(kind, name)[0]
         same_name_entry = self._entries.get(
-            next(gateway_kind for gateway_kind in GATEWAY_KINDS if gateway_kind != kind), name
+            next(gateway_kind for gateway_kind in LINKING_KINDS if gateway_kind != kind), name
         )[0]
         if entry is None and same_name_entry is not None:
             return
@@ -90,17 +91,20 @@ class Gateways:
         rows = compose_links(entry, sorted(self._plain_services() | destinations), self._in_mesh)
         return [
             msgspec.structs.replace(row, service_kind=self._kind_of(row.service.name))
-            if row.gateway_kind == "terminating-gateway" and (not row.from_wildcard or row.service.name in destinations)
+            if row.gateway_kind == ServiceKind.TERMINATING_GATEWAY
+            and (not row.from_wildcard or row.service.name in destinations)
             else row
             for row in rows
         ]
 
     def _on_service_change(self, index: int, name: str) -> None:
         """Update the links of a service that appeared, vanished, or entered or left the mesh."""
-        for kind in GATEWAY_KINDS:
+        for kind in LINKING_KINDS:
             for entry in self._entries.list_kind(kind)[0]:
                 kind_now = self._kind_of(name)
-                is_covered = kind_now == "service" or (kind_now == DESTINATION and kind == "terminating-gateway")
+                is_covered = kind_now == "service" or (
+                    kind_now == DESTINATION and kind == EntryKind.TERMINATING_GATEWAY
+                )
                 candidates = [name] if is_covered and name != SERVERS else []
                 new_links = [
                     msgspec.structs.replace(row, service_kind=kind_now)
@@ -146,7 +150,7 @@ class Gateways:
         """Return the kind of a name according to the catalog or an entry."""
         if self._is_registered(name):
             return "service"
-        entry = self._entries.get("service-defaults", name)[0]
+        entry = self._entries.get(EntryKind.SERVICE_DEFAULTS, name)[0]
         return DESTINATION if entry is not None and entry.destination is not None else ""
 
     def _label_destination(self, index: int, name: str) -> bool:
@@ -166,7 +170,7 @@ class Gateways:
             return False  # Catalog services are linked as services.
         changed = False
         candidates = [name] if is_destination else []
-        for entry in self._entries.list_kind("terminating-gateway")[0]:
+        for entry in self._entries.list_kind(EntryKind.TERMINATING_GATEWAY)[0]:
             listed_names = {service.name for service in entry.services or ()}
             if WILDCARD in listed_names and name not in listed_names:
                 rows = [row for row in compose_links(entry, candidates, self._in_mesh) if row.service.name == name]
@@ -176,7 +180,11 @@ class Gateways:
 
     def _external_destinations(self) -> set[str]:
         """Return the names that stand for addresses outside the mesh."""
-        return {entry.name for entry in self._entries.list_kind("service-defaults")[0] if entry.destination is not None}
+        return {
+            entry.name
+            for entry in self._entries.list_kind(EntryKind.SERVICE_DEFAULTS)[0]
+            if entry.destination is not None
+        }
 
     def _in_mesh(self, name: str) -> bool:
         return self._catalog.instances.exists_by("connect", name.lower())

@@ -4,13 +4,11 @@ called through a transparent proxy like any other."""
 from collections.abc import Callable
 from typing import Any
 
+from model.kinds import SERVICE_ENTRY_KINDS
 from server.compat.releases import Release
 from server.state.catalog import Catalog
 from server.state.config_entries import ConfigEntries
 from server.state.virtual_ips import VirtualIps
-
-KINDS = ("service-defaults", "service-router", "service-splitter", "service-resolver", "service-intentions")
-"""The kinds of entries that describe one service: how it is reached, and by which callers."""
 
 
 class RoutedAddresses:
@@ -36,14 +34,14 @@ class RoutedAddresses:
 
     def has_entries(self, service: str) -> bool:
         """Return whether any entry describes a service."""
-        return any(self._entries.get(kind, service)[0] is not None for kind in KINDS)
+        return any(self._entries.get(kind, service)[0] is not None for kind in SERVICE_ENTRY_KINDS)
 
     def needs_address(self, service: str) -> bool:
         """Return whether a service keeps its address because of an entry."""
         return self.has_entries(service) and self._catalog.release() > Release.FIRST
 
     def _on_entry_change(self, index: int, kind: str, name: str) -> None:
-        if kind not in KINDS or "*" in name or not self._is_enabled():
+        if kind not in SERVICE_ENTRY_KINDS or "*" in name or not self._is_enabled():
             return
         if self.has_entries(name):
             self._virtual_ips.assign(index, name)
@@ -53,7 +51,8 @@ class RoutedAddresses:
     def _on_server_change(self, index: int) -> None:
         if self._is_enabled():
             entries = sorted(
-                (entry for kind in KINDS for entry in self._entries.list_kind(kind)[0]), key=_creation_order
+                (entry for kind in SERVICE_ENTRY_KINDS for entry in self._entries.list_kind(kind)[0]),
+                key=_creation_order,
             )
             self._virtual_ips.assign_all(index, [entry.name for entry in entries if "*" not in entry.name])
 

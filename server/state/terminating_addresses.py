@@ -6,6 +6,7 @@ from collections.abc import Callable
 import msgspec
 
 from mesh.gateways.links import WILDCARD
+from model.kinds import EntryKind, ServiceKind
 from model.structs.catalog import VIRTUAL_TAG, GatewayService, NodeService, ServiceAddress
 from model.structs.config_entries import TerminatingGatewayConfigEntry
 from server.compat.releases import Release
@@ -13,7 +14,6 @@ from server.state.catalog import Catalog
 from server.state.config_entries import ConfigEntries
 from server.state.virtual_ips import VirtualIps
 
-KIND = "terminating-gateway"
 PREFIX = f"{VIRTUAL_TAG}:"
 
 
@@ -45,13 +45,13 @@ class TerminatingAddresses:
         key = service.lower()
         return any(
             key == name.lower()
-            for entry in self._entries.list_kind(KIND)[0]
+            for entry in self._entries.list_kind(EntryKind.TERMINATING_GATEWAY)[0]
             for name in self._listed_services(entry.name)
         )
 
     def add_addresses(self, index: int, service: NodeService) -> NodeService:
         """Return an instance with the addresses that it has to list: only a terminating gateway has any."""
-        if service.kind != KIND or not self._enabled():
+        if service.kind != ServiceKind.TERMINATING_GATEWAY or not self._enabled():
             return service
         services = self._listed_services(service.service)
         tagged_addresses = {
@@ -65,21 +65,23 @@ class TerminatingAddresses:
         return msgspec.structs.replace(service, tagged_addresses=tagged_addresses or None)
 
     def _listed_services(self, gateway: str) -> tuple[str, ...]:
-        entry = self._entries.get(KIND, gateway)[0]
+        entry = self._entries.get(EntryKind.TERMINATING_GATEWAY, gateway)[0]
         if not isinstance(entry, TerminatingGatewayConfigEntry):
             return ()
         return tuple(service.name for service in entry.services or ())
 
     def _on_entry_change(self, index: int, kind: str, name: str) -> None:
-        if kind != KIND or not self._enabled():
+        if kind != EntryKind.TERMINATING_GATEWAY or not self._enabled():
             return
         services = self._listed_services(name)
         self._virtual_ips.assign_all(index, services)
-        for instance in self._catalog.instances.find_by("kind_name", (KIND, name.lower())):
+        for instance in self._catalog.instances.find_by("kind_name", (ServiceKind.TERMINATING_GATEWAY, name.lower())):
             updated = msgspec.structs.replace(instance.service, meta=instance.service.meta or {})
             self._catalog.put_service(index, instance.node, updated)
         before = [
-            row.service.name for row in self._links_of(name) if row.gateway_kind == KIND and not row.from_wildcard
+            row.service.name
+            for row in self._links_of(name)
+            if row.gateway_kind == ServiceKind.TERMINATING_GATEWAY and not row.from_wildcard
         ]
         for service in (*before, WILDCARD):
             if service not in services and not self._needs_address(service):

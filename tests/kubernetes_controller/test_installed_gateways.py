@@ -29,6 +29,7 @@ from kubernetes_controller.client.objects import (
 from kubernetes_controller.cluster import ClusterApi
 from kubernetes_controller.installed_gateways import InstalledGateways, compose_instance
 from mesh.identity.agent_ca import create_authority
+from model.kinds import ServiceKind
 from tests.kubernetes_controller.pods.fakes import Servers, made, pod
 from tests.support.process import denying
 from tests.support.waiting import until_async
@@ -41,7 +42,7 @@ def service(kind: str = "ClusterIP", *ingress: Ingress, namespace: str = "lictor
     return Service(Metadata(name, namespace), spec, ServiceStatus(LoadBalancer(list(ingress))))
 
 
-def gateway(kind: str = installed.MESH, source: str = "Service", name: str = "gw") -> Pod:
+def gateway(kind: str = ServiceKind.MESH_GATEWAY, source: str = "Service", name: str = "gw") -> Pod:
     notes = {
         installed.KIND: kind,
         installed.WAN_SOURCE: source,
@@ -79,9 +80,9 @@ async def test_forbidden_or_invalid_gateways_are_not_registered() -> None:
     gateways = InstalledGateways(cast(ClusterApi, None), owners, "lictor")
     assert await register(gateways, service(namespace="shop"), gateway()) == ([], [])
     assert not owners.claim_problem(pod("shop"), "web")
-    _, (reason,) = await register(gateways, service(), gateway(installed.INGRESS, name="web"))
+    _, (reason,) = await register(gateways, service(), gateway(ServiceKind.INGRESS_GATEWAY, name="web"))
     assert "a service of the namespace 'shop'" in reason
-    assert (await register(gateways, service(), gateway(installed.INGRESS)))[0]
+    assert (await register(gateways, service(), gateway(ServiceKind.INGRESS_GATEWAY)))[0]
     assert "a service of the namespace 'lictor'" in owners.claim_problem(pod("shop", "gw"), "gw")
     gateways = InstalledGateways(cast(ClusterApi, None), made(Servers(), method=""), "lictor")
     instances, (reason,) = await register(gateways, service("LoadBalancer"), gateway())
@@ -102,13 +103,15 @@ async def test_permissions_follow_the_entry_and_end_with_the_gateway(tmp_path: P
 
         def link(*names: str) -> None:
             services = [{"Name": name} for name in names]
-            agent.json("PUT", "/v1/config", {"Kind": installed.TERMINATING, "Name": "gw", "Services": services})
+            agent.json(
+                "PUT", "/v1/config", {"Kind": ServiceKind.TERMINATING_GATEWAY, "Name": "gw", "Services": services}
+            )
 
         def rules() -> str:
             status, body = agent.request("GET", "/v1/acl/policy/name/k-gateway-gw")
             return json.loads(body)["Rules"] if status == 200 else "none"
 
-        await register(gateways, service(), gateway(installed.TERMINATING))
+        await register(gateways, service(), gateway(ServiceKind.TERMINATING_GATEWAY))
         assert rules() == ""
         registered = asyncio.Event()
         registered.set()

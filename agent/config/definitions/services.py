@@ -12,10 +12,11 @@ import msgspec
 from agent.config.definitions.checks import check_kind, format_interval, validate_definition
 from mesh.services.metadata import service_metadata_problem
 from mesh.services.ports import default_port, with_default_port
-from mesh.services.validation import GATEWAY_KINDS, format_problems, service_problems
+from mesh.services.validation import format_problems, service_problems
 from mesh.snapshot.settings import Settings
 from model.go.durations import SECOND
 from model.go.errors import format_address
+from model.kinds import CHECK_STATUSES, CONNECT_PROXY, CRITICAL, GATEWAY_KINDS
 from model.structs.catalog import (
     CheckType,
     ConnectProxyConfig,
@@ -26,9 +27,6 @@ from model.structs.catalog import (
     ServiceDefinition,
     Weights,
 )
-
-STATUSES = ("passing", "warning", "critical")
-PROXY_KINDS = ("connect-proxy", *GATEWAY_KINDS)
 
 
 class DefinitionError(ValueError):
@@ -55,7 +53,7 @@ def create_check_row(
         node=node,
         check_id=check_id,
         name=name,
-        status=check.status or "critical",
+        status=check.status or CRITICAL,
         notes=check.notes,
         service_id=service.id if service else "",
         service_name=service.service if service else "",
@@ -93,7 +91,7 @@ def validate_address(address: str) -> None:
 
 def validate_statuses(checks: Iterable[CheckType]) -> None:
     """Raise DefinitionError for an initial status that the API rejects but files allow."""
-    if any(check.status and check.status not in STATUSES for check in checks):
+    if any(check.status and check.status not in CHECK_STATUSES for check in checks):
         raise DefinitionError("Status for checks must 'passing', 'warning', 'critical'")
 
 
@@ -246,7 +244,7 @@ def _create_sidecar(
     )
     complete = msgspec.structs.replace(
         sidecar,
-        kind=sidecar.kind or "connect-proxy",
+        kind=sidecar.kind or CONNECT_PROXY,
         id=sidecar_id,
         name=sidecar.name or f"{service.service}-sidecar-proxy",
         port=port,

@@ -3,6 +3,8 @@
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
+from model.go.booleans import BOOLEANS, TRUE
+
 
 class InvalidWatch(ValueError):
     """The parameters do not describe a watch; the text is the reason."""
@@ -107,9 +109,9 @@ def _nodes_query(parameters: WatchParameters) -> WatchQuery:
 def _service_query(parameters: WatchParameters) -> WatchQuery:
     name = _require_parameter(parameters, "service", "service")
     text = parameters.get("passingonly", "false")
-    if text not in ("1", "t", "T", "true", "TRUE", "True", "0", "f", "F", "false", "FALSE", "False"):
+    if text not in BOOLEANS:
         raise InvalidWatch(f'invalid passingonly value "{text}": it must be true or false')
-    passing = text.lower() in ("1", "t", "true")
+    passing = text in TRUE
     return WatchQuery(
         f"/v1/health/service/{name}", {"tag": parameters.get("tag", []), "passing": passing}, _convert_instances
     )

@@ -14,6 +14,7 @@ from mesh.documents.gateway_api.listeners import CORE, entry_name, is_granted
 from mesh.documents.gateway_api.service_routes import ServiceParent, add_service_routes, read_service_parent
 from mesh.documents.gateways import host_fields
 from mesh.documents.names import INVALID_KIND, INVALID_TLS, NOT_PERMITTED, WRONG_PROTOCOL, Place, Unresolved
+from model.kinds import EntryKind
 from model.structs.api_gateway import (
     HTTPRouteConfigEntry,
     HTTPService,
@@ -51,7 +52,7 @@ def _read_parents(draft: Draft, spec: Fields) -> _Parents:
                     "namespace", f"is {namespace!r}, whose gateway takes no routes from {own_namespace}"
                 )
             gateway = draft.names.entry(kind, namespace, name)
-            result.gateways.append(ResourceReference(kind="api-gateway", name=gateway, section_name=section))
+            result.gateways.append(ResourceReference(kind=EntryKind.API_GATEWAY, name=gateway, section_name=section))
         else:
             raise reference.refuse("kind", f"{kind} has no counterpart")
     if not result.gateways and not result.services:
@@ -116,7 +117,7 @@ def _add_gateway_route(document: Document, draft: Draft, spec: Fields, gateways:
     references = RuleReferences(resolve_backend, lambda name: draft.definitions.auth_filters.get((own_namespace, name)))
     rules = [read_gateway_rule(item, is_grpc, references) for item in spec.objects("rules")]
     entry = HTTPRouteConfigEntry(
-        kind="http-route",
+        kind=EntryKind.HTTP_ROUTE,
         name=entry_name(document, draft),
         parents=gateways,
         rules=rules,
@@ -187,7 +188,7 @@ def _translate_tcp_route(document: Document, draft: Draft) -> None:
     for rule in rules:
         rule.ignore("name")
     entry = TCPRouteConfigEntry(
-        kind="tcp-route",
+        kind=EntryKind.TCP_ROUTE,
         name=entry_name(document, draft),
         parents=parents.gateways,
         services=services or [TCPService(weight=1, refuse=True)],

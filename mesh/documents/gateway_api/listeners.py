@@ -8,6 +8,7 @@ from mesh.documents.document import Document, Fields, Reference
 from mesh.documents.draft import Draft
 from mesh.entries.direct_responses import authorities_problem
 from model.go.json import decode_base64
+from model.kinds import EntryKind
 from model.structs.api_gateway import (
     APIGatewayConfigEntry,
     APIGatewayListener,
@@ -86,7 +87,7 @@ def translate_gateway(document: Document, draft: Draft) -> None:
     backend = tls.object("backend")
     own_certificate = backend.object("clientCertificateRef") if backend is not None else None
     entry = APIGatewayConfigEntry(
-        kind="api-gateway",
+        kind=EntryKind.API_GATEWAY,
         name=draft.names.entry("Gateway", namespace, gateway),
         listeners=listeners,
         client_certificate=None if own_certificate is None else _read_certificate_reference(draft, own_certificate),
@@ -165,7 +166,7 @@ def _read_certificate_reference(draft: Draft, fields: Fields) -> ResourceReferen
     fields.ignore("group", "kind")
     name = fields.required("name")
     certificate = draft.names.entry("Secret", read_namespace(draft, fields, "Secret", name), name)
-    return ResourceReference(kind="inline-certificate", name=certificate)
+    return ResourceReference(kind=EntryKind.INLINE_CERTIFICATE, name=certificate)
 
 
 def translate_secret(document: Document, draft: Draft) -> None:
@@ -194,7 +195,7 @@ def read_certificate(
         except ValueError:
             raise ValueError(f"{part} must be base64 of a string") from None
     return InlineCertificateConfigEntry(
-        kind="inline-certificate", name=name, certificate=values["tls.crt"], private_key=values["tls.key"]
+        kind=EntryKind.INLINE_CERTIFICATE, name=name, certificate=values["tls.crt"], private_key=values["tls.key"]
     )
 
 

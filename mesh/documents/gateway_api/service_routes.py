@@ -13,6 +13,7 @@ from mesh.documents.draft import Draft
 from mesh.documents.gateway_api.listeners import read_namespace
 from mesh.documents.gateway_api.route_rules import read_rule
 from mesh.documents.names import Part, Place, Port, Unresolved, consumer_router
+from model.kinds import EntryKind
 from model.structs.config_entries import ServiceConfigEntry, UpstreamConfiguration
 
 
@@ -97,5 +98,5 @@ def _add_consumers(document: Document, draft: Draft, service: str) -> str:
         document.note("spec.parentRefs", f"has no effect: it is for the callers in {namespace}, which has no Service")
     routers = UpstreamConfiguration(routers={service: router})
     for caller in callers:
-        draft.add(document, ServiceConfigEntry(kind="service-defaults", name=caller, upstream_config=routers))
+        draft.add(document, ServiceConfigEntry(kind=EntryKind.SERVICE_DEFAULTS, name=caller, upstream_config=routers))
     return router

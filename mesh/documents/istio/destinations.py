@@ -8,6 +8,7 @@ from mesh.documents.document import Document, Fields
 from mesh.documents.draft import Draft
 from mesh.services.localities import NEAR_FIRST
 from model.go.durations import format_duration
+from model.kinds import EntryKind
 from model.structs.catalog import EnvoyExtension
 from model.structs.routing import (
     CookieConfig,
@@ -44,7 +45,7 @@ def translate_destination_rule(document: Document, draft: Draft) -> None:
         subset_policies.append((name, policy))
     service_policy = _Policy(spec.object("trafficPolicy"))
     resolver = ServiceResolverConfigEntry(
-        kind="service-resolver",
+        kind=EntryKind.SERVICE_RESOLVER,
         name=service,
         subsets=subsets or None,
         prioritize_by_locality=service_policy.locality_policy(),
@@ -52,7 +53,7 @@ def translate_destination_rule(document: Document, draft: Draft) -> None:
     )
     # Those of subsets come last, as they override those of the whole service.
     extensions = [*service_policy.extensions(), *(x for name, item in subset_policies for x in item.extensions(name))]
-    has_resolver = resolver != ServiceResolverConfigEntry(kind="service-resolver", name=service)
+    has_resolver = resolver != ServiceResolverConfigEntry(kind=EntryKind.SERVICE_RESOLVER, name=service)
     if host.startswith("*.") and service == "*" and (extensions or has_resolver):
         document.note("spec.host", "has no counterpart for all services of one namespace, so the rule has no effect")
         return

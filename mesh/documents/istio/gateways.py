@@ -10,6 +10,7 @@ from mesh.documents.istio.routes import Origin, ReadRoute
 from mesh.documents.names import Unresolved
 from mesh.documents.routing import Backend, Route
 from mesh.gateways.hosts import ANY, common_hosts
+from model.kinds import EntryKind
 from model.structs.api_gateway import (
     APIGatewayConfigEntry,
     APIGatewayListener,
@@ -48,11 +49,11 @@ def translate_gateway(document: Document, draft: Draft) -> None:
                 APIGatewayListener(listener_name, hostname, number, protocol, APIGatewayTLSConfiguration(certificates))
             )
             if redirects:
-                redirecting.append(ResourceReference("api-gateway", name, listener_name))
+                redirecting.append(ResourceReference(EntryKind.API_GATEWAY, name, listener_name))
             routed.append(IstioListener(listener_name, hostname or ANY, frozenset(() if redirects else namespaces)))
     draft.definitions.istio_gateways[key] = routed
     if listeners:
-        draft.add(document, APIGatewayConfigEntry(kind="api-gateway", name=name, listeners=listeners))
+        draft.add(document, APIGatewayConfigEntry(kind=EntryKind.API_GATEWAY, name=name, listeners=listeners))
     if redirecting:
         draft.add(document, *compose_http_route(document, "", f"{name}_redirect", redirecting, (), [_TO_HTTPS]))
 
@@ -82,7 +83,7 @@ def _read_certificate(draft: Draft, tls: Fields, is_running: bool) -> ResourceRe
         raise tls.refuse("mode", "has no counterpart other than SIMPLE")
     key = tls.document.reference.namespace, tls.required("credentialName")
     return ResourceReference(
-        "inline-certificate", draft.names.entry("Secret", *key) if is_running else draft.names.resource(*key)
+        EntryKind.INLINE_CERTIFICATE, draft.names.entry("Secret", *key) if is_running else draft.names.resource(*key)
     )
 
 
@@ -122,16 +123,16 @@ def _parents(
         if draft.names.in_kubernetes:
             document.note("spec.gateways", f"names {'/'.join(key)}, which is no valid Gateway of this cluster")
         if not draft.names.istio_gateway(*key):
-            yield ResourceReference("api-gateway", name)
+            yield ResourceReference(EntryKind.API_GATEWAY, name)
         return
     allowed = [item for item in listeners if not item.namespaces.isdisjoint((ANY, document.reference.namespace))]
     matching = [item for item in allowed if common_hosts(item.hostname, hosts)]
     if not matching:
         document.note("spec.gateways", f"has no effect at {'/'.join(key)}: no server takes these hosts from here")
     elif allowed == listeners:
-        yield ResourceReference("api-gateway", name)
+        yield ResourceReference(EntryKind.API_GATEWAY, name)
     else:
-        yield from (ResourceReference("api-gateway", name, item.name) for item in matching)
+        yield from (ResourceReference(EntryKind.API_GATEWAY, name, item.name) for item in matching)
 
 
 def _with_services(draft: Draft, read: ReadRoute) -> ReadRoute:

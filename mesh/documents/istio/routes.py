@@ -13,6 +13,7 @@ from mesh.extensions.own import Cors
 from model.go.durations import format_duration
 from model.go.json import decode_base64
 from model.go.regexp import RegexpError
+from model.kinds import EntryKind
 from model.structs.catalog import EnvoyExtension
 from model.structs.routing import (
     HTTPDirectResponse,
@@ -128,7 +129,7 @@ def _add_subset_service(document: Document, draft: Draft, service: str, subset: 
     """Add a virtual service that leads to a subset, and return its name: copies go to services only."""
     name = f"{service}-{subset}-copies"
     redirect = ServiceResolverRedirect(service=service, service_subset=subset)
-    draft.add(document, ServiceResolverConfigEntry(kind="service-resolver", name=name, redirect=redirect))
+    draft.add(document, ServiceResolverConfigEntry(kind=EntryKind.SERVICE_RESOLVER, name=name, redirect=redirect))
     return name
 
 

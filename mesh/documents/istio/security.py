@@ -24,6 +24,8 @@ from mesh.entries.defaults import PERMISSIVE
 from mesh.entries.jwt_providers import normalize_provider
 from mesh.extensions.rules import JWT
 from model.errors import RpcError
+from model.go.booleans import TRUE
+from model.kinds import EntryKind
 from model.structs.catalog import EnvoyExtension
 from model.structs.config_entries import MeshConfigEntry
 from model.structs.jwt import (
@@ -69,7 +71,7 @@ def _report_partial(document: Document, scope: PolicyScope) -> None:
 
 
 def _translate_authorization_policy(document: Document, draft: Draft) -> None:
-    if str(document.annotations.get(DRY_RUN)).lower() in ("true", "t", "1"):
+    if str(document.annotations.get(DRY_RUN)).lower() in TRUE:
         document.note("", f"has no effect, as {DRY_RUN} asks; and what it would deny is not logged")
         document.fields.ignore()
         return
@@ -311,7 +313,7 @@ def _read_provider(rule: Fields, name: str) -> JWTProviderConfigEntry:
         # Proxies leave such a provider out, and so would not remove its header from requests.
         rule.document.reject(rule.path_of("jwks"), f"has no valid key, and callers could forge the header {payload}")
     provider = JWTProviderConfigEntry(
-        kind="jwt-provider",
+        kind=EntryKind.JWT_PROVIDER,
         name=name,
         issuer=issuer,
         audiences=rule.strings("audiences") or None,

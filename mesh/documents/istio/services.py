@@ -9,6 +9,7 @@ from mesh.documents.istio.destinations import translate_destination_rule
 from mesh.documents.istio.gateways import add_gateway_routes, translate_gateway
 from mesh.documents.istio.routes import add_cors, read_backends, read_route
 from mesh.documents.routing import fixed_response
+from model.kinds import EntryKind
 from model.structs.config_entries import DestinationConfig, ServiceConfigEntry
 from model.structs.routing import ServiceResolverConfigEntry, ServiceResolverRedirect
 
@@ -75,7 +76,7 @@ def _add_redirect(document: Document, draft: Draft, service: str, target: str, s
     if subset or redirect is not None:
         default_subset = "" if redirect is not None else subset
         entry = ServiceResolverConfigEntry(
-            kind="service-resolver", name=service, default_subset=default_subset, redirect=redirect
+            kind=EntryKind.SERVICE_RESOLVER, name=service, default_subset=default_subset, redirect=redirect
         )
         draft.add(document, entry)
 
@@ -99,7 +100,7 @@ def _translate_service_entry(document: Document, draft: Draft) -> None:
     for host in hosts:
         addresses = endpoints or [*spec.strings("addresses"), host]
         entry = ServiceConfigEntry(
-            kind="service-defaults",
+            kind=EntryKind.SERVICE_DEFAULTS,
             name=names.external_service_name(host),
             protocol=protocol if protocol in ("http", "http2", "grpc") else "tcp",
             destination=DestinationConfig(addresses=addresses, port=port),

@@ -11,6 +11,7 @@ from cryptography.hazmat.primitives.serialization import load_pem_public_key
 from cryptography.x509 import load_pem_x509_certificate
 
 from model.codec.wire import Name, Wire
+from model.go.durations import SECOND
 from model.go.weak_decode import WeakError, decode_settings
 from server.acl.login.authorities import check_authorities
 from server.acl.login.errors import InvalidSettings
@@ -24,7 +25,6 @@ MAX_RSA_BITS = 16384
 """Larger keys would make a login expensive; OpenSSL does not accept them either."""
 DEFAULT_LEEWAY = 150
 DEFAULT_CLOCK_SKEW = 60
-_SECOND = 1_000_000_000
 
 
 class JwtConfig(Wire, frozen=True):
@@ -121,7 +121,7 @@ def read_settings(config: dict[str, Any] | None) -> JwtSettings:
 
 def _leeway(nanoseconds: int, default: int) -> int:
     """Return the leeway in seconds; a negative number means none."""
-    return default if nanoseconds == 0 else max(0, nanoseconds // _SECOND)
+    return default if nanoseconds == 0 else max(0, nanoseconds // SECOND)
 
 
 def _parse_key(number: int, text: str) -> PublicKey:

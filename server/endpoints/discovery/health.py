@@ -2,8 +2,8 @@
 
 from collections.abc import Mapping
 
-from mesh.entries.api_gateways import GATEWAY
 from model.errors import RpcError
+from model.kinds import EntryKind
 from model.store.tables import Watch
 from model.structs.catalog import CheckServiceNode, HealthCheck
 from model.structs.catalog_rpc import (
@@ -105,7 +105,7 @@ def service_nodes(context: Context, args: ServiceSpecificRequest, watch: Watch |
     if args.ingress and args.peer_name:
         rows, index = [], catalog.service_index(args.service_name)
     elif args.ingress:
-        find_gateways = api_gateway_instances if args.service_kind == GATEWAY else ingress_instances
+        find_gateways = api_gateway_instances if args.service_kind == EntryKind.API_GATEWAY else ingress_instances
         rows, index = find_gateways(store, args.service_name, watch)
     elif args.connect:
         rows, index = connect_instances(store, args.service_name, watch, args.peer_name)

@@ -5,6 +5,7 @@ agents send nothing. Otherwise the filter is inferred from the caller: HTTP requ
 only one filter, `?passing`; DNS excludes critical instances.
 """
 
+from model.kinds import CRITICAL, PASSING
 from model.structs.catalog import CheckServiceNode
 from model.structs.catalog_rpc import ServiceSpecificRequest
 
@@ -14,5 +15,5 @@ def filter_by_health(args: ServiceSpecificRequest, rows: list[CheckServiceNode])
     if not args.health_filter_type:
         return rows
     if args.source.ip:
-        return [row for row in rows if all(check.status == "passing" for check in row.checks or ())]
-    return [row for row in rows if all(check.status != "critical" for check in row.checks or ())]
+        return [row for row in rows if all(check.status == PASSING for check in row.checks or ())]
+    return [row for row in rows if all(check.status != CRITICAL for check in row.checks or ())]

@@ -4,9 +4,9 @@ from collections.abc import Iterable
 
 from gossip.wire import GossipError
 from mesh.explain.facts import MAX_AGENTS, PROXY_QUERY, ProxyQuery
-from mesh.gateways.links import GATEWAY_KINDS
 from model.codec.wire import pack
 from model.errors import PERMISSION_DENIED, RpcError
+from model.kinds import CRITICAL, LINKING_KINDS, PASSING, WARNING
 from model.store.tables import Watch
 from model.structs.catalog import CheckServiceNode, GatewayService, Node, NodeInfo
 from model.structs.catalog_rpc import (
@@ -108,7 +108,7 @@ def service_dump(context: Context, args: ServiceDumpRequest, watch: Watch | None
         if args.use_service_kind:
             return IndexedNodesWithGateways(nodes=seen, index=index, results_filtered_by_acls=hidden)
         gateways: list[GatewayService] = []
-        names = {row.service.service: None for row in seen if row.service and row.service.kind in GATEWAY_KINDS}
+        names = {row.service.service: None for row in seen if row.service and row.service.kind in LINKING_KINDS}
         for name in names:
             links, _ = services_behind(store, name, watch)
             gateways.extend(link for link in links if authz.service_read(link.service.name))
@@ -153,16 +153,16 @@ def catalog_overview(context: Context, args: DCSpecificRequest, watch: Watch | N
 
 def _worst_status(statuses: Iterable[str]) -> str:
     seen = set(statuses)
-    return next((status for status in ("critical", "warning") if status in seen), "passing")
+    return next((status for status in (CRITICAL, WARNING) if status in seen), PASSING)
 
 
 def _summary(name: str, statuses: list[str]) -> HealthSummary:
     return HealthSummary(
         name=name,
         total=len(statuses),
-        passing=statuses.count("passing"),
-        warning=statuses.count("warning"),
-        critical=statuses.count("critical"),
+        passing=statuses.count(PASSING),
+        warning=statuses.count(WARNING),
+        critical=statuses.count(CRITICAL),
     )
 
 

@@ -9,6 +9,7 @@ from model.commands import CommandType
 from model.errors import PERMISSION_DENIED, QUERY_NOT_FOUND, RpcError
 from model.go.durations import DurationError, parse_duration
 from model.go.ip import is_same_ip
+from model.kinds import CRITICAL, PASSING
 from model.store.tables import Watch
 from model.structs.catalog import CheckServiceNode
 from model.structs.catalog_rpc import DCSpecificRequest, QuerySource
@@ -243,7 +244,7 @@ def _matches(row: CheckServiceNode, criteria: ServiceQuery) -> bool:
         return False
     ignored = criteria.ignore_check_ids or ()
     for check in row.checks or ():
-        is_failing = check.status == "critical" or (criteria.only_passing and check.status != "passing")
+        is_failing = check.status == CRITICAL or (criteria.only_passing and check.status != PASSING)
         if is_failing and check.check_id not in ignored:
             return False
     if not matches_meta(row.node.meta, criteria.node_meta) or not matches_meta(row.service.meta, criteria.service_meta):

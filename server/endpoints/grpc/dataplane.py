@@ -6,9 +6,9 @@ import json
 import math
 
 from mesh.envoy.log_format import admin_log
-from mesh.snapshot.compose import PROXY_KINDS
 from model.codec.protobuf import bytes_field, int_field, repeated_string_field, string_field, struct_field
 from model.errors import RpcError
+from model.kinds import CONNECT_PROXY, CRITICAL, PROXY_KINDS, ServiceKind
 from model.store.tables import Watch
 from model.structs.catalog import AccessLogsConfig, CheckServiceNode, Node, NodeService
 from model.uuids import UUID
@@ -27,11 +27,11 @@ WATCH_SERVERS, EDGE_CERTIFICATES, ENVOY_BOOTSTRAP, FIPS = 1, 2, 3, 4
 _FEATURES = {WATCH_SERVERS: True, EDGE_CERTIFICATES: True, ENVOY_BOOTSTRAP: True, FIPS: False}
 _KINDS = {
     "": 1,
-    "connect-proxy": 2,
-    "mesh-gateway": 3,
-    "terminating-gateway": 4,
-    "ingress-gateway": 5,
-    "api-gateway": 6,
+    CONNECT_PROXY: 2,
+    ServiceKind.MESH_GATEWAY: 3,
+    ServiceKind.TERMINATING_GATEWAY: 4,
+    ServiceKind.INGRESS_GATEWAY: 5,
+    ServiceKind.API_GATEWAY: 6,
 }
 SHARE_MARGIN = 1.1
 MIN_SHARE = 10
@@ -135,7 +135,7 @@ def find_live_servers(store: Store, watch: Watch | None) -> list[CheckServiceNod
     """Return the servers that the leader last saw alive."""
     instances, _ = store.catalog.service_instances("consul", watch)
     rows = store.catalog.with_checks(instances)
-    return [row for row in rows if all(check.status != "critical" for check in row.checks or ())]
+    return [row for row in rows if all(check.status != CRITICAL for check in row.checks or ())]
 
 
 def fair_share(store: Store) -> float:

@@ -10,6 +10,7 @@ from typing import Any
 from model.codec.protobuf import ProtobufError, bytes_field, decode_fields, int_field
 from model.errors import PEERING_DISABLED, RpcError
 from model.go.durations import parse_duration
+from model.kinds import ServiceKind
 from model.structs.peering import PeeringQuery
 from rpc.grpc.server import Call, Method, coroutine
 from rpc.grpc.status import CallError, Code
@@ -17,14 +18,13 @@ from server.query.context import Context
 from server.state.peering_records import BUNDLE, PEERING
 
 SERVICE = "/hashicorp.consul.internal.peering.PeeringService/"
-_MESH_GATEWAY = "mesh-gateway"
 ReadHandler = Callable[[Context, dict[int, str], dict[str, Any]], Awaitable[bytes]]
 
 
 async def _list_bundles(context: Context, request_fields: dict[int, str], options: dict[str, Any]) -> bytes:
     """Return the roots of the peers that may call a service; for a mesh gateway, those of all peers."""
-    name = "" if request_fields.get(4) == _MESH_GATEWAY else request_fields.get(1, "")
-    if not name and request_fields.get(4) != _MESH_GATEWAY:
+    name = "" if request_fields.get(4) == ServiceKind.MESH_GATEWAY else request_fields.get(1, "")
+    if not name and request_fields.get(4) != ServiceKind.MESH_GATEWAY:
         raise CallError(Code.UNKNOWN, "missing service name")
     reply = await context.call("Peering.TrustBundles", PeeringQuery(name=name, **options))
     return int_field(1, reply.index) + b"".join(bytes_field(2, BUNDLE.encode(bundle)) for bundle in reply.bundles or ())

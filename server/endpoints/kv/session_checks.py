@@ -7,6 +7,7 @@ import msgspec
 
 from kv.sessions import check_ids_of
 from model.commands import CommandType
+from model.kinds import CRITICAL, PASSING
 from model.structs.catalog import HealthCheck
 from model.structs.session import Session
 from model.structs.txn import TxnCheckOp, TxnOp, TxnRequest
@@ -23,7 +24,7 @@ def require_known_check(context: Context, check: HealthCheck) -> None:
 
 async def update_check(context: Context, check: HealthCheck, passes: bool) -> None:
     """Write the status of a check of this type, if it has changed, unless another writer changes the check."""
-    status = "passing" if passes else "critical"
+    status = PASSING if passes else CRITICAL
     if check.type != TYPE or check.status == status:
         return
     output = f"Session '{check.definition.session_name}' is {'active' if passes else 'not active'}"

@@ -14,6 +14,7 @@ from mesh.proxy_code import (
 )
 from mesh.services.central_defaults import defaults_name
 from model.feature_gates import RESTRICT_PROXY_CODE
+from model.kinds import EntryKind
 from model.structs.catalog import NodeService
 from model.structs.config_entries import ServiceConfigEntry
 from server.endpoints.operator.feature_gates import is_enabled
@@ -35,7 +36,7 @@ def authorize_entry_code(store: Store, authz: Authorizer, entry: Any) -> Any:
         return entry
     if is_enabled(store, RESTRICT_PROXY_CODE) or _holds_keys(store, entry.name):
         require_mesh_write(authz, code)
-    stored, _ = store.config_entries.get("service-defaults", entry.name)
+    stored, _ = store.config_entries.get(EntryKind.SERVICE_DEFAULTS, entry.name)
     is_known = code <= code_of_entry(stored) and not is_marked(stored.meta)
     return entry if is_known else mark_entry(entry)
 
@@ -68,8 +69,8 @@ def require_service_code(store: Store, authz: Authorizer, node: str, service: No
 def _find_accepted_code(store: Store, node: str, service: NodeService) -> frozenset[Code]:
     """Return the code that applies to an instance already; marked code counts only if it stays marked."""
     keeps_mark = is_marked(service.proxy.config)
-    code = code_of_entry(store.config_entries.get("proxy-defaults", "global")[0])
-    defaults, _ = store.config_entries.get("service-defaults", defaults_name(service))
+    code = code_of_entry(store.config_entries.get(EntryKind.PROXY_DEFAULTS, "global")[0])
+    defaults, _ = store.config_entries.get(EntryKind.SERVICE_DEFAULTS, defaults_name(service))
     if defaults is not None and (keeps_mark or not is_marked(defaults.meta)):
         code |= code_of_entry(defaults)
     instance = store.catalog.instance(node, service.id)

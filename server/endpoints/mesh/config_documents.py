@@ -27,10 +27,10 @@ from mesh.documents.submissions import (
     parse_submission,
     record_key,
 )
-from mesh.entries.api_gateways import BOUND
 from mesh.entries.plan import Change, Key, format_entry, key_of
 from model.commands import CommandType
 from model.errors import PERMISSION_DENIED, RpcError
+from model.kinds import EntryKind
 from model.store.tables import Watch
 from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.config_rpc import (
@@ -151,7 +151,7 @@ async def _compile(context: Context, authz: Authorizer, submitted: ParsedSubmiss
         except ValueError as error:
             raise RpcError(str(error)) from None
         entries, _ = store.config_entries.list_kind()
-        present = {key_of(entry): entry for entry in entries if kind_of(entry) != BOUND}
+        present = {key_of(entry): entry for entry in entries if kind_of(entry) != EntryKind.BOUND_API_GATEWAY}
         state = State(documents, records, present, context.acl.settings.allows_connections, context.datacenter)
         outcome = compile_entries(state, submitted.submission, lambda entry: _may_write(store, authz, entry))
         rows = {

@@ -14,6 +14,7 @@ from mesh.extensions.rules import decode_arguments
 from mesh.services import central_defaults
 from model.errors import RpcError
 from model.go.weak_decode import format_errors
+from model.kinds import EntryKind
 from model.store.tables import Watch
 from model.structs.config_entries import GlobalRateLimitConfigEntry, ProxyConfigEntry, ServiceConfigEntry
 from model.structs.config_rpc import (
@@ -142,7 +143,7 @@ def list_entries(context: Context, args: ConfigEntryQuery, watch: Watch | None) 
     )
 
 
-_FILTERABLE_KIND = "service-defaults"
+_FILTERABLE_KIND = EntryKind.SERVICE_DEFAULTS
 
 
 def _filter_error(kind: str) -> RpcError:

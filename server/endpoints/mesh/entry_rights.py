@@ -3,6 +3,7 @@
 from typing import Any
 
 from model.errors import PERMISSION_DENIED, RpcError
+from model.kinds import EntryKind
 from model.structs.api_gateway import (
     APIGatewayConfigEntry,
     BoundAPIGatewayConfigEntry,
@@ -42,11 +43,15 @@ _MESH_ENTRIES = (
     InlineCertificateConfigEntry,
     FileSystemCertificateConfigEntry,
 )
-_PUBLIC_KINDS = frozenset(("proxy-defaults", "mesh"))
+_PUBLIC_KINDS = frozenset((EntryKind.PROXY_DEFAULTS, EntryKind.MESH))
 _MESH_READ_KINDS = frozenset(
     (
-        *("exported-services", "http-route", "tcp-route", "inline-certificate", "file-system-certificate"),
-        "jwt-provider",
+        EntryKind.EXPORTED_SERVICES,
+        EntryKind.HTTP_ROUTE,
+        EntryKind.TCP_ROUTE,
+        EntryKind.INLINE_CERTIFICATE,
+        EntryKind.FILE_SYSTEM_CERTIFICATE,
+        EntryKind.JWT_PROVIDER,
     )
 )
 
@@ -81,7 +86,7 @@ def authorize_entry(store: Store, authz: Authorizer, entry: Any) -> Any:
 
 def require_destination(store: Store, authz: Authorizer, name: str) -> None:
     """Raise RpcError if new intentions would apply to a differently spelled service without permission for it."""
-    if not authz.allows_all and store.config_entries.get("service-intentions", name)[0] is None:
+    if not authz.allows_all and store.config_entries.get(EntryKind.SERVICE_INTENTIONS, name)[0] is None:
         authz.require("intention", "write", stored_service_name(store, name))
 
 
@@ -98,13 +103,13 @@ def require_read(authz: Authorizer, kind: str, name: str) -> None:
     """Raise RpcError unless an entry may be read."""
     if kind not in CONFIG_ENTRY_KINDS or kind in _PUBLIC_KINDS:
         return
-    if kind == "jwt-provider" and authz.allowed_some("service", "write"):
+    if kind == EntryKind.JWT_PROVIDER and authz.allowed_some("service", "write"):
         return  # Their proxies verify JWTs.
     if kind in _MESH_READ_KINDS:
         authz.require("mesh", "read")
-    elif kind == "rate-limit":
+    elif kind == EntryKind.RATE_LIMIT:
         authz.require("operator", "read")
-    elif kind == "service-intentions":
+    elif kind == EntryKind.SERVICE_INTENTIONS:
         authz.require("intention", "read", name)
     else:
         authz.require("service", "read", name)

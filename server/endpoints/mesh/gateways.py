@@ -3,7 +3,7 @@
 import msgspec
 
 from mesh.chains import protocol_of
-from mesh.entries.api_gateways import BOUND, GATEWAY
+from model.kinds import EntryKind, ServiceKind
 from model.store.tables import Watch
 from model.structs.catalog import GatewayService
 from server.state.catalog_tables import Instance
@@ -12,7 +12,7 @@ from server.state.store import Store
 
 def _protocol_matches(store: Store, row: GatewayService, watch: Watch | None) -> bool:
     """Return whether a link is valid: a wildcard listener accepts only services with its protocol."""
-    if not row.from_wildcard or row.gateway_kind != "ingress-gateway":
+    if not row.from_wildcard or row.gateway_kind != ServiceKind.INGRESS_GATEWAY:
         return True
     return protocol_of(store.config_entries.lookup(watch), row.service.name) == row.protocol
 
@@ -26,7 +26,9 @@ def services_behind(store: Store, gateway: str, watch: Watch | None) -> tuple[li
 def ingress_gateways(store: Store, service: str, watch: Watch | None) -> list[GatewayService]:
     """Return the ingress gateways that expose a service."""
     rows = store.gateways.list_gateways(service, watch)
-    return [row for row in rows if row.gateway_kind == "ingress-gateway" and _protocol_matches(store, row, watch)]
+    return [
+        row for row in rows if row.gateway_kind == ServiceKind.INGRESS_GATEWAY and _protocol_matches(store, row, watch)
+    ]
 
 
 def connect_instances(store: Store, service: str, watch: Watch | None, peer: str = "") -> tuple[list[Instance], int]:
@@ -37,7 +39,11 @@ def connect_instances(store: Store, service: str, watch: Watch | None, peer: str
     if peer:
         return store.catalog.for_peer(peer).connect_instances(service, watch)
     instances, index = store.catalog.connect_instances(service, watch)
-    links = [row for row in store.gateways.list_gateways(service, watch) if row.gateway_kind == "terminating-gateway"]
+    links = [
+        row
+        for row in store.gateways.list_gateways(service, watch)
+        if row.gateway_kind == ServiceKind.TERMINATING_GATEWAY
+    ]
     for link in links:
         rows, gateway_index = store.catalog.service_instances(link.gateway.name, watch)
         gateways = [row for row in rows if row.service.kind == link.gateway_kind]
@@ -53,7 +59,7 @@ def ingress_instances(store: Store, service: str, watch: Watch | None) -> tuple[
     instances: list[Instance] = []
     for gateway in sorted({row.gateway.name for row in links}):
         rows, gateway_index = store.catalog.service_instances(gateway, watch)
-        instances.extend(row for row in rows if row.service.kind == "ingress-gateway")
+        instances.extend(row for row in rows if row.service.kind == ServiceKind.INGRESS_GATEWAY)
         index = max(index, gateway_index) if rows else index
     return instances, index
 
@@ -63,11 +69,11 @@ def api_gateway_instances(store: Store, service: str, watch: Watch | None) -> tu
 
     Each has the port of a listener with such a route, and appears once per such listener.
     """
-    entries, index = store.config_entries.list_kind(BOUND, watch)
+    entries, index = store.config_entries.list_kind(EntryKind.BOUND_API_GATEWAY, watch)
     instances: list[Instance] = []
     for bound in entries:
         routes = (bound.services or {}).get(service)
-        gateway, _ = store.config_entries.get(GATEWAY, bound.name, watch)
+        gateway, _ = store.config_entries.get(EntryKind.API_GATEWAY, bound.name, watch)
         if not routes or gateway is None:
             continue
         names = {item.name for item in bound.listeners or () if not set(routes).isdisjoint(item.routes or ())}
@@ -77,7 +83,7 @@ def api_gateway_instances(store: Store, service: str, watch: Watch | None) -> tu
         instances += [
             msgspec.structs.replace(row, service=msgspec.structs.replace(row.service, port=port))
             for row in rows
-            if row.service.kind == GATEWAY
+            if row.service.kind == EntryKind.API_GATEWAY
             for port in ports
         ]
     return instances, index

@@ -4,9 +4,10 @@ from collections.abc import Iterable
 from typing import Any
 
 from mesh import intentions as logic
-from mesh.intention_changes import KIND, find
+from mesh.intention_changes import find
 from model.errors import INTENTION_NOT_FOUND, PERMISSION_DENIED, RpcError
 from model.go.time import GoTime
+from model.kinds import EntryKind
 from model.store.tables import Watch
 from model.structs.catalog import ServiceName
 from model.structs.intentions import (
@@ -32,7 +33,7 @@ from server.state.store import Store
 
 def all_intentions(store: Store, watch: Watch | None = None) -> tuple[list[Intention], int]:
     """Return all intentions in order, and the index to wait from."""
-    entries, index = store.config_entries.list_kind(KIND, watch)
+    entries, index = store.config_entries.list_kind(EntryKind.SERVICE_INTENTIONS, watch)
     return logic.intentions_of(entries), index
 
 
@@ -90,7 +91,7 @@ def get(context: Context, args: IntentionQueryRequest, watch: Watch | None) -> I
         _check_id(args.intention_id)
         entries = context.fsm.store.config_entries
         if watch is not None:
-            watch.track(("config", KIND))
+            watch.track(("config", EntryKind.SERVICE_INTENTIONS))
         intentions, index = logic.intentions_of(entries.intentions_with_id(args.intention_id)), entries.index
         matches = [intention for intention in intentions if intention.id == args.intention_id]
     if not matches:
@@ -187,7 +188,7 @@ def _update(context: Context, intention: Intention) -> IntentionMutation:
 
 
 def _upsert(context: Context, intention: Intention) -> IntentionMutation:
-    old, _ = context.fsm.store.config_entries.get(KIND, intention.destination_name)
+    old, _ = context.fsm.store.config_entries.get(EntryKind.SERVICE_INTENTIONS, intention.destination_name)
     if intention.meta and (old is None or intention.meta != old.meta):
         raise RpcError("Meta must not be specified, or should be unchanged during an update.")
     return IntentionMutation(

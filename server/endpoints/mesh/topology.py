@@ -7,11 +7,11 @@ from collections.abc import Collection
 from mesh import topology
 from mesh.chains import compile_chain, protocol_of
 from mesh.entries.defaults import PERMISSIVE
-from mesh.gateways.links import GATEWAY_KINDS
 from mesh.intentions import WILDCARD
 from mesh.services.central_defaults import TRANSPARENT
 from mesh.snapshot.endpoints import CLUSTER
 from model.errors import RpcError
+from model.kinds import CONNECT_PROXY, LINKING_KINDS, ROUTING_KINDS, EntryKind, ServiceKind
 from model.store.tables import Watch
 from model.structs.catalog import CheckServiceNode, ServiceInfo, ServiceName
 from model.structs.catalog_rpc import (
@@ -33,16 +33,13 @@ from server.endpoints.mesh.gateways import services_behind
 from server.endpoints.mesh.intentions import all_intentions
 from server.query.authorizer import Authorizer, authorizer
 from server.query.context import Context, read
-from server.state.catalog_tables import CONNECT_PROXY
 from server.state.store import Store
 
 _SERVER_SERVICE = "consul"
-_INGRESS = "ingress-gateway"
-_ROUTING = ("service-router", "service-splitter", "service-resolver")
 
 
 def _build_mesh(
-    store: Store, watch: Watch | None, default_allow: bool, gateways: Collection[str] = (_INGRESS,)
+    store: Store, watch: Watch | None, default_allow: bool, gateways: Collection[str] = (ServiceKind.INGRESS_GATEWAY,)
 ) -> tuple[topology.CallGraph, int]:
     """Return the calls that the catalog and the intentions describe, and the index to wait from.
 
@@ -87,7 +84,7 @@ def _with_routed_callers(
     lookup = context.fsm.store.config_entries.lookup(watch)
 
     def routes_here(called: str) -> bool:
-        if called == name or not any(lookup(kind, called) for kind in _ROUTING):
+        if called == name or not any(lookup(kind, called) for kind in ROUTING_KINDS):
             return False
         try:
             chain = compile_chain(called, lookup, context.datacenter)
@@ -147,7 +144,7 @@ def mesh_calls(context: Context, args: DCSpecificRequest, watch: Watch | None) -
     them.
     """
     store, authz = context.fsm.store, authorizer(context, args.token)
-    mesh, index = _build_mesh(store, watch, context.acl.settings.allows_connections, GATEWAY_KINDS)
+    mesh, index = _build_mesh(store, watch, context.acl.settings.allows_connections, LINKING_KINDS)
     seen = {
         caller: frozenset(filter(authz.service_read, called))
         for caller, called in mesh.calls.items()
@@ -164,8 +161,8 @@ def mesh_calls(context: Context, args: DCSpecificRequest, watch: Watch | None) -
 def _service_protocol(store: Store, args: ServiceSpecificRequest, watch: Watch | None) -> str:
     """Return the protocol of a service; for an ingress gateway, that of its first listener."""
     lookup = store.config_entries.lookup(watch)
-    if args.service_kind == _INGRESS:
-        entry = lookup(_INGRESS, args.service_name)
+    if args.service_kind == ServiceKind.INGRESS_GATEWAY:
+        entry = lookup(ServiceKind.INGRESS_GATEWAY, args.service_name)
         if entry is not None and entry.listeners:
             return str(entry.listeners[0].protocol)
     return protocol_of(lookup, args.service_name)
@@ -187,7 +184,7 @@ def intention_upstreams(context: Context, args: ServiceSpecificRequest, watch: W
     routed, changed = store.virtual_ips.services_with_manual_ips(watch)
     lookup = store.config_entries.lookup(watch)
     for name in (args.service_name, *routed):
-        resolver = lookup("service-resolver", name)
+        resolver = lookup(EntryKind.SERVICE_RESOLVER, name)
         # For a redirect, the intentions of its target apply.
         target = (resolver.redirect.service if resolver is not None and resolver.redirect is not None else "") or name
         if topology.lets_calls_through(topology.summarize_decision(mesh, args.service_name, target)):
@@ -229,7 +226,7 @@ def intention_upstreams_destination(
     if not args.service_name:
         raise RpcError("Must provide a service name")
     authz.require("service", "read", args.service_name)
-    entries, index = store.config_entries.list_kind("service-defaults", watch)
+    entries, index = store.config_entries.list_kind(EntryKind.SERVICE_DEFAULTS, watch)
     intentions, changed = all_intentions(store, watch)
     names = [
         entry.name

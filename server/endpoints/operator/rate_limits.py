@@ -5,6 +5,7 @@ import logging
 
 from model.errors import RpcError
 from model.go.durations import SECOND
+from model.kinds import EntryKind
 from model.load import USAGE
 from model.store.tables import Watch
 from model.structs.config_entries import GlobalRateLimitConfigEntry
@@ -12,7 +13,7 @@ from model.structs.config_rpc import ConfigEntryRequest
 from server.endpoints.mesh.entry_changes import copy_entry
 from server.fsm import Fsm
 from server.query.context import Context
-from server.request_limits import KIND, RequestLimits
+from server.request_limits import RequestLimits
 
 log = logging.getLogger("lictor.leader")
 
@@ -29,7 +30,7 @@ class EntryWatch(Watch):
 
     def __init__(self, fsm: Fsm, limits: RequestLimits) -> None:
         super().__init__()
-        self.track(("config", KIND))
+        self.track(("config", EntryKind.RATE_LIMIT))
         self._fsm = fsm
         self._limits = limits
         fsm.store.watches.add(self)  # Shared by all stores, including a restored one.
@@ -40,7 +41,7 @@ class EntryWatch(Watch):
         asyncio.get_running_loop().call_soon(self._update)
 
     def _update(self) -> None:
-        self._limits.apply_entries(self._fsm.store.config_entries.list_kind(KIND)[0])
+        self._limits.apply_entries(self._fsm.store.config_entries.list_kind(EntryKind.RATE_LIMIT)[0])
 
 
 def check_limit(context: Context, token: str, entry: GlobalRateLimitConfigEntry) -> None:
@@ -55,7 +56,7 @@ def check_limit(context: Context, token: str, entry: GlobalRateLimitConfigEntry)
                 "this limit would lock out everybody, also you: allow all callers at least 1 call per second"
             )
         return
-    names = {row.name for row in context.fsm.store.config_entries.list_kind(KIND)[0]}
+    names = {row.name for row in context.fsm.store.config_entries.list_kind(EntryKind.RATE_LIMIT)[0]}
     if entry.name not in names and len(names) >= MAX_LIMITS:
         raise RpcError(f"there are {MAX_LIMITS} limits already: remove some first")
     if match.caller and context.acl.enabled and context.fsm.store.acl.token_by_secret(match.caller) is not None:
@@ -74,7 +75,7 @@ async def remove_expired_limits(context: Context) -> None:
     if context.primary_datacenter != context.datacenter:
         return  # The primary one removes them, and configuration is replicated from there.
     now = context.now_nanoseconds() // SECOND
-    for entry in context.fsm.store.config_entries.list_kind(KIND)[0]:
+    for entry in context.fsm.store.config_entries.list_kind(EntryKind.RATE_LIMIT)[0]:
         if entry.expiration_time is not None and entry.expiration_time.seconds < now:
             await copy_entry(context, ConfigEntryRequest("delete-cas", context.datacenter, entry))
             log.info("a rate limit has ended: name=%s", entry.name)

@@ -4,6 +4,7 @@ import msgspec
 
 from model.commands import CommandType
 from model.errors import RpcError
+from model.kinds import CONNECT_PROXY, GATEWAY_KINDS
 from model.store.tables import Watch
 from model.structs.base import Empty
 from model.structs.catalog_rpc import DCSpecificRequest
@@ -104,7 +105,7 @@ def usage(context: Context, args: OperatorUsageRequest, watch: Watch | None) -> 
 
 
 _NATIVE = "connect-native"
-_MESH_KINDS = (_NATIVE, "connect-proxy", "mesh-gateway", "terminating-gateway", "ingress-gateway", "api-gateway")
+_MESH_KINDS = (_NATIVE, CONNECT_PROXY, *GATEWAY_KINDS)
 
 
 @write("Operator.TransferLeader")

@@ -15,11 +15,11 @@ from mesh.identity.certificates import CertificateError
 from mesh.identity.spiffe import peering_server_name
 from mesh.services.metadata import pairs_problem
 from mesh.snapshot.endpoints import endpoints_of
-from mesh.snapshot.traffic import MESH_GATEWAY
 from model.commands import CommandType
 from model.errors import PEERING_DISABLED, RpcError
 from model.go.errors import format_address
 from model.go.json import JsonError, decode_base64, decode_json, encode_json
+from model.kinds import EntryKind, ServiceKind
 from model.store.tables import Watch
 from model.structs.peer_stream import decode, encode
 from model.structs.peering import (
@@ -69,17 +69,17 @@ def mesh_gateway_addresses(context: Context, wan: bool) -> list[str]:
     Empty unless the `mesh` entry routes the traffic between peers' servers through them.
     """
     store = context.fsm.store
-    mesh, _ = store.config_entries.get("mesh", "mesh")
+    mesh, _ = store.config_entries.get(EntryKind.MESH, "mesh")
     if not uses_mesh_gateways(mesh):
         return []
-    instances, _ = store.catalog.instances_of_kind(MESH_GATEWAY)
+    instances, _ = store.catalog.instances_of_kind(ServiceKind.MESH_GATEWAY)
     endpoints = endpoints_of(store.catalog.with_checks(instances), wan)
     return [format_address(endpoint.address, endpoint.port) for endpoint in endpoints]
 
 
 def server_addresses(context: Context) -> list[str]:
     """Return the addresses at which peers reach our servers: their own, or those of mesh gateways."""
-    mesh, _ = context.fsm.store.config_entries.get("mesh", "mesh")
+    mesh, _ = context.fsm.store.config_entries.get(EntryKind.MESH, "mesh")
     if uses_mesh_gateways(mesh):
         return mesh_gateway_addresses(context, wan=True)
     return sorted(
@@ -170,7 +170,7 @@ async def generate_token(context: Context, args: PeeringTokenRequest) -> Peering
         raise RpcError("CA has not finished initializing")
     addresses = server_addresses(context)
     if not addresses and not args.server_external_addresses:
-        mesh, _ = store.config_entries.get("mesh", "mesh")
+        mesh, _ = store.config_entries.get(EntryKind.MESH, "mesh")
         if uses_mesh_gateways(mesh):
             raise RpcError(
                 "servers are configured to PeerThroughMeshGateways, but no mesh gateway instances are registered"

@@ -7,8 +7,9 @@ from pathlib import Path
 from typing import Any
 
 from agent.cli.client import ApiClient, ApiError, CommandError
-from agent.cli.flags import FALSE, TRUE, Flags, check_argument_count, fail
+from agent.cli.flags import Flags, check_argument_count, fail
 from agent.cli.output_files import write_files
+from model.go.booleans import BOOLEANS, TRUE
 from model.go.errors import go_text
 
 MAX_CREDENTIAL = 1 << 20
@@ -100,7 +101,7 @@ def _opens_browser(flags: Flags) -> bool:
     if flags["open-browser"] is not None:
         return bool(flags["open-browser"])
     value = os.environ.get("CONSUL_LOGOUT_OPEN_BROWSER", "")
-    if value not in ("", *TRUE, *FALSE):
+    if value and value not in BOOLEANS:
         raise CommandError(f"Invalid CONSUL_LOGOUT_OPEN_BROWSER {value!r}: it must be true or false")
     return value in TRUE
 

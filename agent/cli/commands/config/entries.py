@@ -8,9 +8,10 @@ from agent.cli.client import ApiClient, ApiError, CommandError
 from agent.cli.commands.config.documents import read_documents
 from agent.cli.flags import Flags, fail
 from agent.cli.terminal import printable
+from model.kinds import EntryKind
 
 _PERMISSIVE = "allowenablingpermissivemutualtls"
-_SINGLETON_NAMES = {"mesh": "mesh", "proxy-defaults": "global"}
+_SINGLETON_NAMES: dict[str, str] = {EntryKind.MESH: "mesh", EntryKind.PROXY_DEFAULTS: "global"}
 """Names of entries that exist only once, so that files may omit them."""
 
 
@@ -38,7 +39,7 @@ def write(flags: Flags) -> int:
     if not is_written:
         return fail(f"Config entry not updated: {kind}/{name}")
     print(f"Config entry written: {kind}/{name}")
-    if kind == "mesh" and any(
+    if kind == EntryKind.MESH and any(
         key.lower().replace("_", "") == _PERMISSIVE and value is True for key, value in body.items()
     ):
         print("Warning: services may now let callers in without TLS (MutualTLSMode = permissive)", file=sys.stderr)

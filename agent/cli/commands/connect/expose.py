@@ -5,9 +5,9 @@ from typing import Any
 from agent.cli.client import ApiClient, ApiError, CommandError
 from agent.cli.commands.discovery.services import MAX_PORT
 from agent.cli.flags import Flags, check_argument_count, fail
+from model.kinds import EntryKind
 
 PROTOCOLS = ("tcp", "http", "http2", "grpc")
-KIND = "ingress-gateway"
 
 
 def expose(flags: Flags) -> int:
@@ -44,11 +44,11 @@ def _check_flags(flags: Flags) -> str:
 def _fetch_entry(api: ApiClient, gateway: str) -> dict[str, Any]:
     """Return the gateway's configuration entry, or a new one. Raises ApiError."""
     try:
-        entry: dict[str, Any] = api.get(f"/v1/config/{KIND}/{gateway}")
+        entry: dict[str, Any] = api.get(f"/v1/config/{EntryKind.INGRESS_GATEWAY}/{gateway}")
     except ApiError as error:
         if error.status != 404:
             raise
-        return {"Kind": KIND, "Name": gateway}
+        return {"Kind": EntryKind.INGRESS_GATEWAY, "Name": gateway}
     return entry
 
 

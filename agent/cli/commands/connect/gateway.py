@@ -7,12 +7,14 @@ from agent.cli.client import ApiClient, CommandError
 from agent.cli.flags import Flags
 from agent.config.template import TemplateError, is_template, render
 from mesh.envoy.bootstrap.config import Address
+from model.go.durations import SECOND
+from model.kinds import ServiceKind
 
 GATEWAYS = {
-    "api": "api-gateway",
-    "ingress": "ingress-gateway",
-    "mesh": "mesh-gateway",
-    "terminating": "terminating-gateway",
+    "api": ServiceKind.API_GATEWAY,
+    "ingress": ServiceKind.INGRESS_GATEWAY,
+    "mesh": ServiceKind.MESH_GATEWAY,
+    "terminating": ServiceKind.TERMINATING_GATEWAY,
 }
 """Kinds of gateways by their short names. They are also the default names of services."""
 DEFAULT_PORT = 8443
@@ -69,7 +71,7 @@ def register_gateway(api: ApiClient, flags: Flags, kind: str, proxy_id: str) -> 
             "Name": f"{GATEWAYS[kind]} listening",
             "TCP": f"{host}:{address.port}",
             "Interval": "10s",
-            "DeregisterCriticalServiceAfter": f"{flags['deregister-after-critical'] // 1_000_000_000}s",
+            "DeregisterCriticalServiceAfter": f"{flags['deregister-after-critical'] // SECOND}s",
         }
     api.put("/v1/agent/service/register", registration)
     return address

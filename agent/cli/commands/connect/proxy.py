@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from agent.cli.client import ApiClient, CommandError
 from agent.cli.flags import Flags, check_argument_count, fail
 from model.go.errors import go_text
+from model.kinds import CONNECT_PROXY
 
 if TYPE_CHECKING:
     from agent.cli.commands.connect.unregistered_proxy import ProxyRegistration
@@ -96,7 +97,7 @@ def find_sidecar(api: ApiClient, service_id: str) -> str:
     matches = [
         service["ID"]
         for service in api.get("/v1/agent/services").values()
-        if service.get("Kind") == "connect-proxy"
+        if service.get("Kind") == CONNECT_PROXY
         and service.get("Proxy", {}).get("DestinationServiceID", "").lower() == service_id.lower()
     ]
     if not matches:

@@ -11,6 +11,7 @@ from typing import Any
 from agent.cli.client import ApiClient, CommandError
 from agent.cli.flags import Flags, fail
 from mesh.redirection import REMOVE_TABLE, Redirection, compose_consul_removal, compose_legacy_removal, compose_script
+from model.kinds import CONNECT_PROXY
 
 OUTBOUND_PORT = 15001
 _LISTENER_SETTINGS = ("envoy_prometheus_bind_addr", "envoy_stats_bind_addr")
@@ -45,7 +46,7 @@ def _collect_settings(flags: Flags) -> Redirection:
     if flags["proxy-id"]:
         api = ApiClient(flags)
         proxy = api.get(f"/v1/agent/service/{flags['proxy-id']}")
-        if proxy.get("Kind") != "connect-proxy":
+        if proxy.get("Kind") != CONNECT_PROXY:
             raise CommandError(f"{flags['proxy-id']} is not the proxy of a service")
         settings: dict[str, Any] = proxy["Proxy"].get("Config") or {}
         inbound = int(settings.get("bind_port") or proxy["Port"])

@@ -8,6 +8,7 @@ from agent.cli.async_kv import run_in_daemon_thread
 from agent.cli.client import ApiClient
 from agent.cli.errors import ApiError, CommandError
 from agent.cli.flags import Flags
+from model.kinds import CONNECT_PROXY, PASSING
 
 log = logging.getLogger("lictor.connect.proxy")
 
@@ -82,13 +83,13 @@ class ProxyRegistration:
         self._id = f"{service}-proxy" + (f"-{suffix}" if suffix else "")
         self._check = f"{self._id}-ttl"
         self._body = {
-            "Kind": "connect-proxy",
+            "Kind": CONNECT_PROXY,
             "ID": self._id,
             "Name": f"{service}-proxy",
             "Address": description["Address"],
             "Port": description["Port"],
             "Proxy": {"DestinationServiceName": service},
-            "Check": {"CheckID": self._check, "Name": "proxy heartbeat", "TTL": "30s", "Status": "passing"},
+            "Check": {"CheckID": self._check, "Name": "proxy heartbeat", "TTL": "30s", "Status": PASSING},
         }
 
     async def keep_registered(self) -> None:

@@ -6,8 +6,7 @@ from typing import Any
 
 from agent.cli.client import ApiClient, ApiError, CommandError
 from agent.cli.flags import Flags, check_argument_count, check_format, fail, format_columns
-
-_ENTRY = "exported-services"
+from model.kinds import EntryKind
 
 
 def export(flags: Flags) -> int:
@@ -24,7 +23,7 @@ def export(flags: Flags) -> int:
     api = ApiClient(flags)
     entry = _fetch_entry(api)
     services = _add_consumers(entry.get("Services") or [], name, consumers)
-    body = {"Kind": _ENTRY, "Name": entry["Name"], "Meta": entry.get("Meta"), "Services": services}
+    body = {"Kind": EntryKind.EXPORTED_SERVICES, "Name": entry["Name"], "Meta": entry.get("Meta"), "Services": services}
     if not api.put("/v1/config", body, cas=str(entry.get("ModifyIndex", 0))):
         return fail("Someone else has changed the exported services at the same time. Try again")
     to = [f'cluster peers "{",".join(peers)}"'] if peers else []
@@ -74,7 +73,7 @@ def _parse_names(flags: Flags, flag: str) -> list[str]:
 def _fetch_entry(api: ApiClient) -> dict[str, Any]:
     """Return the current entry, or an empty one."""
     try:
-        entry: dict[str, Any] = api.get(f"/v1/config/{_ENTRY}/default")
+        entry: dict[str, Any] = api.get(f"/v1/config/{EntryKind.EXPORTED_SERVICES}/default")
     except ApiError as error:
         if error.status != 404:
             raise

@@ -8,13 +8,13 @@ from typing import Any
 from agent.cli.client import ApiClient, ApiError, CommandError
 from agent.cli.flags import Flags, fail, format_columns
 from model.go.text import go_quote
+from model.kinds import CHECK_STATUSES, PASSING
 
 DESCRIPTION_FLAGS = ("address", "id", "kind", "meta", "name", "port", "socket", "tag", "tagged-address")
 """The flags that describe a service without a file."""
 MAX_PORT = 65535
 MAX_REASON = 100
 """Maximum characters of a check's output to show."""
-_SEVERITY = ("passing", "warning", "critical")
 _FORM = 'A service is defined by {"service": {"name": ...}}'
 _LABEL = re.compile(r"[0-9A-Za-z-]{1,63}")
 """A name that fits into a DNS name."""
@@ -75,8 +75,8 @@ def list_services(flags: Flags) -> int:
     rows = [["ID", "Service", "Address", "Status", "Reason"]]
     for identifier, service in sorted(services.items()):
         own_checks = [check for check in checks.values() if check["ServiceID"] in ("", identifier)]
-        worst = max(own_checks, key=lambda check: _SEVERITY.index(check["Status"]), default={"Status": "passing"})
-        reason = "" if worst["Status"] == "passing" else worst.get("Output") or worst.get("Notes") or worst["Name"]
+        worst = max(own_checks, key=lambda check: CHECK_STATUSES.index(check["Status"]), default={"Status": PASSING})
+        reason = "" if worst["Status"] == PASSING else worst.get("Output") or worst.get("Notes") or worst["Name"]
         address = service["SocketPath"] if service.get("SocketPath") else f"{service['Address']}:{service['Port']}"
         rows.append([identifier, service["Service"], address, worst["Status"], " ".join(reason.split())[:MAX_REASON]])
     if len(rows) == 1:

@@ -21,6 +21,7 @@ from agent.cli.errors import ApiError
 from agent.cli.flags import Flags, fail
 from agent.cli.terminal import printable, printable_lines
 from model.go.errors import go_text
+from model.kinds import EntryKind
 from model.structs.config_rpc import CONFIG_ENTRY_KINDS
 from server.raft.errors import RaftError, StorageFailed
 from server.raft.hashicorp.state_import import check_import
@@ -144,7 +145,7 @@ def _check_cluster(api: ApiClient, consul_info: dict[str, Any]) -> list[Finding]
     consul_info["Servers"] = sum((member.get("Tags") or {}).get("role") == "consul" for member in members)
     findings += migration_findings.check_members(members)
     check_path("/v1/connect/ca/configuration", migration_findings.check_ca, _UNSUPPORTED_STATUSES)
-    for kind in (*CONFIG_ENTRY_KINDS, "sameness-group"):
+    for kind in (*CONFIG_ENTRY_KINDS, EntryKind.SAMENESS_GROUP):
         check_path(f"/v1/config/{kind}", _for_each(migration_findings.check_entry), (400, *_UNSUPPORTED_STATUSES))
     check_path("/v1/acl/auth-methods", migration_findings.check_auth_methods, (401,))
     policy_rows: list[dict[str, Any]] = []

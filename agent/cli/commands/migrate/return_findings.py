@@ -10,6 +10,7 @@ from model.commands import CommandType
 from model.compat.consul_support import ENTRY_KINDS, RECORD_TYPES, find_unsupported
 from model.feature_gates import RESTRICT_PROXY_CODE
 from model.go.json import decode_json
+from model.kinds import EntryKind
 from model.structs.acl import ACLAuthMethod, ACLBindingRule, ACLRole, ACLToken
 from model.structs.catalog_rpc import RegisterRequest
 from model.structs.config_rpc import CONFIG_ENTRY_KINDS, ConfigEntryRequest, kind_of
@@ -74,10 +75,10 @@ def check_snapshot(state: BinaryIO) -> Iterator[Finding]:
 
 def _restricts(entry: Any) -> bool:
     """Return whether Consul might allow more access if another entry replaced this one."""
-    if kind_of(entry) == "service-defaults":
+    if kind_of(entry) == EntryKind.SERVICE_DEFAULTS:
         # Without the protocol, intention permissions have no requests to match; extensions may enforce authorization.
         return bool(entry.envoy_extensions or entry.mutual_tls_mode or entry.protocol not in ("", "tcp"))
-    return kind_of(entry) not in ("service-resolver", "service-splitter")
+    return kind_of(entry) not in (EntryKind.SERVICE_RESOLVER, EntryKind.SERVICE_SPLITTER)
 
 
 def _describe_collision(kind: str, names: list[str], restricts: bool) -> Finding:

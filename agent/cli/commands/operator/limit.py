@@ -12,6 +12,7 @@ from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, check_argument_count, check_format, format_columns
 from model.go.durations import SECOND, format_duration
 from model.go.time import GoTime
+from model.kinds import EntryKind
 
 PATH = "/v1/config/rate-limit"
 _MATCHES = {"caller": "Caller", "method": "Method", "key": "Key", "service": "Service"}
@@ -40,7 +41,7 @@ def _set(flags: Flags, match: dict[str, str]) -> int:
         raise CommandError(f"-rate must be a number of calls per second, not {flags['rate']!r}")
     name = flags["name"] or re.sub(r"[^A-Za-z0-9.:_-]+", "_", "-".join(match.values()))
     entry: dict[str, Any] = {
-        "Kind": "rate-limit",
+        "Kind": EntryKind.RATE_LIMIT,
         "Name": name,
         "config": {"ReadRate": rate, "WriteRate": rate},
         "Match": match,

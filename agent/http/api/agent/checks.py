@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from agent.config.definitions.services import STATUSES, DefinitionError, create_check_row, validate_check
+from agent.config.definitions.services import DefinitionError, create_check_row, validate_check
 from agent.http.api.agent.presentation import filter_rows, unknown
 from agent.http.api.agent.registration_rights import require_check_id
 from agent.http.api.agent.services import commit_and_sync
@@ -12,6 +12,7 @@ from agent.services.changes import Change
 from model.acl.authorizer import Authorizer
 from model.acl.check_rights import require_check_owner
 from model.go.json import encode_json, to_json
+from model.kinds import CHECK_STATUSES, CRITICAL, PASSING, WARNING
 from model.structs.catalog import CheckType, HealthCheck, ServiceID
 
 NO_CHECK = "There is no such check."
@@ -64,7 +65,7 @@ async def register_check(request: ApiRequest) -> ApiResponse:
     if not definition.name and not definition.check_id:
         raise HttpError(400, "Missing check name")
     base = CheckType(**{name: getattr(definition, name) for name in CheckType.__struct_fields__})
-    if definition.status and definition.status not in STATUSES:
+    if definition.status and definition.status not in CHECK_STATUSES:
         raise HttpError(400, "Bad check status")
     try:
         validate_check(base, agent.config.enable_script_checks)
@@ -118,19 +119,19 @@ async def _update_ttl_check(request: ApiRequest, status: str, output: str) -> Ap
 @route("PUT", "/v1/agent/check/pass/", Operation("{id}", (NOTE,), statuses={404: NO_CHECK}), prefix=True)
 async def check_pass(request: ApiRequest) -> ApiResponse:
     """Set a TTL check to passing."""
-    return await _update_ttl_check(request, "passing", request.param("note"))
+    return await _update_ttl_check(request, PASSING, request.param("note"))
 
 
 @route("PUT", "/v1/agent/check/warn/", Operation("{id}", (NOTE,), statuses={404: NO_CHECK}), prefix=True)
 async def check_warn(request: ApiRequest) -> ApiResponse:
     """Set a TTL check to warning."""
-    return await _update_ttl_check(request, "warning", request.param("note"))
+    return await _update_ttl_check(request, WARNING, request.param("note"))
 
 
 @route("PUT", "/v1/agent/check/fail/", Operation("{id}", (NOTE,), statuses={404: NO_CHECK}), prefix=True)
 async def check_fail(request: ApiRequest) -> ApiResponse:
     """Set a TTL check to critical."""
-    return await _update_ttl_check(request, "critical", request.param("note"))
+    return await _update_ttl_check(request, CRITICAL, request.param("note"))
 
 
 class CheckUpdate(ServiceID, frozen=True):
@@ -144,6 +145,6 @@ class CheckUpdate(ServiceID, frozen=True):
 async def check_update(request: ApiRequest) -> ApiResponse:
     """Set the status and output of a TTL check."""
     update = await request.body(CheckUpdate)
-    if update.status not in ("passing", "warning", "critical"):
+    if update.status not in CHECK_STATUSES:
         raise HttpError(400, f"Invalid check status: '{update.status}'")
     return await _update_ttl_check(request, update.status, update.output)

@@ -7,23 +7,24 @@ from agent.http.api.agent.presentation import shown_service
 from agent.http.descriptions import Operation, Param
 from agent.http.routing import JSON, TEXT, ApiRequest, ApiResponse, HttpError, route
 from model.go.json import encode_json, to_json
+from model.kinds import CRITICAL, MAINTENANCE, PASSING, WARNING, HealthStatus
 from model.structs.catalog import HealthCheck, NodeService
 
 NODE_MAINTENANCE = "_node_maintenance"
 TEXT_FORMAT = Param("format", "text: only the word.", choice=("text",))
 HEALTH_STATUSES = {404: "There is no such service.", 429: "A check warns.", 503: "A check fails, or maintenance."}
 
-_STATUS_CODES = {"passing": 200, "warning": 429, "critical": 503, "maintenance": 503}
+_STATUS_CODES = {PASSING: 200, WARNING: 429, CRITICAL: 503, MAINTENANCE: 503}
 
 
 def _aggregate_status(request: ApiRequest, service_id: str) -> tuple[str, list[HealthCheck]]:
     local = request.agent.local
     checks = [*local.checks_of(""), *local.checks_of(service_id)]
-    status = "passing"
+    status = PASSING
     for check in checks:
         if check.check_id == NODE_MAINTENANCE or check.check_id.startswith("_service_maintenance:"):
-            return "maintenance", checks
-        if check.status == "critical" or (check.status == "warning" and status == "passing"):
+            return MAINTENANCE, checks
+        if check.status == CRITICAL or (check.status == WARNING and status == PASSING):
             status = check.status
     return status, checks
 
@@ -70,7 +71,7 @@ async def health_by_id(request: ApiRequest) -> ApiResponse:
     if service_row is None:
         if _wants_text(request):
             raise HttpError(404, f"ServiceId {request.rest} not found")
-        missing_body = {"AggregatedStatus": "critical", "Service": None, "Checks": None}
+        missing_body = {"AggregatedStatus": CRITICAL, "Service": None, "Checks": None}
         return ApiResponse(encode_json(missing_body, request.pretty), 404, JSON)
     await request.require("service", "read", service_row.service)
     status, body = _compose_health(request, service_row)
@@ -100,7 +101,7 @@ def _health_by_name(request: ApiRequest) -> ApiResponse:
             raise HttpError(404, f"ServiceName {request.rest} Not Found")
         return ApiResponse(encode_json([]), 404, JSON)
     results = [_compose_health(request, row) for row in rows]
-    order = ("maintenance", "critical", "warning", "passing")
+    order = tuple(reversed(HealthStatus))
     worst = next(status for status in order if any(item == status for item, _ in results))
     if _wants_text(request):
         return ApiResponse(worst.encode(), _STATUS_CODES[worst], TEXT)

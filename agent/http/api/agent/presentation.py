@@ -2,13 +2,11 @@
 
 from typing import Any
 
-from agent.config.definitions.services import PROXY_KINDS
 from agent.http.routing import HttpError
 from model.filter import BAD_FILTER, FilterError, compile_filter, is_expression
 from model.go.json import to_json
+from model.kinds import PROXY_KINDS
 from model.structs.catalog import HealthCheck, NodeService
-
-FALSE = ("0", "f", "F", "FALSE", "false", "False")
 
 
 def unknown(what: str, identifier: str) -> str:

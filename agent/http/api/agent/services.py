@@ -11,7 +11,7 @@ from agent.config.definitions.services import (
     validate_address,
     validate_statuses,
 )
-from agent.http.api.agent.presentation import FALSE, filter_rows, shown_service, unknown
+from agent.http.api.agent.presentation import filter_rows, shown_service, unknown
 from agent.http.api.agent.registration_rights import authorize_service, is_code_restricted
 from agent.http.descriptions import FILTER, HASH, WAIT, Operation, Param
 from agent.http.routing import JSON, ApiRequest, ApiResponse, HttpError, route
@@ -19,6 +19,7 @@ from agent.services.changes import Change, Plan
 from agent.services.content_hash import compute_content_hash
 from eventloop.offload import run_or_offload
 from model.acl.authorizer import Authorizer
+from model.go.booleans import FALSE, TRUE
 from model.go.json import encode_json
 from model.structs.catalog import NodeService, ServiceDefinition
 
@@ -147,7 +148,7 @@ def _parse_flag(request: ApiRequest, name: str) -> bool:
     if not request.has(name):
         raise HttpError(400, f"Missing value for {name}")
     value = request.param(name)
-    if value in ("1", "t", "T", "TRUE", "true", "True"):
+    if value in TRUE:
         return True
     if value in FALSE:
         return False

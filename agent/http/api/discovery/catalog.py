@@ -9,7 +9,9 @@ from agent.http.merged_reads import PARTIAL
 from agent.http.reads import Asked, read_route
 from agent.http.routing import JSON, ApiRequest, ApiResponse, HttpError, meta_headers, route
 from model.errors import PERMISSION_DENIED, RpcError
+from model.go.booleans import FALSE, TRUE
 from model.go.json import encode_json
+from model.kinds import PASSING
 from model.structs.catalog import (
     CheckServiceNode,
     GatewayService,
@@ -33,7 +35,7 @@ from model.structs.catalog_rpc import (
 
 TAG = Param("tag", "Tag that the instance must have.", many=True)
 SERVICE = (*ROWS, NODE_META, NEAR, TAG, CACHED, PEER, MERGE, PARTIAL)
-PASSING = Param("passing", "Only instances whose checks all pass.", "flag")
+ONLY_PASSING = Param("passing", "Only instances whose checks all pass.", "flag")
 
 
 def source(request: ApiRequest) -> QuerySource:
@@ -214,7 +216,7 @@ def health_state(request: ApiRequest) -> Asked:
     return Asked("Health.ChecksInState", args, lambda reply: request.json(reply.health_checks or [], reply))
 
 
-def passing(instance: CheckServiceNode, allowed: tuple[str, ...] = ("passing",)) -> bool:
+def passing(instance: CheckServiceNode, allowed: tuple[str, ...] = (PASSING,)) -> bool:
     """Return whether all checks of an instance and of its node have one of these statuses."""
     return all(check.status in allowed for check in instance.checks or ())
 
@@ -237,9 +239,9 @@ def _compose_instances(request: ApiRequest, reply: IndexedCheckServiceNodes, str
     only_passing = False
     if request.has("passing"):
         value = request.param("passing")
-        if value.lower() in ("", "1", "t", "true"):
+        if not value or value.lower() in TRUE:
             only_passing = True
-        elif value.lower() not in ("0", "f", "false"):
+        elif value.lower() not in FALSE:
             raise HttpError(400, "Invalid value for ?passing", meta_headers(reply, request))
     instances = [instance for instance in reply.nodes or [] if not only_passing or passing(instance)]
     headers = meta_headers(reply, request, backend="streaming" if streaming else "")
@@ -250,7 +252,7 @@ def _compose_instances(request: ApiRequest, reply: IndexedCheckServiceNodes, str
 
 @read_route(
     "/v1/health/service/",
-    Operation("{service}", (*SERVICE, PASSING), answer=list[CheckServiceNode]),
+    Operation("{service}", (*SERVICE, ONLY_PASSING), answer=list[CheckServiceNode]),
     prefix=True,
 )
 def health_service(request: ApiRequest) -> Asked:
@@ -260,7 +262,7 @@ def health_service(request: ApiRequest) -> Asked:
 
 @read_route(
     "/v1/health/connect/",
-    Operation("{service}", (*SERVICE, PASSING), answer=list[CheckServiceNode]),
+    Operation("{service}", (*SERVICE, ONLY_PASSING), answer=list[CheckServiceNode]),
     prefix=True,
 )
 def health_connect(request: ApiRequest) -> Asked:
@@ -270,7 +272,7 @@ def health_connect(request: ApiRequest) -> Asked:
 
 @read_route(
     "/v1/health/ingress/",
-    Operation("{service}", (*SERVICE, PASSING), answer=list[CheckServiceNode]),
+    Operation("{service}", (*SERVICE, ONLY_PASSING), answer=list[CheckServiceNode]),
     prefix=True,
 )
 def health_ingress(request: ApiRequest) -> Asked:

@@ -5,11 +5,11 @@ from collections.abc import Awaitable, Callable
 from agent.http.descriptions import Operation, Param, Raw
 from agent.http.routing import JSON, ApiRequest, ApiResponse, HttpError, route
 from agent.proxies.taps import TooManyTaps
-from mesh.snapshot.compose import GATEWAY_KINDS
 from mesh.taps import TapError, parse_filter
 from model.errors import RpcError
 from model.go.durations import SECOND, DurationError, parse_duration
 from model.go.json import encode_json
+from model.kinds import GATEWAY_KINDS
 
 LOOK = 2.0
 """Seconds without a request after which the client's connection and permissions are rechecked."""

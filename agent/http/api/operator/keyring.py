@@ -5,14 +5,13 @@ from typing import Annotated, Any
 from agent.http.descriptions import Operation, Param
 from agent.http.routing import SMALL_BODY, ApiRequest, ApiResponse, HttpError, route
 from model.codec.wire import OMIT, Wire
+from model.go.booleans import BOOLEANS, TRUE
 from model.structs.operator import KeyringRequest, KeyringResponse
 
 MAX_RELAY = 5
 OPERATIONS = {"GET": "list", "POST": "install", "PUT": "use", "DELETE": "remove"}
 RELAY = Param("relay-factor", "Other members that pass on each answer, too; at most 5.", "number")
 LOCAL_ONLY = Param("local-only", "Only this datacenter (GET only).", "truth")
-_TRUE = ("1", "t", "T", "TRUE", "true", "True")
-_FALSE = ("0", "f", "F", "FALSE", "false", "False")
 
 
 class KeyBody(Wire, frozen=True):
@@ -68,11 +67,11 @@ def _local_only(request: ApiRequest) -> bool:
     value = request.param("local-only")
     if not value:
         return False
-    if value not in _TRUE + _FALSE:
+    if value not in BOOLEANS:
         raise HttpError(400, f'Error parsing local-only: strconv.ParseBool: parsing "{value}": invalid syntax')
-    if value in _TRUE and request.method != "GET":
+    if value in TRUE and request.method != "GET":
         raise HttpError(400, "Invalid use of local-only: local-only can only be used with GET requests")
-    return value in _TRUE
+    return value in TRUE
 
 
 def _format_errors(row: KeyringResponse) -> list[str]:

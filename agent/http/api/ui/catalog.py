@@ -8,6 +8,7 @@ from agent.http.routing import ApiRequest, ApiResponse, HttpError, meta_fields, 
 from model.codec.bare_json import to_bare_json
 from model.codec.wire import Name, Wire
 from model.go.json import to_json
+from model.kinds import ServiceKind
 from model.structs.catalog import CheckServiceNode, GatewayService, NodeInfo
 from model.structs.catalog_rpc import (
     DCSpecificRequest,
@@ -151,7 +152,7 @@ def _compose_gateway_services(request: ApiRequest, reply: IndexedServiceDump) ->
         summary = summaries.setdefault(name, Summary(name))
         if info.service is not None and info.node is not None:
             summary.add(info.service, info.node.node, info.node.datacenter, info.checks or ())
-        if link.gateway_kind == "ingress-gateway":
+        if link.gateway_kind == ServiceKind.INGRESS_GATEWAY:
             addresses.setdefault(name, {}).update(dict.fromkeys(_ingress_addresses(request, link)))
             summary.gateway = {"Addresses": list(addresses[name])}
     return request.json([summaries[name].row() for name in sorted(summaries)], reply, consistency=False)
@@ -203,7 +204,7 @@ async def service_topology(request: ApiRequest) -> ApiResponse:
     if not request.has("kind"):
         raise HttpError(400, "Missing service kind")
     kind = request.param("kind")
-    if kind not in ("", "ingress-gateway"):
+    if kind not in ("", ServiceKind.INGRESS_GATEWAY):
         raise HttpError(400, f'Unsupported service kind "{kind}"')
     args = ServiceSpecificRequest(service_name=request.rest, service_kind=kind, **request.query_options())
     return await request.answer("Internal.ServiceTopology", args, lambda reply: _topology(request, reply))

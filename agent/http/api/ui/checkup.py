@@ -27,6 +27,7 @@ from gossip.core import Member, Status
 from model.errors import RpcError
 from model.feature_gates import RESTRICT_PROXY_CODE
 from model.go.errors import go_text, lookup_text
+from model.kinds import CONNECT_PROXY
 from model.structs.base import Empty
 from model.structs.catalog_rpc import ChecksInStateRequest, DCSpecificRequest, ServiceSpecificRequest
 from model.structs.operator import RaftStats
@@ -56,7 +57,7 @@ async def check(request: ApiRequest) -> dict[str, object]:
         if authz.service_read(service.service)
         else "(hidden service)"
         for service in agent.local.services.values()
-        if service.kind == "connect-proxy" and service.proxy is not None
+        if service.kind == CONNECT_PROXY and service.proxy is not None
     }
     sees_nodes = all(authz.node_read(member.name) for member in members)
     _turn = _turn or asyncio.Semaphore(1)

@@ -3,6 +3,7 @@
 from collections.abc import Iterable
 from typing import Any
 
+from model.kinds import CONNECT_PROXY, PASSING, WARNING
 from model.structs.catalog import CheckServiceNode, GatewayService, HealthCheck, NodeService
 
 _EXTERNAL_SOURCE = "external-source"
@@ -44,7 +45,7 @@ class Summary:
     def row(self, explain: bool = False) -> dict[str, Any]:
         """Return the service's row for the UI; `explain` adds the reason why it is not passing."""
         statuses = [check.status for check in self.checks.values()]
-        passing, warning = statuses.count("passing"), statuses.count("warning")
+        passing, warning = statuses.count(PASSING), statuses.count(WARNING)
         return {
             **({"Kind": self.kind} if self.kind else {}),
             "Name": self.name,
@@ -69,10 +70,10 @@ class Summary:
 
 def explain_health(checks: Iterable[HealthCheck]) -> str:
     """Return the name and output of the worst check; "" when all pass. Aliases only mirror other checks."""
-    failing = [check for check in checks if check.status != "passing"]
+    failing = [check for check in checks if check.status != PASSING]
     if not failing:
         return ""
-    worst = min(failing, key=lambda check: (check.status == "warning", check.type == "alias", not check.output))
+    worst = min(failing, key=lambda check: (check.status == WARNING, check.type == "alias", not check.output))
     output = " ".join(worst.output[: 2 * MAX_REASON].split()) or "no output yet"
     return f"{worst.name or worst.check_id}: {output[:MAX_REASON]}{'…' * (len(output) > MAX_REASON)}"
 
@@ -95,7 +96,7 @@ def summarize(instances: Iterable[CheckServiceNode], gateways: Iterable[GatewayS
         if service is None or node is None:
             continue
         get_summary(service.service).add(service, node.node, node.datacenter, instance.checks or ())
-        if service.kind == "connect-proxy":
+        if service.kind == CONNECT_PROXY:
             destination = get_summary(service.proxy.destination_service_name)
             destination.add_checks(instance.checks or ())
             destination.with_proxy = True

@@ -1,0 +1,94 @@
+"""The kinds of configuration entries and of services, and the statuses of health checks.
+
+Fields of structs stay plain strings, since a newer release may send a value that is not listed here. A member equals
+its string, hashes like it, and is written like it by every codec and in every message.
+"""
+
+from enum import StrEnum
+
+
+class _Text(StrEnum):
+    __repr__ = str.__repr__  # Error messages quote kinds with `!r`.
+
+
+class EntryKind(_Text):
+    """The kind of a configuration entry."""
+
+    SERVICE_DEFAULTS = "service-defaults"
+    PROXY_DEFAULTS = "proxy-defaults"
+    SERVICE_ROUTER = "service-router"
+    SERVICE_SPLITTER = "service-splitter"
+    SERVICE_RESOLVER = "service-resolver"
+    INGRESS_GATEWAY = "ingress-gateway"
+    TERMINATING_GATEWAY = "terminating-gateway"
+    SERVICE_INTENTIONS = "service-intentions"
+    MESH = "mesh"
+    EXPORTED_SERVICES = "exported-services"
+    JWT_PROVIDER = "jwt-provider"
+    API_GATEWAY = "api-gateway"
+    BOUND_API_GATEWAY = "bound-api-gateway"
+    HTTP_ROUTE = "http-route"
+    TCP_ROUTE = "tcp-route"
+    INLINE_CERTIFICATE = "inline-certificate"
+    FILE_SYSTEM_CERTIFICATE = "file-system-certificate"
+    RATE_LIMIT = "rate-limit"
+    SAMENESS_GROUP = "sameness-group"
+    """Only Consul Enterprise stores this kind; reads of it are always empty."""
+
+
+ROUTING_KINDS = (EntryKind.SERVICE_ROUTER, EntryKind.SERVICE_SPLITTER, EntryKind.SERVICE_RESOLVER)
+CHAIN_KINDS = (EntryKind.SERVICE_DEFAULTS, *ROUTING_KINDS)
+"""The entries of a service from which its discovery chain is compiled."""
+SERVICE_ENTRY_KINDS = (*CHAIN_KINDS, EntryKind.SERVICE_INTENTIONS)
+"""The entries that are named after a service."""
+LINKING_KINDS = (EntryKind.INGRESS_GATEWAY, EntryKind.TERMINATING_GATEWAY)
+"""The entries that link a gateway to a list of services."""
+
+SINGLETON_NAMES: dict[str, str] = {
+    EntryKind.MESH: "mesh",
+    EntryKind.PROXY_DEFAULTS: "global",
+    EntryKind.EXPORTED_SERVICES: "default",
+}
+"""The only name that an entry of each of these kinds can have."""
+
+
+class ServiceKind(_Text):
+    """The kind of a service instance."""
+
+    TYPICAL = ""
+    CONNECT_PROXY = "connect-proxy"
+    MESH_GATEWAY = "mesh-gateway"
+    TERMINATING_GATEWAY = "terminating-gateway"
+    INGRESS_GATEWAY = "ingress-gateway"
+    API_GATEWAY = "api-gateway"
+
+
+GATEWAY_KINDS = (
+    ServiceKind.MESH_GATEWAY,
+    ServiceKind.TERMINATING_GATEWAY,
+    ServiceKind.INGRESS_GATEWAY,
+    ServiceKind.API_GATEWAY,
+)
+PROXY_KINDS = frozenset((ServiceKind.CONNECT_PROXY, *GATEWAY_KINDS))
+
+
+class HealthStatus(_Text):
+    """The status of a check, from best to worst."""
+
+    PASSING = "passing"
+    WARNING = "warning"
+    CRITICAL = "critical"
+    MAINTENANCE = "maintenance"
+    """Only as the summary of an instance's checks: the maintenance check itself is critical."""
+
+
+# These are compared for every row of a read and stored in rows, so they are plain strings: in Python 3.11, looking
+# up a member on its class takes three times as long as the comparison.
+CONNECT_PROXY = ServiceKind.CONNECT_PROXY.value
+PASSING = HealthStatus.PASSING.value
+WARNING = HealthStatus.WARNING.value
+CRITICAL = HealthStatus.CRITICAL.value
+MAINTENANCE = HealthStatus.MAINTENANCE.value
+
+CHECK_STATUSES = (PASSING, WARNING, CRITICAL)
+"""The statuses that a check can have, from best to worst."""
