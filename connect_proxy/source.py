@@ -13,6 +13,7 @@ from urllib.parse import quote, urlsplit
 
 import msgspec
 
+from eventloop.backoff import Backoff
 from http_client.client import send
 from http_client.request import Request, Tls
 from http_client.response import ExchangeError, Head
@@ -64,7 +65,7 @@ class AgentSource:
         Raises SourceError when the agent does not know the proxy at the first request, or keeps sending invalid
         responses.
         """
-        version, delay, succeeded, invalid = "", 0.25, False, 0
+        version, backoff, succeeded, invalid = "", Backoff(0.25, 5.0), False, 0
         while True:
             try:
                 async with asyncio.timeout(WAIT_SECONDS * 2):
@@ -81,15 +82,14 @@ class AgentSource:
                     raise SourceError(
                         f"the agent's answers cannot be read: {error}; is its version another than this proxy's?"
                     ) from None
-                await asyncio.sleep(delay)
-                delay = min(delay * 2, 5.0)
+                await asyncio.sleep(backoff.next_delay())
                 continue
             except (ExchangeError, TimeoutError) as error:
                 log.warning("cannot get the proxy's configuration from the agent: error=%s", str(error) or "timeout")
-                await asyncio.sleep(delay)
-                delay = min(delay * 2, 5.0)
+                await asyncio.sleep(backoff.next_delay())
                 continue
-            delay, succeeded, invalid = 0.25, True, 0
+            backoff.reset()
+            succeeded, invalid = True, 0
             current = head.get("X-Consul-ContentHash", "")
             if current != version or not current:
                 version = current

@@ -3,7 +3,8 @@
     offload    runs a query on the loop, or in a child process if it is expensive (`model.budget`)
     child      the forked process that runs an expensive query
     fairness   spreads short jobs that are due at the same moment over several iterations
-    retries    lengthens retry delays as more calls wait for the same thing
+    backoff    the delays between retries
+    versioned  lets tasks wait for a newer version of something
     task_group thousands of tasks that begin and end together
     watchdog   reports code that blocks the loop
     memory     garbage collection, and the release of large lists

@@ -14,6 +14,7 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from typing import IO
 
 from eventloop import open_files
+from eventloop.backoff import Backoff
 
 _FIRST_POLL, _LAST_POLL = 0.001, 0.1
 """Seconds between polls for a program's exit. Most programs have exited by the time their output ends."""
@@ -31,10 +32,9 @@ class Program:
 
     async def wait(self) -> int:
         """Return the exit code, or the negative number of the signal that ended the program."""
-        pause = _FIRST_POLL
+        backoff = Backoff(_FIRST_POLL, _LAST_POLL)
         while (code := self._process.poll()) is None:
-            await asyncio.sleep(pause)
-            pause = min(2 * pause, _LAST_POLL)
+            await asyncio.sleep(backoff.next_delay())
         self.exit_code = code
         return code
 

@@ -6,6 +6,7 @@ import logging
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any
 
+from eventloop.backoff import Backoff
 from model.load import USAGE
 from model.metrics import METRICS
 
@@ -34,7 +35,7 @@ def start_background_task(name: str, work: Coroutine[Any, Any, None]) -> asyncio
 
 
 async def _restart_on_failure(name: str, work: Callable[[], Awaitable[None]]) -> None:
-    clock, pause = asyncio.get_running_loop().time, FIRST_PAUSE
+    clock, backoff = asyncio.get_running_loop().time, Backoff(FIRST_PAUSE, LONGEST_PAUSE)
     while True:
         started = clock()
         try:
@@ -43,7 +44,7 @@ async def _restart_on_failure(name: str, work: Callable[[], Awaitable[None]]) ->
         except Exception:
             _FAILED.add()
             if clock() - started > CALM:
-                pause = FIRST_PAUSE
+                backoff.reset()
+            pause = backoff.next_delay()
             log.exception("%s failed; restarting in %g s", name, pause)
         await asyncio.sleep(pause)
-        pause = min(2 * pause, LONGEST_PAUSE)

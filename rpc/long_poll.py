@@ -6,7 +6,6 @@ and retried with jittered backoff.
 """
 
 import asyncio
-import contextlib
 import inspect
 import logging
 import random
@@ -15,7 +14,9 @@ from typing import Any, Generic, NamedTuple, NoReturn, TypeVar
 
 import msgspec
 
+from eventloop.backoff import UP_TO_HALF_LESS, Backoff
 from eventloop.fairness import checkpoint
+from eventloop.versioned import Versioned
 from model.errors import NO_SERVERS, RpcError
 from model.go.durations import SECOND
 from model.load import USAGE
@@ -89,7 +90,7 @@ class Follower(Generic[T]):
         self._failing_since: float | None = None
         self.on_change: list[Callable[[], None]] = []
         """Called when the answer changes, and when the first query fails."""
-        self._changed = asyncio.Event()
+        self._notifications = Versioned()
         self._scope: asyncio.Timeout | None = None
         self._is_outdated = False
         """Whether `ask_again` was called while no query was in flight."""
@@ -134,10 +135,8 @@ class Follower(Generic[T]):
 
     async def wait(self, version: int, seconds: float | None = None) -> bool:
         """Wait for a later version, or the first failure; return whether there is a later version."""
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(seconds):
-                while self.version == version and not (version == 0 and self.error is not None):
-                    await self._changed.wait()
+        if self.version == version and not (version == 0 and self.error is not None):
+            await self._notifications.wait(seconds=seconds)
         return self.version != version
 
     async def run(self, index: int = 0) -> None:
@@ -160,10 +159,10 @@ class Follower(Generic[T]):
                     await self._handle_failure(error, failures)
                 except Done:
                     return
-                max_pause = min(self.pace.longest_pause, self.pace.first_pause * 2 ** min(failures, 16))
-                if isinstance(error, RpcError) and error.contains(NO_SERVERS):
-                    max_pause = self.pace.first_pause  # Retrying puts no load on any server, and a new one may appear.
-                index, failures, pause = 0, failures + 1, max_pause * random.uniform(0.5, 1.0)
+                # Retrying without servers puts no load on any, and a new one may appear.
+                has_no_servers = isinstance(error, RpcError) and error.contains(NO_SERVERS)
+                backoff = Backoff(self.pace.first_pause, self.pace.longest_pause, UP_TO_HALF_LESS)
+                index, failures, pause = 0, failures + 1, backoff.delay_after(0 if has_no_servers else failures)
             if pause > 0:
                 try:
                     await self._interruptible(asyncio.sleep(pause))
@@ -241,8 +240,7 @@ class Follower(Generic[T]):
             self._notify()
 
     def _notify(self) -> None:
-        self._changed.set()
-        self._changed = asyncio.Event()
+        self._notifications.advance()
         for callback in self.on_change:
             callback()
 

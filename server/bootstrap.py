@@ -10,6 +10,7 @@ import logging
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple, Protocol
 
+from eventloop.backoff import Backoff
 from eventloop.supervisor import supervise
 from gossip.consul import ServerInfo
 from gossip.core import Status
@@ -115,7 +116,7 @@ class Bootstrap:
             log.warning("%s", text)
 
     async def _run(self) -> None:
-        delay = MIN_RETRY_DELAY
+        backoff = Backoff(MIN_RETRY_DELAY, MAX_RETRY_DELAY)
         while self._raft.is_new:
             self._pool_changed = False
             voters = [info for info in self._servers() if info.status is Status.ALIVE and info.voter]
@@ -134,8 +135,7 @@ class Bootstrap:
             elif min(reports) == self._raft.id and self._raft.is_new:
                 await self._bootstrap(voters, reports)
                 return
-            await asyncio.sleep(delay)
-            delay = min(delay * 2, MAX_RETRY_DELAY)
+            await asyncio.sleep(backoff.next_delay())
 
     async def _collect_reports(self, servers: list[ServerInfo]) -> list[PeerReport | Exception]:
         async def fetch(info: ServerInfo) -> PeerReport | Exception:

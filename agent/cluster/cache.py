@@ -18,6 +18,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, NamedTuple
 
 from agent.config.settings import RateLimit
+from eventloop.versioned import Versioned
 from model.codec.wire import Wire
 from model.errors import ACL_NOT_FOUND, PERMISSION_DENIED, RpcError
 from model.metrics import METRICS
@@ -107,7 +108,7 @@ class _Entry:
         self.follower: Follower[None] | None = None
         self.refused: RpcError | None = None
         """Why the entry is no longer followed: the caller may no longer read it."""
-        self.changed = asyncio.Event()
+        self.changes = Versioned()
 
     @property
     def index(self) -> int:
@@ -118,12 +119,11 @@ class _Entry:
             self.invalidate()
             self.followed = FollowedReply(reply, self.follower is not None)
         self.reply, self.heard, self.lost = reply, now, None
-        self.changed.set()
-        self.changed = asyncio.Event()
+        self.changes.advance()
 
     def refuse(self, error: RpcError) -> None:
         self.refused = error
-        self.changed.set()
+        self.changes.advance()
 
     def invalidate(self) -> None:
         self.followed.is_valid = False
@@ -222,7 +222,7 @@ class Cache:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(min(seconds, max_wait)):
                     while entry.index == args.min_query_index and entry.refused is None:
-                        await entry.changed.wait()
+                        await entry.changes.wait()
             if entry.refused is not None:
                 raise RpcError(entry.refused.text)
             entry.used = self._clock()

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import IO, Any
 
 from agent.cluster.stale_reads import StaleReads
+from eventloop.backoff import pause_before_retry
 from eventloop.offload import run_or_offload
-from eventloop.retries import pause_before_retry
 from gossip.consul import check_admission, client_tags, find_log_format, parse_server
 from gossip.core import LAN, LOCAL, EventKind, Member, MemberEvent, Status
 from gossip.driver import Event, Gossip, JoinError

@@ -10,6 +10,7 @@ from typing import Any
 import msgpack
 import msgspec
 
+from eventloop.versioned import Versioned
 from gossip.core import UserEvent as Gossiped
 from model.go.regexp import RegexpError, compile_regexp
 
@@ -104,7 +105,7 @@ class Events:
         self._node = node
         self._services = services
         self._recent: deque[Event] = deque(maxlen=KEEP)
-        self._new_event = asyncio.Event()
+        self._changes = Versioned()
         self._internal = internal
 
     def make(self, name: str, payload: bytes, node: str, service: str, tag: str) -> Event:
@@ -129,8 +130,7 @@ class Events:
             internal(event)
             return
         self._recent.append(event)
-        self._new_event.set()
-        self._new_event = asyncio.Event()
+        self._changes.advance()
 
     def _is_for_this_node(self, event: Event) -> bool:
         if event.node_filter and not _matches(event.node_filter, self._node):
@@ -156,11 +156,7 @@ class Events:
             current_index = _index_of(events[-1]) if events else 1
             if not index or current_index != index or loop.time() >= deadline:
                 return events, current_index
-            try:
-                async with asyncio.timeout(deadline - loop.time()):
-                    await self._new_event.wait()
-            except TimeoutError:
-                pass
+            await self._changes.wait(seconds=deadline - loop.time())
 
 
 def _index_of(event: Event) -> int:

@@ -7,13 +7,13 @@ waits for a newer index, and gets the last reply when it times out.
 """
 
 import asyncio
-import random
 import time
 from collections.abc import Awaitable, Callable
 from typing import Any
 
 import msgspec
 
+from eventloop.backoff import HALF_EITHER_WAY, Backoff
 from model.errors import NO_SERVERS, RpcError
 from model.go.durations import SECOND
 from model.store.clock_cache import ClockCache
@@ -82,7 +82,7 @@ class StaleReads:
 
     async def read(self, method: str, args: Query) -> Any:
         """Return the reply of any server, or the last one. Raises RpcError, ConnectionError when there is none."""
-        started, pause = time.monotonic(), PAUSE
+        started, backoff = time.monotonic(), Backoff(PAUSE, LONGEST_PAUSE, HALF_EITHER_WAY)
         current_args = args
         while True:
             try:
@@ -98,8 +98,7 @@ class StaleReads:
                         raise
                     return last
                 current_args = reset_index(current_args, error)
-            await asyncio.sleep(pause * (0.5 + random.random()))
-            pause = min(pause * 2, LONGEST_PAUSE)
+            await asyncio.sleep(backoff.next_delay())
 
     async def _try_servers(self, method: str, args: Query) -> Any:
         """Try each server once. Raises the last error; ConnectionError if none has responded."""

@@ -16,6 +16,7 @@ import msgspec
 from agent.security.leaf_certificates import LeafCertificates
 from eventloop.fairness import checkpoint, defer
 from eventloop.offload import BudgetExceeded, run_within_budget
+from eventloop.versioned import Versioned
 from mesh.services.localities import UNKNOWN_LOCALITY
 from mesh.snapshot.compose import Composition, compose
 from mesh.snapshot.dependencies import Dependency, Identity
@@ -87,37 +88,26 @@ class ClusterSettings(NamedTuple):
     recursors: tuple[Endpoint, ...] = ()
 
 
-class ProxySnapshotHandle:
+class ProxySnapshotHandle(Versioned):
     """The current snapshot of one proxy. `version` counts its changes; 0: there is none yet."""
 
     def __init__(self) -> None:
+        super().__init__()
         self.snapshot: Snapshot | None = None
-        self.version = 0
         self.on_change: list[Callable[[], None]] = []
         self.thread_callbacks: list[Callable[[Snapshot], None]] = []
         """Called by the thread that has composed a large snapshot, so that dependent work is done there, too."""
         self.needs_thread = False
         """Whether composing is slow enough to need a thread."""
-        self._changed = asyncio.Event()
 
     def update(self, snapshot: Snapshot | None) -> None:
         """Replace the snapshot; None: the proxy is no longer registered."""
         if snapshot == self.snapshot:
             return
         self.snapshot = snapshot
-        self.version += 1
-        self._changed.set()
-        self._changed = asyncio.Event()
+        self.advance()
         for callback in self.on_change:
             callback()
-
-    async def wait(self, version: int, seconds: float | None = None) -> bool:
-        """Wait for the version to differ from the given one; returns whether it does."""
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(seconds):
-                while self.version == version:
-                    await self._changed.wait()
-        return self.version != version
 
 
 _FollowerKey = tuple[Dependency[Any], str]

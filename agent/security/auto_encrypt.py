@@ -7,7 +7,6 @@ stored on disk: an agent requests a new one at each start, unless it has `auto_c
 
 import asyncio
 import logging
-import random
 import ssl
 import time
 from collections.abc import Awaitable, Callable
@@ -23,6 +22,7 @@ from agent.security.tls_contexts import (
     https_context,
     rpc_rules,
 )
+from eventloop.backoff import HALF_EITHER_WAY, Backoff
 from mesh.identity import certificates
 from mesh.identity.spiffe import AgentIdentity
 from model.codec.wire import Wire
@@ -92,7 +92,7 @@ async def call_until_reply(
 
     `find_addresses` returns the addresses, and is called in each round; `make_args` creates the arguments of one call.
     """
-    retry_interval = 1.0
+    backoff = Backoff(1.0, MAX_RETRY_INTERVAL, HALF_EITHER_WAY)
     context = auto_tls_context(config)
     while True:
         for address in await find_addresses():
@@ -103,8 +103,7 @@ async def call_until_reply(
                 continue
             log.info("received a certificate through auto_encrypt: server=%s", address)
             return reply
-        await asyncio.sleep(retry_interval * (0.5 + random.random()))
-        retry_interval = min(retry_interval * 2, MAX_RETRY_INTERVAL)
+        await asyncio.sleep(backoff.next_delay())
 
 
 async def request_first_certificate(config: Config, dialer: Dialer, token: Callable[[], str]) -> InitialCertificate:

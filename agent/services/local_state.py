@@ -20,6 +20,7 @@ from agent.security.tokens import AgentTokens
 from agent.services.catalog_diff import PendingChanges, adopt_catalog_tags, compute_catalog_diff, stagger
 from eventloop.offload import run_or_offload
 from eventloop.supervisor import supervise
+from eventloop.versioned import Versioned
 from mesh.services.stopped_agents import stopping_check
 from model.codec.wire import WireError
 from model.errors import NO_LEADER, RpcError
@@ -128,7 +129,7 @@ class LocalState:
         self._needs_full_sync = True
         """Whether the next sync reads the catalog; true for the first sync, after a failure, and periodically."""
         self._dirty = asyncio.Event()
-        self._changed = asyncio.Event()
+        self._revisions = Versioned()
         self._task: asyncio.Task[None] | None = None
         self.on_change: list[Callable[[str], None]] = []
         self.on_catalog_read: list[Callable[[list[HealthCheck]], None]] = []
@@ -302,18 +303,13 @@ class LocalState:
 
     def _notify_change(self, service_id: str) -> None:
         self._schedule_sync()
-        self._changed.set()
-        self._changed = asyncio.Event()
+        self._revisions.advance()
         for callback in self.on_change:
             callback(service_id)
 
     async def wait_for_change(self, seconds: float) -> None:
         """Return after a change, or after `seconds`."""
-        try:
-            async with asyncio.timeout(seconds):
-                await self._changed.wait()
-        except TimeoutError:
-            return
+        await self._revisions.wait(seconds=seconds)
 
     def checks_of(self, service_id: str) -> list[HealthCheck]:
         """Return the checks of a service ("" for the node's own)."""

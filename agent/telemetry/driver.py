@@ -24,6 +24,7 @@ from agent.telemetry.process_gauges import update_process_gauges
 from eventloop.resolver import connection_target, resolve_host
 from eventloop.tasks import Tasks
 from eventloop.threads import run_detached
+from eventloop.versioned import Versioned
 from model.go.json import encode_json
 from model.metrics import INTERVAL, METRICS, Interval, Metrics
 from rpc.streams import send
@@ -54,7 +55,7 @@ class TelemetryDriver:
         self._hostname = hostname or socket.gethostname()
         self.naming = MetricNames(settings, self._hostname)
         self._tasks = Tasks(log)
-        self._interval_closed = asyncio.Event()
+        self._intervals = Versioned()
         self._last_interval: Interval | None = None
         self._unsubscribers = [registry.on_roll(sources), registry.on_roll(update_process_gauges)]
         self._stream_count = 0
@@ -122,8 +123,7 @@ class TelemetryDriver:
         try:
             await write(encode_json(self.json()) + b"\n")
             while True:
-                interval_closed = self._interval_closed
-                await interval_closed.wait()
+                await self._intervals.wait()
                 if self._last_interval is not None:
                     await write(encode_json(format_json(self._last_interval, self.naming)) + b"\n")
         finally:
@@ -136,8 +136,7 @@ class TelemetryDriver:
             now = time.time()
             await asyncio.sleep(INTERVAL - now % INTERVAL)
             self._last_interval = self._registry.roll(time.time())
-            closed_event, self._interval_closed = self._interval_closed, asyncio.Event()
-            closed_event.set()
+            self._intervals.advance()
 
     def _compose_lines(self, cursor: SeriesCursor, tags: tuple[str, ...] | None, with_gauges: bool) -> list[str]:
         gauges = self._registry.poll_gauges() if with_gauges else []

@@ -12,6 +12,7 @@ from urllib.parse import quote, urlencode
 from agent.config.definitions.watch_types import next_index
 from agent.config.definitions.watches import HttpHandler, ScriptHandler, WatchDefinition, parse_watch
 from agent.config.urls import strip_credentials
+from eventloop.backoff import Backoff, quadratic
 from eventloop.programs import Program, run_program
 from http_client.client import send
 from http_client.request import Request, Tls
@@ -62,7 +63,7 @@ class WatchRunner:
         await asyncio.gather(*tasks, return_exceptions=True)
 
     async def _run_watch(self, watch: WatchDefinition) -> None:
-        index, failures = 0, 0
+        index, backoff = 0, Backoff(RETRY_INTERVAL, MAX_RETRY_INTERVAL, growth=quadratic)
         last: Any = self  # Sentinel: differs from every result.
         while True:
             try:
@@ -72,13 +73,12 @@ class WatchRunner:
                     raise ValueError(f"Unexpected response code: {status} ({text[:200]})")
                 result = watch.query.convert(json.loads(body) if status == 200 else None)
             except (ValueError, LookupError, TypeError) as error:
-                failures += 1
-                pause = min(RETRY_INTERVAL * failures**2, MAX_RETRY_INTERVAL)
+                pause = backoff.next_delay()
                 log.error("Watch errored: type=%s error=%s retry=%gs", watch.kind, error, pause)
                 await asyncio.sleep(pause)
                 index = 0
                 continue
-            failures = 0
+            backoff.reset()
             index = next_index(index, reply_index, watch.query.resets)
             if not reply_index:
                 await asyncio.sleep(POLL_INTERVAL)

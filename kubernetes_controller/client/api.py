@@ -2,7 +2,6 @@
 
 import asyncio
 import logging
-import random
 import re
 import ssl
 from collections.abc import AsyncIterator, Callable
@@ -12,6 +11,7 @@ from urllib.parse import urlencode
 
 import msgspec
 
+from eventloop.backoff import UP_TO_HALF_LESS, Backoff
 from http_client.client import ConnectionPool, Response, send
 from http_client.request import Request, Tls
 from http_client.response import ExchangeError
@@ -156,7 +156,7 @@ class KubernetesApi:
         """Yield all objects of a collection, and then every change, forever."""
         decoders = _decoders(kind)
         clock = asyncio.get_running_loop().time
-        pause, version = MIN_PAUSE, ""
+        backoff, version = Backoff(MIN_PAUSE, MAX_PAUSE, UP_TO_HALF_LESS), ""
         while True:
             try:
                 if not version:
@@ -173,7 +173,7 @@ class KubernetesApi:
                     if change is not None:
                         yield change
                 if clock() - started > MAX_PAUSE:  # The API server ends every watch after a while.
-                    pause = MIN_PAUSE
+                    backoff.reset()
                     continue
             except _Expired:
                 version = ""
@@ -181,8 +181,7 @@ class KubernetesApi:
                 log.warning("cannot watch Kubernetes objects: path=%s error=%s", path, error)
             except (ExchangeError, TimeoutError, OSError, ValueError, msgspec.DecodeError) as error:
                 log.warning("the watch was interrupted: path=%s error=%s", path, str(error) or type(error).__name__)
-            await asyncio.sleep(pause * random.uniform(0.5, 1.0))
-            pause = min(2 * pause, MAX_PAUSE)
+            await asyncio.sleep(backoff.next_delay())
 
     async def _list_pages(
         self, path: str, page: msgspec.json.Decoder[Any], options: dict[str, str]

@@ -2,10 +2,10 @@
 
 import asyncio
 import logging
-import random
 from collections.abc import Awaitable, Callable, Hashable
 from typing import Generic, TypeVar
 
+from eventloop.backoff import UP_TO_HALF_LESS, Backoff
 from eventloop.fairness import checkpoint
 
 log = logging.getLogger("lictor.kubernetes")
@@ -27,7 +27,7 @@ class WorkQueue(Generic[K]):
         self._handler = handler
         self._pending: dict[K, None] = {}
         self._running: set[K] = set()
-        self._failure_counts: dict[K, int] = {}
+        self._backoffs: dict[K, Backoff] = {}
         self._errors: dict[K, str] = {}
         self._delayed: dict[K, asyncio.TimerHandle] = {}
         self._wakeup = asyncio.Event()
@@ -75,7 +75,7 @@ class WorkQueue(Generic[K]):
             self._running.add(key)
             try:
                 await self._handler(key)
-                self._failure_counts.pop(key, None)
+                self._backoffs.pop(key, None)
                 self._errors.pop(key, None)
             except Exception as error:
                 self._retry(key, error)
@@ -84,10 +84,9 @@ class WorkQueue(Generic[K]):
                 self._wakeup.set()
 
     def _retry(self, key: K, error: Exception) -> None:
-        failures = self._failure_counts.get(key, 0)
-        self._failure_counts[key] = failures + 1
+        backoff = self._backoffs.setdefault(key, Backoff(MIN_PAUSE, MAX_PAUSE, UP_TO_HALF_LESS))
         self._errors[key] = str(error) or type(error).__name__
-        pause = min(MIN_PAUSE * 2 ** min(failures, 12), MAX_PAUSE) * random.uniform(0.5, 1.0)
-        if failures == 0 or pause > MAX_PAUSE / 2:
+        pause = backoff.next_delay()
+        if backoff.failures == 1 or pause > MAX_PAUSE / 2:
             log.warning("%s %s: %s; retrying in %.1f s", self._name, key, self._errors[key], pause)
         self.add_after(key, pause)

@@ -12,6 +12,7 @@ from typing import Annotated, NamedTuple, Protocol
 
 import msgspec
 
+from eventloop.backoff import Backoff, exponential
 from eventloop.threads import run_detached
 from mesh.pod_proxies import Network, PodProxy
 from model.durable_files import write_atomically
@@ -132,13 +133,13 @@ class PodRegistry:
                 del self._join_tasks[network]
 
     async def _wait_for_login(self, request: JoinRequest) -> ProxyIdentity:
-        login, last_reason, pause = self._login(request), "", MIN_PAUSE
+        login, last_reason = self._login(request), ""
+        backoff = Backoff(MIN_PAUSE, MAX_PAUSE, growth=exponential(1.5))
         while isinstance(result := await run_detached(login), str):
             if result != last_reason:
                 last_reason = result
                 log.info("Pod %s/%s: waiting until %s", request.namespace, request.name, last_reason)
-            await asyncio.sleep(pause)
-            pause = min(1.5 * pause, MAX_PAUSE)
+            await asyncio.sleep(backoff.next_delay())
         return result
 
     def _cancel_join(self, network: str) -> None:

@@ -7,6 +7,7 @@ removes old roots.
 import asyncio
 import logging
 
+from eventloop.backoff import Backoff
 from model.errors import RpcError
 from server.query.context import Context
 from server.raft.errors import RaftError
@@ -28,15 +29,16 @@ class CaMaintenance:
         """Maintain the authority until cancelled."""
         if not self._context.connect_enabled:
             return
-        pause, problem = MIN_PAUSE, ""
+        backoff, problem = Backoff(MIN_PAUSE, MAX_PAUSE), ""
         while True:
             try:
                 await self._context.ca.maintain()
                 if problem:
                     log.info("the certificate authority has recovered")
+                backoff.reset()
                 pause, problem = PERIOD, ""
             except (RpcError, RaftError) as error:
                 if str(error) != problem:  # It may last for hours.
                     log.warning("the certificate authority failed, will retry: error=%s", error)
-                problem, pause = str(error), MIN_PAUSE if not problem else min(2 * pause, MAX_PAUSE)
+                pause, problem = backoff.next_delay(), str(error)
             await asyncio.sleep(pause)

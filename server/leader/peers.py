@@ -6,11 +6,11 @@ Only the leader talks to peers, since it writes what they export. Peers try all 
 import asyncio
 import hmac
 import logging
-import random
 from typing import Any
 
 import msgspec
 
+from eventloop.backoff import UP_TO_HALF_LESS, Backoff
 from eventloop.tasks import Tasks
 from model.codec.protobuf import ProtobufError
 from model.commands import CommandType
@@ -136,7 +136,7 @@ class PeerStreams:
 
     async def _dial(self, peering_id: str) -> None:
         """Keep a stream to a peer open until the peering ends."""
-        context, failures = self._context, 0
+        context, failures, backoff = self._context, 0, Backoff(MIN_PAUSE, MAX_PAUSE, UP_TO_HALF_LESS)
         while True:
             row = context.fsm.store.peerings.rows.get(peering_id)
             if row is None or row.state in (DELETING, TERMINATED):
@@ -164,8 +164,7 @@ class PeerStreams:
             log.log(level, "cannot connect to a peer: peer=%s error=%s", row.name, "; ".join(problems))
             # A gateway may choose another server the next time; but a cluster may also be without a leader for hours.
             delayed_failures = max(0, failures - MAX_MISROUTED) if is_misrouted else failures
-            pause = min(MAX_PAUSE, MIN_PAUSE * 2 ** min(delayed_failures, 10))
-            await asyncio.sleep(pause * random.uniform(0.5, 1.0))
+            await asyncio.sleep(backoff.delay_after(delayed_failures))
 
     async def _run_stream(self, row: Peering, address: str) -> None:
         """Run one stream, from its opening to its end. Raises the error that ended it."""

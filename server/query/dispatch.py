@@ -6,8 +6,8 @@ from typing import Any
 
 import msgspec
 
+from eventloop.backoff import pause_before_retry
 from eventloop.offload import run_or_offload
-from eventloop.retries import pause_before_retry
 from model.codec.wire import Wire
 from model.errors import CONNECT_NOT_ENABLED, NO_LEADER, NO_PATH_TO_DATACENTER, UNKNOWN_METHOD, RpcError
 from model.load import USAGE

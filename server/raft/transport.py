@@ -16,6 +16,7 @@ from typing import Final
 
 import msgspec
 
+from eventloop.backoff import Backoff
 from rpc.dial import Dialer
 from rpc.streams import send, set_acknowledgement_timeout
 from server.raft.hashicorp.connections import FIRST_BYTES
@@ -259,13 +260,12 @@ class _Peer:
             self.task.cancel()
 
     async def _run(self) -> None:
-        delay = 0.05
+        backoff, failures = Backoff(0.05, 1.0), 0
         while True:
             await self._wake.wait()
             connection = await self._dial()
-            delay = min(delay * 2, 1.0)
+            failures = failures + 1 if connection is None else 0
             if connection is not None:
-                delay = 0.05
                 reader, writer = connection
                 # The other side never sends on this connection, so a read only returns at its end. Waiting for that
                 # lets an idle sender detect a restarted peer before it loses a message to it.
@@ -280,7 +280,7 @@ class _Peer:
             self._transport.on_unreachable(self.id)  # Messages in flight are lost.
             self.queue.clear()
             self._wake.clear()
-            await asyncio.sleep(delay)
+            await asyncio.sleep(backoff.delay_after(failures))
 
     async def _dial(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter] | None:
         address = self._transport.find_address(self.id)

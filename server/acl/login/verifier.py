@@ -12,6 +12,7 @@ from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple, TypeVar
 
+from eventloop.backoff import Backoff
 from model.structs.acl import ACLAuthMethod
 from server.acl.login import (
     aws_iam,
@@ -223,17 +224,16 @@ class Verifier:
 
     async def _fetch_from_aws(self, settings: aws_settings.AwsSettings, request: HttpRequest) -> HttpResponse:
         """Send a request to AWS, with as many retries as the settings allow."""
-        retry = 0
+        backoff = Backoff(_RETRY_DELAY)
         while True:
             try:
                 response = await self._fetch(request)
-                if not aws_iam.is_retryable(response) or retry == settings.retries:
+                if not aws_iam.is_retryable(response) or backoff.failures == settings.retries:
                     return response
             except http_request.RequestFailed:
-                if retry == settings.retries:
+                if backoff.failures == settings.retries:
                     raise
-            await asyncio.sleep(_RETRY_DELAY * 2**retry)
-            retry += 1
+            await asyncio.sleep(backoff.next_delay())
 
 
 def _error_prefix(settings: JwtSettings) -> str:

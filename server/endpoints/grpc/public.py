@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Callable
 from typing import TypeVar
 
-from eventloop.retries import pause_before_retry
+from eventloop.backoff import pause_before_retry
 from model.acl.topics import RIGHTS_TOPIC, token_topic
 from model.errors import (
     ACL_NOT_FOUND,

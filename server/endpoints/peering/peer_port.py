@@ -8,6 +8,7 @@ import logging
 import time
 
 from connect_proxy.identity import load_from_memory
+from eventloop.backoff import Backoff
 from mesh.identity import certificates
 from mesh.identity.spiffe import ServerIdentity, peering_server_name
 from model.codec.protobuf import ProtobufError
@@ -40,7 +41,7 @@ async def serve_peers(context: Context) -> None:
         call.send(encode(reply))
 
     context.peer_port.methods[EXCHANGE] = coroutine(exchange)
-    pause = MIN_PAUSE
+    backoff = Backoff(MIN_PAUSE, MAX_PAUSE)
     while True:
         store, watch = context.fsm.store, Watch()
         if not store.connect_ca.list_roots(watch)[0]:
@@ -49,10 +50,10 @@ async def serve_peers(context: Context) -> None:
         roots_index = store.connect_ca.list_roots()[1]
         try:
             seconds = await _renew_certificate(context)
-            pause = MIN_PAUSE
+            backoff.reset()
         except (RpcError, ConnectionError) as error:
             log.debug("no certificate for peers yet: error=%s", error)
-            seconds, pause = pause, min(2 * pause, MAX_PAUSE)  # The leader may wait hours for Vault.
+            seconds = backoff.next_delay()  # The leader may wait hours for Vault.
         store, watch = context.fsm.store, Watch()
         if store.connect_ca.list_roots(watch)[1] == roots_index:  # Otherwise they changed during signing.
             await watch.wait(store.watches, seconds)

@@ -12,6 +12,7 @@ from agent.cli.child_process import StopRequested, handle_stop_signals, run_with
 from agent.cli.client import ApiClient, ApiError, error_from_response
 from agent.cli.flags import Flags, fail
 from agent.config.definitions.watch_types import TYPES, InvalidWatch, WatchQuery, create_query, next_index
+from eventloop.backoff import Backoff, quadratic
 from model.go.errors import go_text
 
 RETRY_INTERVAL = 5.0
@@ -58,19 +59,18 @@ def watch(flags: Flags) -> int:
 
 def _run_on_changes(api: ApiClient, query: WatchQuery, flags: Flags) -> int:
     """Run the command with each new result until it fails."""
-    index, failures = 0, 0
+    index, backoff = 0, Backoff(RETRY_INTERVAL, MAX_RETRY_INTERVAL, growth=quadratic)
     last: Any = _run_on_changes  # Sentinel: differs from every result.
     while True:
         try:
             result, reply_index = _send_query(api, query, index)
         except (ApiError, ValueError) as error:
-            failures += 1
-            pause = min(RETRY_INTERVAL * failures**2, MAX_RETRY_INTERVAL)
+            pause = backoff.next_delay()
             print(f"Watch (type: {flags['type']}) errored: {error}, retry in {pause:g}s", file=sys.stderr, flush=True)
             time.sleep(pause)
             index = 0
             continue
-        failures = 0
+        backoff.reset()
         index = next_index(index, reply_index, query.resets)
         if not reply_index:
             time.sleep(POLL_INTERVAL)

@@ -13,6 +13,7 @@ from agent.cli.commands.connect.envoy import exec_envoy, find_binary
 from agent.cli.commands.kubernetes.pod_login import PodIdentity, PodLogin, ServerPool
 from agent.cli.errors import ApiError, CommandError
 from agent.cli.flags import Flags, fail
+from eventloop.backoff import Backoff, exponential
 from mesh.envoy.bootstrap.config import Address, Bootstrap, BootstrapError, compose_bootstrap
 from model.go.errors import go_text
 
@@ -92,7 +93,7 @@ def read_file(file: str) -> str:
 
 def _wait_for_registration(login: PodLogin) -> dict[str, Any]:
     """Return the Pod's proxy, once it is in the catalog."""
-    last_message, retry_interval = "", RETRY_INTERVAL
+    last_message, backoff = "", Backoff(RETRY_INTERVAL, MAX_RETRY_INTERVAL, growth=exponential(1.5))
     while True:
         waits_for = login.pending_step
         try:
@@ -104,8 +105,7 @@ def _wait_for_registration(login: PodLogin) -> dict[str, Any]:
         if text != last_message:
             last_message = text
             print(text, file=sys.stderr, flush=True)
-        time.sleep(retry_interval)
-        retry_interval = min(1.5 * retry_interval, MAX_RETRY_INTERVAL)
+        time.sleep(backoff.next_delay())
 
 
 def await_proxy(flags: Flags) -> int:

@@ -14,6 +14,7 @@ from collections.abc import Awaitable, Callable
 from agent.http.descriptions import Operation, Param, Raw
 from agent.http.routing import TEXT, ApiRequest, ApiResponse, HttpError, route
 from agent.http.transport.client_limits import Bodies, accepts_gzip
+from eventloop.backoff import Backoff
 
 MOST = 100
 """Maximum reads in one stream."""
@@ -156,7 +157,8 @@ async def keep_telling(read: str, ask: Ask, tell: Tell) -> None:
     last_index = int(index_match[1]) if index_match else 0
     base_query = "&".join(part for part in parts if not part.startswith(("index=", "wait=")))
     last_sent: tuple[int, int] | None = None
-    retry_delay, interval = SOON, REST
+    retries, rests = Backoff(SOON, LATE), Backoff(REST, MOST_REST)
+    rests.next_delay()  # The first response counts as a change.
     while True:
         started = time.monotonic()
         status, body, index = await ask(f"{path}?{base_query}{'&' if base_query else ''}index={last_index}&wait={WAIT}")
@@ -173,11 +175,13 @@ async def keep_telling(read: str, ask: Ask, tell: Tell) -> None:
         last_sent = response
         if failed:
             last_index = 0
-            await asyncio.sleep(retry_delay)
-            retry_delay = min(retry_delay * 2, LATE)
+            await asyncio.sleep(retries.next_delay())
             continue
-        interval = REST if elapsed > QUIET else min(interval * 2, MOST_REST)
+        retries.reset()
+        if elapsed > QUIET:
+            rests.reset()
+        interval = rests.next_delay()
         # Not every read that returns an index blocks until the next one.
         is_blocking = index != last_index or elapsed > QUIET
-        last_index, retry_delay = index, SOON
+        last_index = index
         await asyncio.sleep(interval if index and is_blocking else AGAIN)
