@@ -3,15 +3,27 @@
 A message that the client's window has no room for is queued here; `unsent` returns the queued bytes, so that handlers
 can wait too. A client that violates the protocol loses its call, or the connection where HTTP/2 says so.
 
-The `h2` package is too slow for thousands of Envoys: `docs/decisions/libraries.md`.
+The `h2` package needs too much memory and CPU time for thousands of Envoys: `docs/decisions/libraries.md`.
 """
 
 from typing import NamedTuple
 
 from hpack import Decoder, HPACKError
+from hyperframe.frame import (
+    ContinuationFrame,
+    DataFrame,
+    Frame,
+    GoAwayFrame,
+    HeadersFrame,
+    PingFrame,
+    PushPromiseFrame,
+    RstStreamFrame,
+    SettingsFrame,
+    WindowUpdateFrame,
+)
 
 from rpc.grpc import frames
-from rpc.grpc.frames import ConnectionBroken, ErrorCode, Frame
+from rpc.grpc.frames import ConnectionBroken, ErrorCode
 from rpc.grpc.status import Code, encode_text
 
 MAX_CALLS = 100
@@ -183,58 +195,55 @@ class Connection:
         )
 
     def _on_frame(self, frame: Frame, events: list[CallEvent]) -> None:
-        kind, call, payload = frame.kind, frame.stream, frame.payload
+        kind, call = frame.type, frame.stream_id
         if not self._settled and kind != frames.SETTINGS:
             raise ConnectionBroken(ErrorCode.PROTOCOL_ERROR)
         if self._block is not None and (kind != frames.CONTINUATION or call != self._block[0]):
             raise ConnectionBroken(ErrorCode.PROTOCOL_ERROR)
-        if kind in _STREAM_FRAMES and (not call or (call > self._last and kind not in _OPENING_FRAMES)):
+        if call > self._last and kind in (frames.DATA, frames.RESET):
             raise ConnectionBroken(ErrorCode.PROTOCOL_ERROR)
-        if kind in _CONNECTION_FRAMES and call:
-            raise ConnectionBroken(ErrorCode.PROTOCOL_ERROR)
-        if (size := _FIXED_SIZES.get(kind)) is not None and len(payload) != size:
-            raise ConnectionBroken(ErrorCode.FRAME_SIZE_ERROR)
-        if kind == frames.DATA:
-            self._on_data(frame, events)
-        elif kind == frames.HEADERS:
-            self._block = call, bool(frame.flags & frames.END_STREAM), bytearray(frame.content())
-            self._read_headers(frame, events)
-        elif kind == frames.CONTINUATION:
-            if self._block is None or not payload:  # An endless series of empty frames would be an attack.
+        match frame:
+            case DataFrame():
+                self._on_data(frame, events)
+            case HeadersFrame():
+                self._block = call, "END_STREAM" in frame.flags, bytearray(frame.data)
+                self._read_headers(frame, events)
+            case ContinuationFrame():
+                if self._block is None or not frame.data:  # An endless series of empty frames would be an attack.
+                    raise ConnectionBroken(ErrorCode.PROTOCOL_ERROR)
+                self._block[2].extend(frame.data)
+                self._read_headers(frame, events)
+            case WindowUpdateFrame():
+                self._on_window_update(call, frame.window_increment, events)
+            case SettingsFrame():
+                self._on_settings(frame)
+            case PingFrame():
+                if "ACK" not in frame.flags:
+                    self._out += frames.encode_frame(frames.PING, frames.ACK, 0, frame.opaque_data)
+                elif (confirmed_call := int.from_bytes(frame.opaque_data, "big")) in self._calls:
+                    events.append(ReadConfirmed(confirmed_call))
+            case RstStreamFrame():
+                state = self._calls.pop(call, None)
+                if state is None or not state.has_response:
+                    self._count_reset()
+                if state is not None:
+                    events.append(Aborted(call))
+            case GoAwayFrame():
+                # Without an error, calls in progress may finish (RFC 9113, 6.8); then the caller ends the connection.
+                self.closed = frame.error_code != ErrorCode.NO_ERROR
+            case PushPromiseFrame():
                 raise ConnectionBroken(ErrorCode.PROTOCOL_ERROR)
-            self._block[2].extend(payload)
-            self._read_headers(frame, events)
-        elif kind == frames.UPDATE:
-            self._on_window_update(call, int.from_bytes(payload, "big") & frames.MAX_WINDOW, events)
-        elif kind == frames.SETTINGS:
-            self._on_settings(frame)
-        elif kind == frames.PING:
-            if not frame.flags & frames.ACK:
-                self._out += frames.encode_frame(frames.PING, frames.ACK, 0, payload)
-            elif (confirmed_call := int.from_bytes(payload, "big")) in self._calls:
-                events.append(ReadConfirmed(confirmed_call))
-        elif kind == frames.RESET:
-            state = self._calls.pop(call, None)
-            if state is None or not state.has_response:
-                self._count_reset()
-            if state is not None:
-                events.append(Aborted(call))
-        elif kind == frames.GOAWAY:
-            # Without an error, calls in progress may finish (RFC 9113, 6.8); then the caller ends the connection.
-            self.closed = payload[4:8] != frames.encode_number(ErrorCode.NO_ERROR)
-        elif kind == frames.PUSH:
-            raise ConnectionBroken(ErrorCode.PROTOCOL_ERROR)
 
     def _count_reset(self) -> None:
         self._given_up += 1
         if self._given_up > MAX_RESETS:
             raise ConnectionBroken(ErrorCode.ENHANCE_YOUR_CALM)
 
-    def _on_settings(self, frame: Frame) -> None:
+    def _on_settings(self, frame: SettingsFrame) -> None:
         self._settled = True
-        if frame.flags & frames.ACK:
+        if "ACK" in frame.flags:
             return
-        for name, value in frames.parse_settings(frame.payload):
+        for name, value in frame.settings.items():
             if name == frames.INITIAL_WINDOW:
                 if value > frames.MAX_WINDOW:
                     raise ConnectionBroken(ErrorCode.FLOW_CONTROL_ERROR)
@@ -250,13 +259,13 @@ class Connection:
         """Enlarge the window of a call, or of the connection."""
         if not call:
             self._room += increment
-            if not increment or self._room > frames.MAX_WINDOW:
-                raise ConnectionBroken(ErrorCode.FLOW_CONTROL_ERROR if increment else ErrorCode.PROTOCOL_ERROR)
+            if self._room > frames.MAX_WINDOW:
+                raise ConnectionBroken(ErrorCode.FLOW_CONTROL_ERROR)
             self._widened = True
         elif (state := self._calls.get(call)) is not None:
             state.credit += increment
-            if not increment or self._first_room + state.credit > frames.MAX_WINDOW:
-                self._abort_call(call, ErrorCode.FLOW_CONTROL_ERROR if increment else ErrorCode.PROTOCOL_ERROR, events)
+            if self._first_room + state.credit > frames.MAX_WINDOW:
+                self._abort_call(call, ErrorCode.FLOW_CONTROL_ERROR, events)
             else:
                 self._flush(call, state)
 
@@ -274,7 +283,7 @@ class Connection:
         call, last, block = self._block
         if len(block) > MAX_HEADERS:
             raise ConnectionBroken(ErrorCode.ENHANCE_YOUR_CALM)
-        if not frame.flags & frames.END_HEADERS:
+        if "END_HEADERS" not in frame.flags:
             return
         self._block = None
         try:  # Even for refused calls: each block changes the decoder's table.
@@ -311,8 +320,8 @@ class Connection:
         self._calls[call].is_half_closed = True
         events.append(HalfClosed(call))
 
-    def _on_data(self, frame: Frame, events: list[CallEvent]) -> None:
-        call, size, data = frame.stream, len(frame.payload), frame.content()
+    def _on_data(self, frame: DataFrame, events: list[CallEvent]) -> None:
+        call, size = frame.stream_id, frame.body_len
         self._unacknowledged += size
         if self._unacknowledged > frames.WINDOW // 2:
             self._out += frames.encode_frame(frames.UPDATE, 0, 0, frames.encode_number(self._unacknowledged))
@@ -323,12 +332,12 @@ class Connection:
         if state.is_half_closed:
             self._abort_call(call, ErrorCode.STREAM_CLOSED, events)
             return
-        last = bool(frame.flags & frames.END_STREAM)
+        last = "END_STREAM" in frame.flags
         state.unacknowledged += size
         if state.unacknowledged > frames.WINDOW // 2 and not last:
             self._out += frames.encode_frame(frames.UPDATE, 0, call, frames.encode_number(state.unacknowledged))
             state.unacknowledged = 0
-        if self._parse_messages(call, state, data, events) and last:
+        if self._parse_messages(call, state, frame.data, events) and last:
             self._half_close(call, events)
 
     def _parse_messages(self, call: int, state: _Call, data: bytes, events: list[CallEvent]) -> bool:
@@ -376,16 +385,8 @@ class Connection:
             )
             del self._calls[call]
             self._given_up = max(0, self._given_up - 1)
-            if (
-                not state.is_half_closed
-            ):  # A client that is still sending must stop, as RFC 9113 specifies after a complete response.
+            if not state.is_half_closed:  # After a complete response, the client must stop sending (RFC 9113, 8.1).
                 self._reset(call, ErrorCode.NO_ERROR)
-
-
-_STREAM_FRAMES = frozenset((frames.DATA, frames.HEADERS, frames.PRIORITY, frames.RESET, frames.CONTINUATION))
-_OPENING_FRAMES = frozenset((frames.HEADERS, frames.PRIORITY, frames.CONTINUATION))
-_CONNECTION_FRAMES = frozenset((frames.SETTINGS, frames.PING, frames.GOAWAY))
-_FIXED_SIZES = {frames.PRIORITY: 5, frames.RESET: 4, frames.PING: 8, frames.UPDATE: 4}
 
 
 def _parse_metadata(fields: list[tuple[bytes, bytes]]) -> dict[str, str] | None:

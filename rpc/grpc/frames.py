@@ -1,10 +1,11 @@
-"""The HTTP/2 frames (RFC 9113) that a gRPC server needs: parsing and encoding."""
+"""The HTTP/2 frames (RFC 9113) that a gRPC server needs. `hyperframe` parses them; they are encoded here."""
 
 from collections.abc import Iterator
 from enum import IntEnum
-from typing import NamedTuple
 
-from model.codec.protobuf import encode_varint
+from hpack.hpack import encode_integer
+from hyperframe.exceptions import HyperframeError, InvalidFrameError
+from hyperframe.frame import Frame
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 MAX_FRAME_PAYLOAD = 16384
@@ -17,8 +18,6 @@ _HEADER_BYTES = 9
 DATA, HEADERS, PRIORITY, RESET, SETTINGS, PUSH, PING, GOAWAY, UPDATE, CONTINUATION = range(10)
 END_STREAM = ACK = 1
 END_HEADERS = 4
-PADDED = 8
-HAS_PRIORITY = 32
 
 MAX_STREAMS, INITIAL_WINDOW, MAX_FRAME, MAX_HEADER_LIST = 3, 4, 5, 6
 """Settings."""
@@ -45,28 +44,6 @@ class ConnectionBroken(Exception):
         self.reason = reason
 
 
-class Frame(NamedTuple):
-    """One frame."""
-
-    kind: int
-    flags: int
-    stream: int
-    payload: bytes
-
-    def content(self) -> bytes:
-        """Return the payload of a DATA or HEADERS frame without padding and priority. Raises ConnectionBroken."""
-        if not self.flags & (PADDED | HAS_PRIORITY):
-            return self.payload
-        begin, end = 0, len(self.payload)
-        if self.flags & PADDED:
-            begin, end = 1, end - (self.payload[0] if self.payload else end)
-        if self.flags & HAS_PRIORITY and self.kind == HEADERS:
-            begin += 5
-        if begin > end:
-            raise ConnectionBroken(ErrorCode.PROTOCOL_ERROR)
-        return self.payload[begin:end]
-
-
 class FrameReader:
     """Parses a client's frames from bytes as they arrive."""
 
@@ -86,16 +63,22 @@ class FrameReader:
                 self._rest = data
                 return
             self._greeted, offset = True, len(PREFACE)
+        view = memoryview(data)
         while len(data) - offset >= _HEADER_BYTES:
-            length = int.from_bytes(data[offset : offset + 3], "big")
-            if length > MAX_FRAME_PAYLOAD:
-                raise ConnectionBroken(ErrorCode.FRAME_SIZE_ERROR)
-            end = offset + _HEADER_BYTES + length
-            if end > len(data):
-                break
-            stream = int.from_bytes(data[offset + 5 : offset + _HEADER_BYTES], "big") & MAX_WINDOW
-            yield Frame(data[offset + 3], data[offset + 4], stream, data[offset + _HEADER_BYTES : end])
-            offset = end
+            body = offset + _HEADER_BYTES
+            try:
+                frame, length = Frame.parse_frame_header(view[offset:body])
+                if length > MAX_FRAME_PAYLOAD:
+                    raise ConnectionBroken(ErrorCode.FRAME_SIZE_ERROR)
+                if body + length > len(data):
+                    break
+                frame.parse_body(view[body : body + length])
+            except InvalidFrameError:
+                raise ConnectionBroken(ErrorCode.FRAME_SIZE_ERROR) from None
+            except HyperframeError:
+                raise ConnectionBroken(ErrorCode.PROTOCOL_ERROR) from None
+            yield frame
+            offset = body + length
         self._rest = data[offset:]
 
 
@@ -149,14 +132,6 @@ def encode_settings(values: dict[int, int]) -> bytes:
     )
 
 
-def parse_settings(payload: bytes) -> Iterator[tuple[int, int]]:
-    """Parse a SETTINGS frame. Raises ConnectionBroken."""
-    if len(payload) % 6:
-        raise ConnectionBroken(ErrorCode.FRAME_SIZE_ERROR)
-    for at in range(0, len(payload), 6):
-        yield int.from_bytes(payload[at : at + 2], "big"), int.from_bytes(payload[at + 2 : at + 6], "big")
-
-
 def encode_headers(stream: int, fields: list[tuple[str, str]], last: bool) -> bytes:
     """Encode a list of headers in as many frames as it takes.
 
@@ -177,4 +152,4 @@ def encode_headers(stream: int, fields: list[tuple[str, str]], last: bool) -> by
 
 def _encode_string(text: str) -> bytes:
     data = text.encode()
-    return (bytes((len(data),)) if len(data) < 127 else b"\x7f" + encode_varint(len(data) - 127)) + data
+    return bytes(encode_integer(len(data), 7)) + data

@@ -7,12 +7,14 @@ import pytest
 from h2.connection import H2Connection
 from h2.events import ConnectionTerminated, DataReceived, ResponseReceived, StreamReset
 from h2.settings import SettingCodes
+from hyperframe.frame import GoAwayFrame
 
 from rpc.grpc import frames
 from rpc.grpc.connection import MAX_HEADERS, MAX_RESETS, Connection, HalfClosed, Message, Opened
 from rpc.grpc.frames import ErrorCode, encode_frame, encode_number
 from tests.rpc.grpc.connections import HEAD, connected
 
+PADDED, HAS_PRIORITY = 8, 32
 HELLO = frames.PREFACE + frames.encode_settings({})
 OPEN = frames.encode_headers(1, HEAD, last=False)
 
@@ -24,7 +26,7 @@ def fate(*sent: bytes) -> tuple[Connection, ErrorCode | None]:
     server.output()
     server.receive(b"".join(sent))
     said = list(frames.FrameReader().parse(frames.PREFACE + server.output()))
-    ends = [ErrorCode(int.from_bytes(one.payload[4:8], "big")) for one in said if one.kind == frames.GOAWAY]
+    ends = [ErrorCode(frame.error_code) for frame in said if isinstance(frame, GoAwayFrame)]
     assert server.closed == bool(ends)
     return server, ends[0] if ends else None
 
@@ -42,8 +44,8 @@ def fate(*sent: bytes) -> tuple[Connection, ErrorCode | None]:
             encode_frame(frames.HEADERS, 0, 1, b"\x88") + encode_frame(frames.PING, 0, 0, bytes(8)),
             ErrorCode.PROTOCOL_ERROR,
         ),
-        (encode_frame(frames.HEADERS, frames.PADDED, 1, b"\x09a"), ErrorCode.PROTOCOL_ERROR),
-        (encode_frame(frames.HEADERS, frames.PADDED, 1), ErrorCode.PROTOCOL_ERROR),
+        (encode_frame(frames.HEADERS, PADDED, 1, b"\x09a"), ErrorCode.PROTOCOL_ERROR),
+        (encode_frame(frames.HEADERS, PADDED, 1), ErrorCode.FRAME_SIZE_ERROR),
         (
             encode_frame(frames.HEADERS, frames.END_HEADERS, 1, b"\xff\xff\xff\xff\xff\xff\xff"),
             ErrorCode.COMPRESSION_ERROR,
@@ -100,7 +102,7 @@ def test_concurrent_calls_are_limited() -> None:
 
 def test_headers_may_be_fragmented_with_padding_and_priority() -> None:
     whole = frames.encode_headers(1, HEAD, last=True)[9:]
-    flags = frames.PADDED | frames.HAS_PRIORITY | frames.END_STREAM
+    flags = PADDED | HAS_PRIORITY | frames.END_STREAM
     begin = encode_frame(frames.HEADERS, flags, 1, b"\x03" + bytes(5) + whole[:10] + bytes(3))
     rest = encode_frame(frames.CONTINUATION, 0, 1, whole[10:30]) + encode_frame(
         frames.CONTINUATION, frames.END_HEADERS, 1, whole[30:]
@@ -115,7 +117,7 @@ def test_headers_may_be_fragmented_with_padding_and_priority() -> None:
 def test_padding_is_not_part_of_a_message() -> None:
     server = Connection()
     server.receive(HELLO + OPEN)
-    padded = encode_frame(frames.DATA, frames.PADDED | frames.END_STREAM, 1, b"\x02\0\0\0\0\x01a\0\0")
+    padded = encode_frame(frames.DATA, PADDED | frames.END_STREAM, 1, b"\x02\0\0\0\0\x01a\0\0")
     assert server.receive(padded) == [Message(1, b"a"), HalfClosed(1)]
 
 
