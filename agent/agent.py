@@ -17,7 +17,7 @@ from agent.config.settings import Config
 from agent.config.stanzas.acl import check_policies
 from agent.config.version import CONSUL_VERSION
 from agent.delegates import create_client
-from agent.diagnostics.unavailability import Outlook, explain_unavailability
+from agent.diagnostics.unavailability import ClusterView, explain_unavailability
 from agent.dns.packet_cache import PacketCache
 from agent.dns.recursors import split_address
 from agent.dns.server import DnsServer
@@ -32,7 +32,7 @@ from agent.proxies.reports import ProxyInspector
 from agent.proxies.snapshots import ClusterSettings, ProxySnapshots
 from agent.proxies.unregistered_proxies import CombinedProxyRegistry
 from agent.proxies.xds_server import ACCESS_LOG_METHOD, XdsServer
-from agent.proxies.xds_server import METHOD as ENVOYS
+from agent.proxies.xds_server import METHOD as XDS_METHOD
 from agent.remote_exec import RemoteExec
 from agent.security.access import TokenAccess, server_acl_settings
 from agent.security.auto_config import AutoConfigResult, StoredAutoConfig
@@ -50,7 +50,7 @@ from gossip.consul import parse_server
 from gossip.core import EventKind, MemberEvent, QueryReceived, UserEvent
 from gossip.driver import Event as GossipEvent
 from mesh.explain.facts import PROXY_QUERY
-from mesh.pod_proxies import METHOD as PODS
+from mesh.pod_proxies import METHOD as POD_PROXIES_METHOD
 from mesh.snapshot.parts import Endpoint
 from model.load import LOAD
 from model.metrics import Metrics
@@ -148,7 +148,7 @@ class Agent:
         self.http = HttpServer(self, replies, open_ports, slow_addresses)
         packets = PacketCache(replies, self.delegate, lambda: tokens.dns, config, self.dns_cache)
         self.dns = DnsServer(packets, config)
-        self.envoys = XdsServer(
+        self.xds_server = XdsServer(
             self.proxies,
             self.access,
             self.all_proxies.catalogued,
@@ -156,12 +156,12 @@ class Agent:
             role.fair_share if role is not None else lambda: math.inf,
         )
         self.proxy_inspector = ProxyInspector(
-            self.delegate, config.node_name, self.proxies, self.all_proxies, self.envoys
+            self.delegate, config.node_name, self.proxies, self.all_proxies, self.xds_server
         )
         grpc_methods: dict[str, Method] = {
-            ENVOYS: self.envoys.open_stream,
-            PODS: lambda call: self.envoys.open_stream(call, PodProxiesStream),
-            ACCESS_LOG_METHOD: self.envoys.open_access_log,
+            XDS_METHOD: self.xds_server.open_stream,
+            POD_PROXIES_METHOD: lambda call: self.xds_server.open_stream(call, PodProxiesStream),
+            ACCESS_LOG_METHOD: self.xds_server.open_access_log,
         }
         if role is not None:
             grpc_methods |= role.grpc_methods(lambda: self.config)
@@ -203,12 +203,12 @@ class Agent:
 
     def _make_cache(self, caller: Caller) -> Cache:
         config = self.config
-        rights_last = config.acl.token_ttl if config.acl.enabled else None
+        acl_ttl = config.acl.token_ttl if config.acl.enabled else None
         return Cache(
             caller.call,
             time.monotonic,
             config.cache_limit,
-            rights_last,
+            acl_ttl,
             lambda: self.delegate.last_write if isinstance(self.delegate, Client) else 0.0,
         )
 
@@ -296,7 +296,7 @@ class Agent:
                 # A returning server may lack this node's rows. The delay spreads the load of all agents' syncs.
                 asyncio.get_running_loop().call_later(random.random() * SYNC_SPREAD, self.local.request_full_sync)
             if event.kind in (EventKind.JOIN, EventKind.FAILED, EventKind.LEAVE):
-                self.cache.ask_again()
+                self.cache.refresh_now()
 
     def apply_limits(self, config: Config, https: ssl.SSLContext | None) -> None:
         """Apply limits and the HTTPS context to new connections."""
@@ -322,7 +322,7 @@ class Agent:
         """Explain why no server or leader is available, and what to do. Only meaningful while that is the case."""
         gossip, is_joining = self.delegate.gossip, bool(self.config.retry_join)
         return explain_unavailability(
-            Outlook(gossip.servers(), is_joining, self._join_failure, gossip.namesake, may_name)
+            ClusterView(gossip.servers(), is_joining, self._join_failure, gossip.name_conflict, may_name)
         )
 
     async def ask(self, target: str, token: str) -> tuple[int, bytes, int]:

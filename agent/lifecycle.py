@@ -13,7 +13,7 @@ from pathlib import Path
 from agent import config_reload
 from agent.agent import Agent
 from agent.cluster.coordinates import report_coordinates
-from agent.cluster.join import Join, Plan, has_servers, join_pool, plans_of, stay_joined
+from agent.cluster.join import Join, Plan, create_join_plans, has_servers, join_pool, stay_joined
 from agent.config.definitions.services import DefinitionError
 from agent.config.load import list_config_paths, load_config
 from agent.config.settings import Config, ConfigError
@@ -59,8 +59,8 @@ async def run_agent(config: Config, warnings: Iterable[str], argv: list[str], op
     try:
         async with run_until_closed(config, argv, open_ports, systemd) as agent:
             memory.freeze_startup_objects()
-            agent.tasks.keep("collecting old garbage", memory.keep_collecting)
-            agent.tasks.keep("collecting young garbage", memory.keep_young_few)
+            agent.tasks.keep("collecting old garbage", memory.collect_all_periodically)
+            agent.tasks.keep("collecting young garbage", memory.collect_young_periodically)
             log.info("Consul agent running!")
             WATCHDOG.start()
             try:
@@ -194,7 +194,7 @@ def _start_tasks(agent: Agent, systemd: SystemdNotifier) -> None:
     tasks.keep("removing services that are critical for too long", agent.registrations.reap_forever)
     if agent.server is not None and (data_dir := agent.data.path) is not None:
         tasks.keep("noting that this server is alive", lambda: _update_last_seen(data_dir))
-    tasks.keep("looking again at what Envoys' tokens may do", agent.envoys.recheck_tokens_forever)
+    tasks.keep("looking again at what Envoys' tokens may do", agent.xds_server.recheck_tokens_forever)
     if (certificate := agent.certificate) is not None:
         tasks.keep("renewing the agent's certificate", lambda: certificate.renew_forever(agent.agent_caller))
     if config.signs_client_certificates:
@@ -215,7 +215,7 @@ def _start_tasks(agent: Agent, systemd: SystemdNotifier) -> None:
         )
     if systemd.watchdog_timeout:
         tasks.keep("telling systemd that the agent is alive", systemd.notify_watchdog_forever)
-    lan, wan = plans_of(config)
+    lan, wan = create_join_plans(config)
     tasks.run("joining the cluster", _join(agent, lan, delegate.join, systemd.notify_ready))
     if agent.server_role is not None:
         agent.server_role.start_tasks(config)

@@ -72,7 +72,7 @@ class NameServer(NamedTuple):
     port: int
 
 
-def drive(port: int, packet: bytes, total: int, patience: float = 30.0) -> bytes:
+def drive(port: int, packet: bytes, total: int, timeout: float = 30.0) -> bytes:
     """Send `total` queries, one at a time per socket; return the last response. Raises OSError if there is none."""
     head, is_unique, tail = packet.partition(_NUMBER)
     make: Callable[[], bytes] = (lambda: b"%s%08d%s" % (head, next(_numbers), tail)) if is_unique else lambda: packet
@@ -86,7 +86,7 @@ def drive(port: int, packet: bytes, total: int, patience: float = 30.0) -> bytes
             client.send(make())
         answered, response = 0, b""
         while answered < total:
-            ready = poll.poll(patience)
+            ready = poll.poll(timeout)
             if not ready:
                 raise TimeoutError("a question was not answered")
             for number, _ in ready:

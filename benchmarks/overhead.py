@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from agent.proxies.envoy_binary import find_envoy
 from benchmarks.http import counterpart, put
-from benchmarks.sidecars import CLIENTS, Processes, Way, answers, builtin, mesh, register
+from benchmarks.sidecars import CLIENTS, Processes, ProxyPath, answers, builtin, mesh, register
 from benchmarks.support.clusters import LictorCluster, eventually, running
 from benchmarks.support.http_load import answer_end
 from benchmarks.support.measure import Figure, alternate, free_ports, memory_together, percentile, precise_cpu_seconds
@@ -62,21 +62,21 @@ def send_at_rate(port: int, total: int) -> list[float]:
     return latencies
 
 
-async def _measure(way: Way, total: int) -> Cost:
+async def _measure(way: ProxyPath, total: int) -> Cost:
     before = sum(map(precise_cpu_seconds, way.pids))
     latencies = send_at_rate(way.port, total + 10 * CLIENTS)[10 * CLIENTS :]  # The first ones wait for connections.
     cores = (sum(map(precise_cpu_seconds, way.pids)) - before) / (total + 10 * CLIENTS) * RATE
     return Cost(cores, percentile(latencies, 0.5) * 1e3, percentile(latencies, 0.99) * 1e3)
 
 
-def _start_host_envoy(plane: LictorCluster, app: int, processes: Processes) -> Way:
+def _start_host_envoy(plane: LictorCluster, app: int, processes: Processes) -> ProxyPath:
     put(plane.http[0], "/v1/config", {"Kind": "service-defaults", "Name": "web", "Protocol": "http"})
     (port,) = free_ports(1)
     register(plane, "web", app)
     register(plane, "caller", 1, {"web": port})
     pid = processes.envoy(plane, "-host")
     eventually(lambda: answers(port), "the Envoy of the host")
-    return Way(port, (pid,))
+    return ProxyPath(port, (pid,))
 
 
 async def run(full: bool) -> list[Figure]:
@@ -95,7 +95,7 @@ async def table(turns: int, requests: int) -> list[Figure]:
             sidecars = mesh(plane, app, processes)
             ways |= {"Envoy for each service, TCP": sidecars.tcp, "Envoy for each service, HTTP": sidecars.http}
             ways["Envoy for the host, HTTP"] = _start_host_envoy(other, app, processes)
-        measures = [functools.partial(_measure, way, requests) for way in (Way(app, ()), *ways.values())]
+        measures = [functools.partial(_measure, way, requests) for way in (ProxyPath(app, ()), *ways.values())]
         direct, *costs = (
             Cost(*map(statistics.median, zip(*results, strict=True))) for results in await alternate(measures, turns)
         )

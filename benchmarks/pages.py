@@ -37,7 +37,7 @@ def body_of(service: int, instance: int, version: int = 0) -> bytes:
     return json.dumps({**node, "Service": row, "Check": check}).encode()
 
 
-class Between:
+class CountingProxy:
     """A counting proxy between browser and agent: API requests go to the agent, page requests to `ui`."""
 
     def __init__(self, agent: int, ui: int) -> None:
@@ -101,7 +101,7 @@ async def costs(browser: Any, cluster: Cluster, pid: int, ui: int, path: str, id
 
     `idle` is the CPU time in seconds that the changes take with no page open.
     """
-    between = Between(cluster.http[0], ui)
+    between = CountingProxy(cluster.http[0], ui)
     async with between.serve() as port:
         context = await browser.new_context()
         page = await context.new_page()

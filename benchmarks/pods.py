@@ -33,7 +33,7 @@ AT_ONCE = 32
 CHANGES = 200
 """The number of Pods whose time to appear in DNS is measured."""
 GATEWAY_API = "/apis/gateway.networking.k8s.io/v1/namespaces/default"
-PATIENCE = 900.0
+TIMEOUT = 900.0
 """Overall timeout in seconds."""
 
 
@@ -96,7 +96,7 @@ async def _addresses(service: str) -> set[str]:
 
 
 async def _until(pod: _Pod, there: bool) -> None:
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TIMEOUT):
         while (pod.address in await _addresses(pod.service)) != there:
             await asyncio.sleep(0.005)
 
@@ -224,7 +224,7 @@ async def _flooded(api: KubernetesApi, pid: int, pods: list[_Pod]) -> list[Figur
     gateway = {"apiVersion": "gateway.networking.k8s.io/v1", "kind": "Gateway", "metadata": {"name": "edge"}}
     await api.create(f"{GATEWAY_API}/gateways", {**gateway, "spec": spec})
     await _all(route, iter(range(len(targets))))
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TIMEOUT):
         for number in range(len(targets)):
             while not await is_accepted(number):
                 await asyncio.sleep(1)

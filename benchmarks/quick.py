@@ -80,7 +80,7 @@ def _list_measures(one: LictorCluster, three: LictorCluster) -> dict[str, Measur
     }
 
 
-def judge(name: str, ours: float, theirs: float, unit: str, release: str) -> Figure:
+def compare_figures(name: str, ours: float, theirs: float, unit: str, release: str) -> Figure:
     """Return a row, marked if it has regressed."""
     return Figure(name, ours, unit, theirs, release, LOST if ours > MAX_RATIO * theirs else "")
 
@@ -95,7 +95,7 @@ async def compare(name: str, measures: Sequence[Measure], turns: int, release: s
         if ratio <= MAX_RATIO:
             break
     theirs = statistics.median(theirs for _, theirs in pairs)
-    return judge(name, theirs * ratio, theirs, "us", release)
+    return compare_figures(name, theirs * ratio, theirs, "us", release)
 
 
 async def run(full: bool) -> list[Figure]:
@@ -116,4 +116,4 @@ async def run(full: bool) -> list[Figure]:
             cluster.begin()
         figures = [await compare(name, (ours[name], theirs[name]), 30 if full else 10, release) for name in ours]
         rows = zip(rest.ROWS, *(cluster.end() for cluster in resting), strict=True)
-        return figures + [judge(name, new, old, unit, release) for (name, unit, _), new, old in rows]
+        return figures + [compare_figures(name, new, old, unit, release) for (name, unit, _), new, old in rows]

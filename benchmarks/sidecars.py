@@ -33,7 +33,7 @@ ADDED = 50
 _GET = b"GET /100 HTTP/1.1\r\nHost: web\r\nConnection: close\r\n\r\n"
 
 
-class Way(NamedTuple):
+class ProxyPath(NamedTuple):
     """A port that leads to the service through two proxies."""
 
     port: int
@@ -82,8 +82,8 @@ class Mesh(NamedTuple):
     """Sidecars under one control plane, with an HTTP path and a TCP path through Envoys."""
 
     plane: LictorCluster
-    http: Way
-    tcp: Way
+    http: ProxyPath
+    tcp: ProxyPath
     public: int
     """The port of the sidecar behind `http`."""
 
@@ -98,10 +98,10 @@ def mesh(plane: LictorCluster, app: int, processes: Processes) -> Mesh:
     web, raw, caller = (processes.envoy(plane, f"-sidecar-for={name}") for name in ("web", "raw", "caller"))
     for port in (http_port, tcp_port):
         eventually(lambda port=port: answers(port), f"the Envoys of {plane.name}")  # type: ignore[misc]
-    return Mesh(plane, Way(http_port, (caller, web)), Way(tcp_port, (caller, raw)), public)
+    return Mesh(plane, ProxyPath(http_port, (caller, web)), ProxyPath(tcp_port, (caller, raw)), public)
 
 
-def builtin(plane: LictorCluster, app: int, processes: Processes) -> Way:
+def builtin(plane: LictorCluster, app: int, processes: Processes) -> ProxyPath:
     """Set up a path with the built-in proxy on both sides."""
     (port,) = free_ports(1)
     register(plane, "light", app)
@@ -109,10 +109,10 @@ def builtin(plane: LictorCluster, app: int, processes: Processes) -> Way:
     words = (*plane.program, "connect", "proxy", f"-http-addr=127.0.0.1:{plane.http[0]}")
     pids = tuple(processes.spawn(*words, f"-sidecar-for={name}") for name in ("lightcaller", "light"))
     eventually(lambda: answers(port), "the built-in proxies")
-    return Way(port, pids)
+    return ProxyPath(port, pids)
 
 
-def haproxy(plane: LictorCluster, app: int, processes: Processes) -> Way:
+def haproxy(plane: LictorCluster, app: int, processes: Processes) -> ProxyPath:
     """Set up a path through haproxy, with the certificates that the mesh issues to both services."""
     near, far = free_ports(2)
     roots = plane.json(0, "/v1/connect/ca/roots")["Roots"]
@@ -135,7 +135,7 @@ def haproxy(plane: LictorCluster, app: int, processes: Processes) -> Way:
         start("web", far, f"ssl verify required {tls}/web.pem", str(app)),
     )
     eventually(lambda: answers(near), "haproxy")
-    return Way(near, pids)
+    return ProxyPath(near, pids)
 
 
 async def _dial(port: int, count: int) -> None:
@@ -151,7 +151,7 @@ async def _dial(port: int, count: int) -> None:
         await asyncio.gather(*(some() for _ in range(DIALLERS)))
 
 
-async def costs(ways: Sequence[Way], turns: int, seconds: float, connections: int = 0) -> list[float]:
+async def costs(ways: Sequence[ProxyPath], turns: int, seconds: float, connections: int = 0) -> list[float]:
     """Return both proxies' CPU microseconds per request, or per connection with `connections`; median of all rounds."""
     found: list[list[float]] = [[] for _ in ways]
     for turn in range(turns + 1):

@@ -25,14 +25,14 @@ from model.load import LOAD, USAGE, Usage
 
 T = TypeVar("T")
 
-AT_ONCE = max(2, (os.cpu_count() or 2) - 1)
+MAX_CHILDREN = max(2, (os.cpu_count() or 2) - 1)
 """Maximum concurrent children; further queries are queued."""
 MAX_WAITING = 256
 CPU_SECONDS = 30
 """CPU time after which the kernel ends a child."""
 MAX_MEMORY = 2 << 30
 """Bytes that a child may allocate beyond its initial size."""
-PIECE = 500
+ROWS_PER_PIECE = 500
 """Rows of a list that are unpickled at a time."""
 _REAP_AFTER = 0.02
 _LAST_FILE = 1 << 20
@@ -68,8 +68,8 @@ def _split_result(result: Any) -> Any:
         msgspec.structs.replace(result, **dict.fromkeys(long_lists)),
         {
             name: [
-                pickle.dumps(rows[start : start + PIECE], pickle.HIGHEST_PROTOCOL)
-                for start in range(0, len(rows), PIECE)
+                pickle.dumps(rows[start : start + ROWS_PER_PIECE], pickle.HIGHEST_PROTOCOL)
+                for start in range(0, len(rows), ROWS_PER_PIECE)
             ]
             for name, rows in long_lists.items()
         },
@@ -77,7 +77,7 @@ def _split_result(result: Any) -> Any:
 
 
 def _is_long(rows: object) -> bool:
-    return isinstance(rows, list) and len(rows) > PIECE
+    return isinstance(rows, list) and len(rows) > ROWS_PER_PIECE
 
 
 async def _join_result(pieces: Any) -> Any:
@@ -114,7 +114,7 @@ class _Slots:
     """Limits the number of children of one loop."""
 
     def __init__(self) -> None:
-        self.free = asyncio.Semaphore(AT_ONCE)
+        self.free = asyncio.Semaphore(MAX_CHILDREN)
         self.waiting = 0
 
 

@@ -17,14 +17,14 @@ from collections import deque
 from collections.abc import Callable
 from weakref import WeakKeyDictionary
 
-TURN = 0.001
+TIME_SLICE = 0.001
 """Seconds of CPU time per iteration during which jobs may start, before the loop serves other events.
 
 A write needs a dozen iterations to complete.
 """
-URGENT_TURN = 0.005
+URGENT_TIME_SLICE = 0.005
 """The same limit for urgent jobs that have had to wait."""
-AT_ONCE = 32
+BATCH_SIZE = 32
 """Maximum jobs woken per iteration. Those that find no time left are woken again later."""
 
 
@@ -41,7 +41,7 @@ class _Scheduler:
         """Waiters that were woken but found no time left."""
         self._deferred: deque[Callable[[], object]] = deque()
         """Callbacks passed to `defer`."""
-        self._at_once = AT_ONCE
+        self._at_once = BATCH_SIZE
         """How many waiters to wake: a few more than got to run in the last iteration, as waking the rest is wasted."""
         self._is_scheduled = False
 
@@ -64,7 +64,7 @@ class _Scheduler:
         while not (is_first := await future) and time.thread_time() >= self._urgent_end:
             self._urgent.append(future := self._future_turn(loop))
         if is_first:  # Start the urgent allowance now: sockets may have used up the iteration's.
-            self._urgent_end = time.thread_time() + URGENT_TURN
+            self._urgent_end = time.thread_time() + URGENT_TIME_SLICE
 
     def _future_turn(self, loop: asyncio.AbstractEventLoop) -> asyncio.Future[bool]:
         """Return a future for a later iteration; its result is whether to continue even if no time is left."""
@@ -78,11 +78,11 @@ class _Scheduler:
 
     def _start_turn(self, loop: asyncio.AbstractEventLoop) -> None:
         """Start a new iteration: wake waiting tasks, then run deferred work."""
-        self.end = time.thread_time() + TURN
-        self._at_once = min(AT_ONCE, max(0, self._at_once - len(self._retries)) + 2)
+        self.end = time.thread_time() + TIME_SLICE
+        self._at_once = min(BATCH_SIZE, max(0, self._at_once - len(self._retries)) + 2)
         self._waiting.extendleft(reversed(self._retries))
         self._retries.clear()
-        for queue, at_once in ((self._urgent, AT_ONCE), (self._waiting, self._at_once)):
+        for queue, at_once in ((self._urgent, BATCH_SIZE), (self._waiting, self._at_once)):
             woken = 0
             while queue and woken < at_once:
                 future = queue.popleft()
@@ -97,7 +97,7 @@ class _Scheduler:
     def _run_deferred(self, loop: asyncio.AbstractEventLoop) -> None:
         """Run deferred work while there is time. The tasks that it wakes run in the next iteration."""
         try:
-            for _ in range(min(AT_ONCE, len(self._deferred))):
+            for _ in range(min(BATCH_SIZE, len(self._deferred))):
                 self._deferred.popleft()()
                 if time.thread_time() >= self.end:
                     break
@@ -122,7 +122,7 @@ async def checkpoint(is_urgent: bool = False) -> None:
     scheduler = _scheduler_of(loop)
     # asyncio does not signal the end of an iteration, so the first job after the allowance has run out always waits.
     # That costs almost nothing.
-    if time.thread_time() >= scheduler.end + is_urgent * TURN:
+    if time.thread_time() >= scheduler.end + is_urgent * TIME_SLICE:
         await (scheduler.wait_urgently if is_urgent else scheduler.wait)(loop)
 
 

@@ -21,16 +21,16 @@ GROWTH: Final = 2.0
 
 A growing agent thus pauses only a few times in its life, and garbage never takes more memory than live objects.
 """
-BUSY: Final = 0.03
+YOUNG_INTERVAL: Final = 0.03
 """Seconds of CPU time after which the young generation is collected regardless of its size."""
-LONG_LOOK: Final = 0.004
+SLOW_COLLECTION: Final = 0.004
 """A collection of generation 1 that takes this many CPU seconds freezes its survivors.
 
 Collecting generation 2 would take several times as long.
 """
 AT_ONCE: Final = 2000
 _OLDEST_GENERATION: Final = 2
-_look_began = 0.0
+_collection_started = 0.0
 
 
 def freeze_startup_objects() -> None:
@@ -43,16 +43,16 @@ def freeze_startup_objects() -> None:
 
 
 def _freeze_survivors(phase: str, info: dict[str, int]) -> None:
-    global _look_began
+    global _collection_started
     if not (generation := info["generation"]):
         return
     if phase == "start":
-        _look_began = time.thread_time()
-    elif generation == _OLDEST_GENERATION or time.thread_time() - _look_began >= LONG_LOOK:
+        _collection_started = time.thread_time()
+    elif generation == _OLDEST_GENERATION or time.thread_time() - _collection_started >= SLOW_COLLECTION:
         gc.freeze()
 
 
-async def keep_collecting() -> None:
+async def collect_all_periodically() -> None:
     """Run a full collection, including frozen objects, whenever the heap has grown a lot; never returns.
 
     This pauses the loop for 0.1 s or more. It is a safety net: objects that are created by the thousand leave no
@@ -67,7 +67,7 @@ async def keep_collecting() -> None:
             last_count = sys.getallocatedblocks()
 
 
-async def keep_young_few() -> None:
+async def collect_young_periodically() -> None:
     """Collect young objects while the program is busy, even if their number does not grow; never returns.
 
     Python counts allocations minus deallocations. When new objects replace old ones, as when thousands of agents repeat
@@ -76,12 +76,12 @@ async def keep_young_few() -> None:
     pause, last = 1.0, time.thread_time()
     while True:
         await asyncio.sleep(pause)
-        is_busy = time.thread_time() - last >= BUSY
+        is_busy = time.thread_time() - last >= YOUNG_INTERVAL
         if is_busy:
             counts = gc.get_count()
             gc.collect(max(age for age in range(len(counts)) if not age or counts[age] >= THRESHOLDS[age]))
             last = time.thread_time()
-        pause = max(BUSY, pause / 4) if is_busy else min(1.0, 2 * pause)
+        pause = max(YOUNG_INTERVAL, pause / 4) if is_busy else min(1.0, 2 * pause)
 
 
 def collect() -> None:

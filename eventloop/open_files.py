@@ -20,7 +20,7 @@ log = logging.getLogger("lictor.agent")
 RESERVED: Final = 256
 """Descriptors that clients may not use; at most a quarter of the table."""
 _LOG_INTERVAL: Final = 10.0
-_said = float("-inf")
+_last_logged = float("-inf")
 initial_limits: tuple[int, int] | None = None
 """The limits that the process was started with, if it has raised them. Child programs get these limits."""
 
@@ -66,8 +66,8 @@ def is_short(transport: asyncio.BaseTransport, share: float = 1.0) -> bool:
 
 
 def _log_refusal(limit: int) -> None:
-    global _said
+    global _last_logged
     now = time.monotonic()
-    if now - _said >= _LOG_INTERVAL:
-        _said = now
+    if now - _last_logged >= _LOG_INTERVAL:
+        _last_logged = now
         log.warning("refusing clients, nearly all open files are in use: limit=%d", limit)

@@ -15,7 +15,7 @@ log = logging.getLogger("lictor.eventloop")
 _FAILED = METRICS.counter("tasks.failed")
 FIRST_PAUSE = 1.0
 LONGEST_PAUSE = 60.0
-CALM = 300.0
+RESET_AFTER = 300.0
 """In seconds: the initial restart delay, the maximum delay, and the failure-free time that resets the delay."""
 
 
@@ -43,7 +43,7 @@ async def _restart_on_failure(name: str, work: Callable[[], Awaitable[None]]) ->
             return
         except Exception:
             _FAILED.add()
-            if clock() - started > CALM:
+            if clock() - started > RESET_AFTER:
                 backoff.reset()
             pause = backoff.next_delay()
             log.exception("%s failed; restarting in %g s", name, pause)

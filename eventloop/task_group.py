@@ -12,7 +12,7 @@ from typing import Any
 
 from eventloop.fairness import checkpoint, defer
 
-AT_ONCE = 50
+CANCEL_BATCH = 50
 """Tasks cancelled per loop iteration."""
 
 
@@ -44,11 +44,11 @@ class StaggeredTaskGroup:
         tasks = list(self._members if some is None else some)
         try:
             while tasks:
-                batch = tasks[-AT_ONCE:]
+                batch = tasks[-CANCEL_BATCH:]
                 for task in batch:
                     task.cancel()
                 await asyncio.wait(batch)
-                del tasks[-AT_ONCE:]
+                del tasks[-CANCEL_BATCH:]
         finally:
             for task in tasks:  # Cancel the remaining tasks even after an interruption.
                 defer(task.cancel)

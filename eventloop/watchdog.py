@@ -24,9 +24,9 @@ log = logging.getLogger("lictor.eventloop")
 
 TICK = 0.010
 """Seconds of CPU time between checks."""
-HELD = 0.050
+STALL_THRESHOLD = 0.050
 """A loop iteration that takes this many seconds of CPU time is reported."""
-QUIET = 1.0
+LOG_INTERVAL = 1.0
 """Minimum seconds between log lines; the metric counts every occurrence."""
 DEPTH = 12
 """Number of innermost frames in a report."""
@@ -53,7 +53,7 @@ _PACKAGES = frozenset(
 )
 
 
-class Held(tuple[float, str, str]):
+class Stall(tuple[float, str, str]):
     """A report: milliseconds of CPU time, the culprit, and its stack (innermost frame last)."""
 
     __slots__ = ()
@@ -81,7 +81,7 @@ class Watchdog:
     """
 
     def __init__(self) -> None:
-        self.listeners: list[Callable[[Held], None]] = []
+        self.listeners: list[Callable[[Stall], None]] = []
         self._users = 0
         self._probe_started: float | None = None
         """The thread's CPU time when the probe callback was scheduled."""
@@ -115,7 +115,7 @@ class Watchdog:
             with contextlib.suppress(RuntimeError):  # No loop is running.
                 asyncio.get_running_loop().call_soon(self._on_probe)
                 self._probe_started, self._culprit = now, None
-        elif self._culprit is None and now - self._probe_started >= HELD / 2 and frame is not None:
+        elif self._culprit is None and now - self._probe_started >= STALL_THRESHOLD / 2 and frame is not None:
             self._culprit = _find_culprit(frame)
 
     def _on_probe(self) -> None:
@@ -123,11 +123,11 @@ class Watchdog:
         if started is None:
             return
         cpu_time = time.thread_time() - started
-        if cpu_time >= HELD:
+        if cpu_time >= STALL_THRESHOLD:
             culprit, stack = self._culprit or ("unknown", "")
-            self._report(Held((cpu_time * 1000.0, culprit, stack)))
+            self._report(Stall((cpu_time * 1000.0, culprit, stack)))
 
-    def _report(self, held: Held) -> None:
+    def _report(self, held: Stall) -> None:
         METRICS.sample("runtime.loop_held", by=held.culprit).add(held.milliseconds)
         for listener in self.listeners:
             listener(held)
@@ -136,7 +136,7 @@ class Watchdog:
             self._suppressed += 1
             return
         repeats = f" ({self._suppressed} further times since the last report)" if self._suppressed else ""
-        self._next_log, self._suppressed = now + QUIET, 0
+        self._next_log, self._suppressed = now + LOG_INTERVAL, 0
         log.warning("%s held the event loop for %.0f ms%s, in %s", held.culprit, held.milliseconds, repeats, held.stack)
 
 

@@ -37,7 +37,7 @@ from gossip.interface import (
 )
 from gossip.notices import NoticeThrottle
 from gossip.serf import key_queries
-from gossip.serf import snapshot as remembered
+from gossip.serf import snapshot as serf_snapshot
 from gossip.serf.key_queries import KeyReport
 from gossip.serf.queries import Query
 from gossip.serf.snapshot import PoolSnapshot
@@ -68,7 +68,7 @@ SNAPSHOT_INTERVAL, LARGE_POOL_SNAPSHOT_INTERVAL = 0.5, 60.0
 MEMBERS_PER_TURN = 500
 PROBE_TIMEOUT = 3.0
 """Seconds to wait for a member's response to `probe`."""
-NAMESAKE_LASTS = 120.0
+NAME_CONFLICT_TTL = 120.0
 """Seconds to remember another agent that uses this agent's name; every state exchange repeats its claim."""
 
 Event = MemberEvent | UserEvent | QueryReceived
@@ -288,10 +288,10 @@ class Gossip:
         self._flush()
 
     @property
-    def namesake(self) -> str:
+    def name_conflict(self) -> str:
         """`ip:port` of another agent that recently claimed this agent's name, or ""."""
-        address, when = self._core.pool.namesake if self._core is not None else ("", 0.0)
-        return address if address and time.monotonic() - when < NAMESAKE_LASTS else ""
+        address, when = self._core.pool.name_conflict if self._core is not None else ("", 0.0)
+        return address if address and time.monotonic() - when < NAME_CONFLICT_TTL else ""
 
     def fire(self, name: str, payload: bytes, coalesce: bool = False) -> None:
         """Send a user event. Raises GossipError when it is too large."""
@@ -421,7 +421,7 @@ class Gossip:
         elif isinstance(output, Notice):
             self._notices.report(output, time.monotonic())
         else:
-            is_urgent = self.size <= remembered.MAX_WRITTEN or not isinstance(output, MemberEvent)
+            is_urgent = self.size <= serf_snapshot.MAX_WRITTEN or not isinstance(output, MemberEvent)
             delay = SNAPSHOT_INTERVAL if is_urgent else LARGE_POOL_SNAPSHOT_INTERVAL
             self._next_snapshot = min(self._next_snapshot, time.monotonic() + delay)
             for callback in self._callbacks:
@@ -562,10 +562,10 @@ class Gossip:
             return
         try:
             with self._snapshot_path.open("rb") as file:
-                text = file.read(remembered.MAX_BYTES).decode("utf-8", "replace")
+                text = file.read(serf_snapshot.MAX_BYTES).decode("utf-8", "replace")
         except OSError:
             return
-        snapshot = self._last_snapshot = remembered.parse(text, self._rejoin_after_leave)
+        snapshot = self._last_snapshot = serf_snapshot.parse(text, self._rejoin_after_leave)
         self.core.restore_clocks(snapshot.clock, snapshot.event_clock, snapshot.query_clock)
 
     async def _write_snapshot(self) -> None:
@@ -586,9 +586,9 @@ class Gossip:
         core = self._core
         if not core.has_live_peers and self._snapshot_path.exists() and not self._left:
             return ""  # Alone after a network failure: the old snapshot is more useful than an empty one.
-        others = core.pool.random_nodes(remembered.MAX_WRITTEN, lambda node: not node.is_gone)
+        others = core.pool.random_nodes(serf_snapshot.MAX_WRITTEN, lambda node: not node.is_gone)
         names = sorted({node.name for node in others} | core.pool.servers)
-        return remembered.format_snapshot(filter(None, map(core.member, names)), core.name, core.clocks, self._left)
+        return serf_snapshot.format_snapshot(filter(None, map(core.member, names)), core.name, core.clocks, self._left)
 
 
 async def _join_parts(parts: Iterable[bytes]) -> bytes:

@@ -80,7 +80,7 @@ class Pool:
         self.vivaldi = Vivaldi(random) if settings.coordinates else None
         self.coordinates: dict[str, Coordinate] = {}
         """The coordinates of other members, by name."""
-        self.namesake = "", 0.0
+        self.name_conflict = "", 0.0
         """`ip:port` of another member that last claimed this one's name, and when."""
         self._sequence = 0
         self.own_address = ipaddress.ip_address(settings.address).packed

@@ -135,7 +135,7 @@ class MemberTable:
         me = pool.own_claim
         same = (claim.meta, claim.versions) == (me.meta, me.versions)
         if (claim.address, claim.port) != (me.address, me.port):
-            pool.namesake = f"{format_address(claim.address)}:{claim.port}", pool.now
+            pool.name_conflict = f"{format_address(claim.address)}:{claim.port}", pool.now
             self._report_conflict(pool.nodes[pool.name], claim)
             return
         if claim.incarnation > pool.incarnation or (claim.incarnation == pool.incarnation and not same):

@@ -31,7 +31,7 @@ from kubernetes_controller.pods.access_control import Reviewer, allow_logins, is
 from kubernetes_controller.pods.identities import ServiceOwners
 from kubernetes_controller.pods.injection import NATIVE_SIDECARS, Injection
 from kubernetes_controller.pods.startup_monitor import StartupMonitor
-from kubernetes_controller.pods.transparency import suits_installation
+from kubernetes_controller.pods.transparency import can_default_to_transparent
 from kubernetes_controller.secrets import ensure_secret
 from kubernetes_controller.services.importer import ServiceImporter
 from kubernetes_controller.services.mesh_services import MeshServices
@@ -66,7 +66,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     injection: Injection
     options: Options
     listen: tuple[str, int] = ("", 8443)
-    decides_transparency: bool = False
+    auto_transparency: bool = False
     """True if no flag sets transparency; proxies are then transparent unless the installation predates that default."""
     show_in: str = ""
     """The namespace into which the cluster's other services are imported; "" disables this."""
@@ -114,7 +114,7 @@ class Controller:
         memory.freeze_startup_objects()
         WATCHDOG.start()
         try:
-            self._tasks.keep("collecting old garbage", memory.keep_collecting)
+            self._tasks.keep("collecting old garbage", memory.collect_all_periodically)
             for informer in (
                 self._namespaces,
                 self._accounts,
@@ -131,7 +131,7 @@ class Controller:
             stored = await _retry(lambda: ensure_secret(self._api, namespace, NAME, self._begin_installation, KEY))
             # Without native sidecars, a Pod's own init containers would be redirected to a proxy that is not running
             # yet.
-            if self._settings.decides_transparency and self._injection.minor >= NATIVE_SIDECARS:
+            if self._settings.auto_transparency and self._injection.minor >= NATIVE_SIDECARS:
                 is_preferred = stored.get(TRANSPARENT_BY_DEFAULT) == "true"
                 self._injection = msgspec.structs.replace(self._injection, prefers_transparent=is_preferred)
             tls, authority = webhook_context(stored, namespace, NAME), stored[AUTHORITY]
@@ -158,7 +158,10 @@ class Controller:
 
         The Secret is empty only before the first start, so upgraded installations never get values that are added here.
         """
-        return {**generate_authority(), TRANSPARENT_BY_DEFAULT: str(suits_installation(self._sources.pods)).lower()}
+        return {
+            **generate_authority(),
+            TRANSPARENT_BY_DEFAULT: str(can_default_to_transparent(self._sources.pods)).lower(),
+        }
 
     async def _publish_webhooks(self, authority: str) -> None:
         """Rewrite the webhooks' CA periodically, since they may be deleted and reapplied."""

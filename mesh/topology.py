@@ -52,7 +52,7 @@ def summarize_decision(mesh: CallGraph, source: str, destination: str) -> Intent
     )
 
 
-def lets_calls_through(decision: IntentionDecisionSummary) -> bool:
+def allows_some_calls(decision: IntentionDecisionSummary) -> bool:
     """Return whether some calls get through."""
     return decision.allowed or decision.has_permissions
 
@@ -88,7 +88,7 @@ def _edges(mesh: CallGraph, pairs: Iterable[tuple[str, str]], end: int) -> Edges
         decision = summarize_decision(mesh, source, destination)
         if destination in mesh.calls.get(source, ()):
             reason = REGISTRATION
-        elif not lets_calls_through(decision):
+        elif not allows_some_calls(decision):
             continue
         else:
             reason = _edge_reason(mesh, source, destination, decision)

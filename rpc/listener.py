@@ -43,7 +43,7 @@ from rpc.messages import ForwardingInfo, OutOfData, ValueReader, encode_reply, i
 from rpc.security import Security
 from rpc.session import Session, Stream
 from rpc.streams import send
-from rpc.unknown_fields import judge_unknown_fields
+from rpc.unknown_fields import check_unknown_fields
 
 log = logging.getLogger("lictor.rpc")
 
@@ -344,7 +344,7 @@ class Listener:
             return encode_reply(sequence, method, error_text, None), False
         try:
             args = from_wire(definition.args, body)
-            judge_unknown_fields(definition, body)
+            check_unknown_fields(definition, body)
         except WireError as error:
             return encode_reply(sequence, method, f"codec.decoder: {error}", None), False
         _REQUESTS.add()

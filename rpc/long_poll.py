@@ -29,7 +29,7 @@ T = TypeVar("T")
 R = TypeVar("R")
 
 
-class Pace(NamedTuple):
+class PollSettings(NamedTuple):
     """When a follower queries; all times in seconds.
 
     Servers block a query for up to `wait`, until the reply changes; queries that cannot block are sent every `poll`.
@@ -68,7 +68,7 @@ class Follower(Generic[T]):
         take: Callable[[Any], T | Awaitable[T]],
         what: str,
         failed: Callable[[Exception], Awaitable[None] | None] = lambda error: None,
-        pace: Pace = Pace(),
+        pace: PollSettings = PollSettings(),
     ) -> None:
         self._caller = caller
         self._method = method
@@ -93,7 +93,7 @@ class Follower(Generic[T]):
         self._notifications = Versioned()
         self._scope: asyncio.Timeout | None = None
         self._is_outdated = False
-        """Whether `ask_again` was called while no query was in flight."""
+        """Whether `refresh_now` was called while no query was in flight."""
         self._task: asyncio.Task[None] | None = None
 
     def start(self, index: int = 0) -> None:
@@ -105,7 +105,7 @@ class Follower(Generic[T]):
             self._task = asyncio.get_running_loop().create_task(self.run(index))
 
     @property
-    def seconds_without(self) -> float:
+    def seconds_failing(self) -> float:
         """Seconds for which queries have been failing to get a fresh reply."""
         return 0.0 if self._failing_since is None else asyncio.get_running_loop().time() - self._failing_since
 
@@ -126,7 +126,7 @@ class Follower(Generic[T]):
         if self.error is not None:
             self.error.__traceback__ = None
 
-    def ask_again(self) -> None:
+    def refresh_now(self) -> None:
         """Query at once, as after a change of the token. A query in flight is cancelled."""
         if self._scope is not None:
             self._scope.reschedule(asyncio.get_running_loop().time())
@@ -201,7 +201,7 @@ class Follower(Generic[T]):
         return reply_index if reply_index >= index else 0, min_interval - (loop.time() - started)
 
     async def _interruptible(self, awaitable: Awaitable[R]) -> R:
-        """Await something unless `ask_again` is called. Raises _Interrupted."""
+        """Await something unless `refresh_now` is called. Raises _Interrupted."""
         scope = self._scope = asyncio.timeout(None)
         try:
             async with scope:
@@ -246,4 +246,4 @@ class Follower(Generic[T]):
 
 
 class _Interrupted(Exception):
-    """`ask_again` was called: query at once."""
+    """`refresh_now` was called: query at once."""

@@ -35,7 +35,7 @@ LIVENESS_DELAY = 2.0
 UNACKNOWLEDGED_TIMEOUT = 5.0
 """Seconds after which a connection without TCP acknowledgements is closed."""
 IDLE_STREAMS = 32
-PER_CHARGE = 25
+CHARACTERS_PER_CHARGE = 25
 """For replies sent as one string, such as lists of configuration entries: characters that cost as much as a row."""
 DEFAULT_QUERY_TIME = 300.0
 _Route = tuple[str, bool]
@@ -104,7 +104,7 @@ class Pool:
                 return reply if finish is None else finish(reply)
 
             reusable = True
-            return await run_or_offload(decode, len(body) / PER_CHARGE if isinstance(body, str) else 0)
+            return await run_or_offload(decode, len(body) / CHARACTERS_PER_CHARGE if isinstance(body, str) else 0)
         except Unanswered as error:
             raise RpcError(f"the answer cannot be read: {error}") from None
         except TimeoutError:

@@ -10,12 +10,12 @@ from rpc.yamux import Yamux, YamuxError
 
 PING_INTERVAL = 30.0
 PING_TIMEOUT = 10.0
-DOUBT_TIMEOUT = 5.0
+LIVENESS_TIMEOUT = 5.0
 """Seconds to wait for the reply to a ping when the other side may be hung."""
 FINAL_PING = 0
 """The number of the ping after a go-away; others count from 1."""
 WRITE_TIMEOUT = 30.0
-EVENTS_PER_TURN = 32
+EVENTS_PER_ITERATION = 32
 """Events handled per loop iteration: a packet may hold hundreds, each for a different task."""
 
 
@@ -201,7 +201,7 @@ class Session:
                 self._flush_soon()
                 for number, event in enumerate(events, 1):
                     self._on_event(event)
-                    if number % EVENTS_PER_TURN == 0:
+                    if number % EVENTS_PER_ITERATION == 0:
                         await asyncio.sleep(0)
         except (OSError, YamuxError):
             self._flush()
@@ -254,7 +254,7 @@ class Session:
     def check_liveness(self) -> None:
         """Close the session soon, unless the other side proves to be alive."""
         if not self.closed and (self._liveness_check is None or self._liveness_check.done()):
-            self._liveness_check = asyncio.get_running_loop().create_task(self._require_pong(DOUBT_TIMEOUT))
+            self._liveness_check = asyncio.get_running_loop().create_task(self._require_pong(LIVENESS_TIMEOUT))
 
     async def _require_pong(self, seconds: float) -> None:
         self._ping_number += 1

@@ -9,7 +9,7 @@ from model.methods import Method
 
 log = logging.getLogger("lictor.rpc")
 
-GRANTING = frozenset(
+PERMISSION_METHODS = frozenset(
     (
         *("ACL.AuthMethodSet", "ACL.BindingRuleSet", "ACL.PolicySet", "ACL.RoleSet", "ACL.TokenClone", "ACL.TokenSet"),
         *("ConfigEntry.Apply", "Intention.Apply"),
@@ -21,9 +21,9 @@ _reported: set[tuple[str, str]] = set()
 """Methods and fields that were already warned about. Bounded, as any client can make up names."""
 
 
-def judge_unknown_fields(method: Method, body: Any) -> None:
+def check_unknown_fields(method: Method, body: Any) -> None:
     """Raise WireError if dropping a field would change what a call grants; log other unknown fields once each."""
-    if method.name in GRANTING:
+    if method.name in PERMISSION_METHODS:
         for path in unknown_fields(method.args, body):
             raise WireError(f'unknown field "{path[:64]}": this server is older than the agent that sent it')
         return

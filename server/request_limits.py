@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from mesh.entries.rate_limits import VITAL_METHODS
+from mesh.entries.rate_limits import EXEMPT_METHODS
 from model.errors import RATE_LIMITED, RETRY_IN, TOO_MANY_READS, TOO_MANY_WRITES, RpcError
 from model.go.durations import SECOND
 from model.kinds import EntryKind
@@ -143,7 +143,7 @@ class RequestLimits:
 
     def count_request(self, method: str, args: Any, is_read: bool, accessor: Callable[[], str], address: str) -> None:
         """Count a client's request against each entry that applies. Raises RpcError if there were too many."""
-        if is_vital(method, args):
+        if is_exempt(method, args):
             return
         for limit in self.entries:
             if (
@@ -157,9 +157,9 @@ class RequestLimits:
                 raise RpcError(f'{RATE_LIMITED}: operators have set the limit "{limit.entry.name}", {RETRY_IN}{wait}s')
 
 
-def is_vital(method: str, args: Any) -> bool:
+def is_exempt(method: str, args: Any) -> bool:
     """Return whether a call is exempt from all entries."""
-    if method in VITAL_METHODS:
+    if method in EXEMPT_METHODS:
         return True
     if isinstance(args, ConfigEntryRequest):
         return isinstance(args.entry, GlobalRateLimitConfigEntry)

@@ -8,7 +8,7 @@ from model.kinds import CRITICAL, PASSING, WARNING
 from model.structs.catalog import CheckType, HealthCheck, NodeService, NodeServiceList
 from model.structs.catalog_rpc import IndexedHealthChecks, NodeSpecificRequest
 from rpc.caller import Caller
-from rpc.long_poll import Follower, Pace
+from rpc.long_poll import Follower, PollSettings
 
 DEBOUNCE = 0.05
 """Seconds between two evaluations of this agent's checks."""
@@ -100,7 +100,7 @@ def follow_remote(
 
     description = f"the checks behind {check_id}"
     return Follower(
-        context.caller, "Health.NodeChecks", request, evaluate, description, on_error, Pace(longest_pause=60.0)
+        context.caller, "Health.NodeChecks", request, evaluate, description, on_error, PollSettings(longest_pause=60.0)
     )
 
 

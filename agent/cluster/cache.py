@@ -7,7 +7,7 @@ name is followed only if it exists and has been read several times within a minu
 servers every time, and cannot evict followed entries.
 
 The token is one of the arguments, so replies are not shared between tokens. Permission changes do not change a reply's
-index, so with ACLs enabled the servers are queried again after at most `rights_last` seconds.
+index, so with ACLs enabled the servers are queried again after at most `acl_ttl` seconds.
 """
 
 import asyncio
@@ -24,7 +24,7 @@ from model.errors import ACL_NOT_FOUND, PERMISSION_DENIED, RpcError
 from model.metrics import METRICS
 from model.structs.base import Query, index_of
 from model.token_bucket import TokenBucket
-from rpc.long_poll import Done, Follower, Pace
+from rpc.long_poll import Done, Follower, PollSettings
 from rpc.replies import bare_query, key_of, size_of
 
 log = logging.getLogger("lictor.agent.cache")
@@ -44,15 +44,15 @@ WAIT = 60.0
 
 FOLLOWED_METHODS = ("Health.ServiceNodes", "Catalog.NodeServices")
 """Methods that are followed automatically when read frequently; the others are read too rarely."""
-OFTEN = 5
+MIN_READS = 5
 WINDOW = 60.0
-"""A query is followed once it has been read `OFTEN` times within `WINDOW` seconds."""
+"""A query is followed once it has been read `MIN_READS` times within `WINDOW` seconds."""
 MAX_COUNTED = 8192
 """Maximum number of distinct queries whose reads are counted."""
 MAX_FOLLOWED = 512
 MAX_FOLLOWED_BYTES = 32 << 20
 """Number of entries, and their approximate size in bytes, beyond which frequent reads are no longer followed."""
-SETTLE = 1.0
+WRITE_SETTLE_TIME = 1.0
 """Seconds after a write through this agent during which reads go to the servers, so that clients see their writes."""
 
 Call = Callable[[str, Any], Awaitable[Any]]
@@ -137,7 +137,7 @@ class _Entry:
 class Cache:
     """Caches replies by method and arguments. `call(method, args)` calls the servers; `clock` returns seconds.
 
-    `rights_last`: seconds for which a reply may be served without rechecking permissions; None for no limit, when ACLs
+    `acl_ttl`: seconds for which a reply may be served without rechecking permissions; None for no limit, when ACLs
     are disabled. `last_write` returns the time of the last catalog write through this agent.
     """
 
@@ -148,11 +148,11 @@ class Cache:
         call: Call,
         clock: Callable[[], float],
         limit: RateLimit = RateLimit(burst=2),
-        rights_last: float | None = None,
+        acl_ttl: float | None = None,
         last_write: Callable[[], float] = lambda: -math.inf,
     ) -> None:
         self._call = call
-        self._rights_last = rights_last
+        self._rights_last = acl_ttl
         self._last_write = last_write
         self.limit = limit
         """The rate limit for refreshing an entry; existing entries keep their old limit."""
@@ -238,7 +238,7 @@ class Cache:
 
     def is_current(self, max_stale: float) -> bool:
         """Return whether a reply from the last blocking query is fresh enough, and followers have seen local writes."""
-        return max_stale > 2 * WAIT and self._clock() - self._last_write() > SETTLE
+        return max_stale > 2 * WAIT and self._clock() - self._last_write() > WRITE_SETTLE_TIME
 
     async def read(self, method: str, args: Query) -> FollowedReply | None:
         """Return the reply to a frequent call; None if the caller must make the call. Raises RpcError."""
@@ -258,12 +258,12 @@ class Cache:
             return FollowedReply(reply)
         return self._follow(key, method, bare_args, reply).followed
 
-    def ask_again(self) -> None:
+    def refresh_now(self) -> None:
         """Refresh all followed entries now: a lost server sends no changes, and a returning one may have some."""
         for entry in self._entries.values():
             if entry.follower is not None:
                 entry.invalidate()
-                entry.follower.ask_again()
+                entry.follower.refresh_now()
 
     def _is_frequent(self, key: bytes) -> bool:
         now = self._clock()
@@ -272,7 +272,7 @@ class Cache:
             self._counted_since = now
         hashed_key = hash(key)
         count = self._counts[hashed_key] = self._counts.get(hashed_key, 0) + 1
-        return count >= OFTEN
+        return count >= MIN_READS
 
     # Entries
 
@@ -350,7 +350,7 @@ class Cache:
                 entry.lost = self._clock()
 
         wait = WAIT if self._rights_last is None else min(WAIT, max(self._rights_last, 1.0))
-        pace = Pace(wait, least=0.0)  # A change right after another one is not delayed.
+        pace = PollSettings(wait, least=0.0)  # A change right after another one is not delayed.
         caller = _RateLimitedCaller(self._call, bucket, self._clock)
         entry.follower = Follower(caller, method, lambda: args, on_reply, f"a kept {method}", on_failure, pace)
         on_reply(reply)

@@ -171,7 +171,7 @@ class Client:
                     raise RpcError(NO_SERVERS)
                 reply = await self.pool.call(address, method, args, finish)
                 if finish is None and isinstance(args, Query):
-                    self._stale.hear(method, args, reply)
+                    self._stale.record_reply(method, args, reply)
                 if not is_read and method.startswith(_CATALOG_PREFIXES):
                     self.last_write = time.monotonic()
                 return reply

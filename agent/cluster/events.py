@@ -11,7 +11,7 @@ import msgpack
 import msgspec
 
 from eventloop.versioned import Versioned
-from gossip.core import UserEvent as Gossiped
+from gossip.core import UserEvent as GossipUserEvent
 from model.go.regexp import RegexpError, compile_regexp
 
 PREFIX = "consul:event:"
@@ -54,7 +54,7 @@ class Event(msgspec.Struct, frozen=True):
         }
 
 
-def decode(gossiped: Gossiped) -> Event | None:
+def decode(gossiped: GossipUserEvent) -> Event | None:
     """Decode the event in a gossip message; None when it is of another kind or malformed."""
     if not gossiped.name.startswith(PREFIX):
         return None
@@ -120,7 +120,7 @@ class Events:
                 raise ValueError(f"Invalid {filter_kind} filter: {error}") from None
         return Event(str(uuid.uuid4()), name, payload, node, service, tag)
 
-    def on_gossip(self, message: Gossiped) -> None:
+    def on_gossip(self, message: GossipUserEvent) -> None:
         """Handle a gossip event."""
         event = decode(message)
         if event is None or not self._is_for_this_node(event):

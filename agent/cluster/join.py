@@ -36,7 +36,7 @@ class Plan(NamedTuple):
     attempts: int
 
 
-def plans_of(config: Config) -> tuple[Plan, Plan]:
+def create_join_plans(config: Config) -> tuple[Plan, Plan]:
     """Return the plans for joining the datacenter's pool and, on a server, the WAN pool."""
     gossip = config.gossip
     lan = Plan("LAN", config.retry_join, config.retry_interval, config.retry_max)
@@ -72,7 +72,7 @@ async def join_pool(plan: Plan, join: Join, on_failure: Callable[[str], None] = 
 
     `on_failure` is called with the reason for each failure, and finally with "".
     """
-    intervals, pauses = 0, pauses_between(plan.interval)
+    intervals, pauses = 0, retry_delays(plan.interval)
     while plan.addresses:
         try:
             joined = await join(await _resolve_addresses(plan))
@@ -109,7 +109,7 @@ async def stay_joined(
             await join_pool(plan._replace(attempts=0), join, on_failure)
 
 
-def pauses_between(interval: float) -> Iterator[tuple[float, bool]]:
+def retry_delays(interval: float) -> Iterator[tuple[float, bool]]:
     """Yield the delay before each retry in seconds, and whether it completes an interval.
 
     The first interval has several quick retries, because agents that start together are often not all up yet. They are

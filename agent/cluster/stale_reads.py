@@ -22,7 +22,7 @@ from rpc.pool import DEFAULT_QUERY_TIME
 from rpc.replies import bare_query, key_of, size_of
 from rpc.router import Router, is_retryable, reset_index
 
-PATIENCE = 1.0
+HEDGE_DELAY = 1.0
 """Seconds to wait for a server before also trying the next one."""
 HOLD = 2.0
 """Seconds for which a read is retried while no server answers; DNS resolvers fail over after five."""
@@ -64,7 +64,7 @@ class StaleReads:
         for task in self._detached:
             task.cancel()
 
-    def hear(self, method: str, args: Query, reply: Any) -> None:
+    def record_reply(self, method: str, args: Query, reply: Any) -> None:
         """Store the reply to a read that was made elsewhere."""
         if self.last is not None:
             self.last.put(key_of(method, bare_query(args)), _LastReply(reply), size_of(reply))
@@ -121,7 +121,7 @@ class StaleReads:
                 if not blocks and (
                     len(tried) < len(self._router.servers) or self._find_last_reply(method, args) is not None
                 ):
-                    timeout = PATIENCE
+                    timeout = HEDGE_DELAY
                 done, _ = await asyncio.wait(attempts, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
                 if not done and address is not None:
                     last_error = ConnectionResetError(f"{address} did not answer {method} in time")
@@ -141,7 +141,7 @@ class StaleReads:
 
     async def _call_server(self, address: str, method: str, args: Query) -> Any:
         reply = await self._ask(address, method, args)
-        self.hear(method, args, reply)
+        self.record_reply(method, args, reply)
         return reply
 
     def _detach(self, attempts: dict[asyncio.Task[Any], str]) -> None:

@@ -115,38 +115,38 @@ def hide_members(facts: Facts, may_read: Callable[[str], bool]) -> Facts:
     )
 
 
-def judge(facts: Facts) -> list[Finding]:
+def diagnose(facts: Facts) -> list[Finding]:
     """Return the findings, in a fixed order: one for each subject."""
     checks: tuple[Callable[[Facts], Iterable[Finding]], ...] = (
-        _judge_agent,
-        _judge_leader,
-        _judge_servers,
-        _judge_clocks,
-        _judge_ports,
-        _judge_dns,
-        _judge_disk,
-        _judge_certificates,
-        _judge_sidecars,
-        _judge_snapshots,
-        _judge_audit_log,
-        _judge_encryption,
-        _judge_proxy_code,
-        _judge_versions,
+        _check_agent,
+        _check_leader,
+        _check_servers,
+        _check_clocks,
+        _check_ports,
+        _check_dns,
+        _check_disk,
+        _check_certificates,
+        _check_sidecars,
+        _check_snapshots,
+        _check_audit_log,
+        _check_encryption,
+        _check_proxy_code,
+        _check_versions,
     )
     return [finding for check in checks for finding in check(facts)]
 
 
-def is_well(findings: Iterable[Finding]) -> bool:
+def is_healthy(findings: Iterable[Finding]) -> bool:
     """Return whether no finding is a fault."""
     return all(finding.result is not Result.FAULT for finding in findings)
 
 
-def _judge_agent(facts: Facts) -> Iterator[Finding]:
+def _check_agent(facts: Facts) -> Iterator[Finding]:
     role = "a server" if facts.is_server else "a client"
     yield Finding(Result.OK, "agent", f"{facts.node} is {role} and runs lictor {facts.release}")
 
 
-def _judge_leader(facts: Facts) -> Iterator[Finding]:
+def _check_leader(facts: Facts) -> Iterator[Finding]:
     if facts.unavailability:
         has_servers = any(parse_server(member) for member in facts.members if member.status is Status.ALIVE)
         text = "the cluster has no leader" if has_servers else "no server can be reached"
@@ -157,7 +157,7 @@ def _judge_leader(facts: Facts) -> Iterator[Finding]:
         yield Finding(Result.OK, "leader", "the cluster has a leader")
 
 
-def _judge_servers(facts: Facts) -> Iterator[Finding]:
+def _check_servers(facts: Facts) -> Iterator[Finding]:
     servers = [info for member in facts.members if (info := parse_server(member)) is not None]
     present = [info for info in servers if info.status is not Status.LEFT]
     alive = [info for info in present if info.status is Status.ALIVE]
@@ -178,7 +178,7 @@ def _judge_servers(facts: Facts) -> Iterator[Finding]:
         yield Finding(Result.OK, "servers", text)
 
 
-def _judge_clocks(facts: Facts) -> Iterator[Finding]:
+def _check_clocks(facts: Facts) -> Iterator[Finding]:
     wrong = {name: offset for name, offset in facts.clock_offsets.items() if abs(offset) > MAX_CLOCK_OFFSET}
     if not facts.clock_offsets:
         return
@@ -202,7 +202,7 @@ def describe_offset(seconds: float) -> str:
     return f"{count} {unit}{'s' * (count != 1)} {'ahead' if seconds > 0 else 'behind'}"
 
 
-def _judge_ports(facts: Facts) -> Iterator[Finding]:
+def _check_ports(facts: Facts) -> Iterator[Finding]:
     for name, reason in sorted(facts.unreachable.items()):
         advice = "Let all agents reach each other: gossip by TCP and UDP (8301), servers also by TCP (8300)."
         yield Finding(Result.FAULT, "ports", f"{name} cannot be reached: {reason}", advice)
@@ -214,7 +214,7 @@ def _judge_ports(facts: Facts) -> Iterator[Finding]:
         yield Finding(Result.OK, "ports", others)
 
 
-def _judge_dns(facts: Facts) -> Iterator[Finding]:
+def _check_dns(facts: Facts) -> Iterator[Finding]:
     if facts.dns_error is None:
         return
     if not facts.dns_error:
@@ -232,7 +232,7 @@ def _judge_dns(facts: Facts) -> Iterator[Finding]:
     yield Finding(Result.WARNING, "DNS", text, advice)
 
 
-def _judge_disk(facts: Facts) -> Iterator[Finding]:
+def _check_disk(facts: Facts) -> Iterator[Finding]:
     if facts.free_disk is None:
         return
     size = facts.free_disk
@@ -243,7 +243,7 @@ def _judge_disk(facts: Facts) -> Iterator[Finding]:
     yield Finding(result, "disk", text, advice)
 
 
-def _judge_certificates(facts: Facts) -> Iterator[Finding]:
+def _check_certificates(facts: Facts) -> Iterator[Finding]:
     concerns = False
     for certificate in facts.certificates:
         days = (certificate.not_after - facts.now) / DAY
@@ -264,7 +264,7 @@ def _judge_certificates(facts: Facts) -> Iterator[Finding]:
         yield Finding(Result.OK, "certificates", f"the first to expire is {first.name}, in {days:.0f} days")
 
 
-def _judge_sidecars(facts: Facts) -> Iterator[Finding]:
+def _check_sidecars(facts: Facts) -> Iterator[Finding]:
     for service in facts.idle_sidecars:
         advice = f"Start one: lictor connect envoy -sidecar-for={service} (or, for TCP, lictor connect proxy)"
         yield Finding(Result.FAULT, "sidecars", f"no proxy runs for {service}", advice)
@@ -275,7 +275,7 @@ def _judge_sidecars(facts: Facts) -> Iterator[Finding]:
         yield Finding(Result.OK, "sidecars", text)
 
 
-def _judge_snapshots(facts: Facts) -> Iterator[Finding]:
+def _check_snapshots(facts: Facts) -> Iterator[Finding]:
     by_service: dict[str, list[SnapshotAgent]] = {}
     for agent in facts.snapshot_agents:
         by_service.setdefault(agent.service, []).append(agent)
@@ -306,10 +306,10 @@ def _check_snapshot_service(service: str, agents: Sequence[SnapshotAgent]) -> Fi
     return Finding(Result.FAULT, "snapshots", f"no agent of {service} is running", advice)
 
 
-def _judge_audit_log(facts: Facts) -> Iterator[Finding]:
+def _check_audit_log(facts: Facts) -> Iterator[Finding]:
     for sink in facts.audit_sinks:
         if sink.problem:
-            yield judge_audit_failure(f"events are lost: sink {sink.name}: {sink.problem}")
+            yield diagnose_audit_failure(f"events are lost: sink {sink.name}: {sink.problem}")
         elif sink.dropped:
             text = f"sink {sink.name} writes again, but has dropped {sink.dropped} events since the agent started"
             yield Finding(Result.WARNING, "audit log", text, "The agent's log says when and why.")
@@ -317,13 +317,13 @@ def _judge_audit_log(facts: Facts) -> Iterator[Finding]:
             yield Finding(Result.OK, "audit log", f"sink {sink.name} has dropped no events")
 
 
-def judge_audit_failure(text: str) -> Finding:
+def diagnose_audit_failure(text: str) -> Finding:
     """Return the finding about a sink that cannot write."""
     advice = "Make room on its disk: it then continues by itself. `rotate_max_files` limits its files."
     return Finding(Result.FAULT, "audit log", text, advice)
 
 
-def _judge_encryption(facts: Facts) -> Iterator[Finding]:
+def _check_encryption(facts: Facts) -> Iterator[Finding]:
     if facts.is_encrypted:
         yield Finding(Result.OK, "gossip", "gossip is encrypted")
     elif not facts.is_dev:
@@ -331,7 +331,7 @@ def _judge_encryption(facts: Facts) -> Iterator[Finding]:
         yield Finding(Result.WARNING, "gossip", "gossip is not encrypted: whoever reaches port 8301 can join", advice)
 
 
-def _judge_proxy_code(facts: Facts) -> Iterator[Finding]:
+def _check_proxy_code(facts: Facts) -> Iterator[Finding]:
     if facts.restricts_proxy_code:
         yield Finding(Result.OK, "proxy code", f"code for proxies needs mesh:write ({RESTRICT_PROXY_CODE})")
     elif facts.restricts_proxy_code is not None:
@@ -342,7 +342,7 @@ def _judge_proxy_code(facts: Facts) -> Iterator[Finding]:
         yield Finding(Result.WARNING, "proxy code", text, advice)
 
 
-def _judge_versions(facts: Facts) -> Iterator[Finding]:
+def _check_versions(facts: Facts) -> Iterator[Finding]:
     by_release: dict[str, list[str]] = {}
     for name, release in sorted(facts.releases.items()):
         by_release.setdefault(f"lictor {release}" if release else "Consul or an early lictor", []).append(name)

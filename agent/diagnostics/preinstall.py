@@ -28,7 +28,7 @@ class HostFacts(NamedTuple):
     reachable: Sequence[str] = ()
 
 
-def judge_host(facts: HostFacts) -> Iterator[Finding]:
+def diagnose_host(facts: HostFacts) -> Iterator[Finding]:
     """Return the findings about a host."""
     if facts.name.partition(".")[0] in ("localhost", ""):
         advice = "Set a host name, or start the agent with -node=NAME."
@@ -73,7 +73,7 @@ class KubernetesFacts(NamedTuple):
     forbidden: Sequence[str] = ()
 
 
-def judge_kubernetes(facts: KubernetesFacts) -> Iterator[Finding]:
+def diagnose_kubernetes(facts: KubernetesFacts) -> Iterator[Finding]:
     """Return the findings about a Kubernetes cluster."""
     version, oldest = (".".join(map(str, item)) for item in (facts.version, facts.min_version))
     if facts.version < facts.min_version:

@@ -17,17 +17,18 @@ GOSSIP_PORT = 8301
 """The port of `retry_join` addresses without one."""
 
 
-class Outlook(NamedTuple):
+class ClusterView(NamedTuple):
     """An agent's view of its cluster.
 
-    `is_joining`: it has addresses to join. `join_failure` is why joining has not succeeded yet, `namesake` the address
-    of another agent with the same name. Without `may_name`, servers are shown by their addresses, which are public.
+    `is_joining`: it has addresses to join. `join_failure` is why joining has not succeeded yet, `name_conflict` the
+    address of another agent with the same name. Without `may_name`, servers are shown by their addresses, which are
+    public.
     """
 
     members: Sequence[Member]
     is_joining: bool = False
     join_failure: str = ""
-    namesake: str = ""
+    name_conflict: str = ""
     may_name: bool = True
 
     def list_servers(self, servers: Sequence[ServerInfo]) -> str:
@@ -40,33 +41,33 @@ def is_unavailability(error: str) -> bool:
     return NO_LEADER in error or NO_SERVERS in error
 
 
-def explain_unavailability(outlook: Outlook) -> str:
+def explain_unavailability(view: ClusterView) -> str:
     """Return why there is no server or no leader."""
-    if outlook.namesake:
-        return f"another agent has this one's name ({outlook.namesake}): give each a name of its own, with -node=NAME"
-    servers = [(member, info) for member in outlook.members if (info := parse_server(member)) is not None]
+    if view.name_conflict:
+        return f"another agent has this one's name ({view.name_conflict}): give each a name of its own, with -node=NAME"
+    servers = [(member, info) for member in view.members if (info := parse_server(member)) is not None]
     alive = [(member, info) for member, info in servers if member.status is Status.ALIVE]
     if not alive:
-        return _explain_lonely_client(outlook, [info for _, info in servers])
+        return _explain_missing_servers(view, [info for _, info in servers])
     failed = [info for member, info in servers if member.status is Status.FAILED and info.voter]
     voters = [info for _, info in alive if info.voter]
     expect = max(info.expect for _, info in alive)
     total = len(voters) + len(failed)
     if failed and len(voters) <= total // 2:
-        gone = outlook.list_servers(failed)
+        gone = view.list_servers(failed)
         return f"{len(failed)} of {total} servers do not respond ({gone}): start them again with their data"
     if len(voters) < expect:
         member = alive[0][0]
         address = member.address if member.port == GOSSIP_PORT else format_address(member.address, member.port)
         missing = expect - len(voters)
-        join_failure = f". It cannot join {outlook.join_failure}" if outlook.join_failure else ""
+        join_failure = f". It cannot join {view.join_failure}" if view.join_failure else ""
         return (
             f"waiting for {missing} more server{'s' * (missing > 1)}: {len(voters)} of {expect} "
-            f"{'is' if len(voters) == 1 else 'are'} here ({outlook.list_servers(voters)}). "
+            f"{'is' if len(voters) == 1 else 'are'} here ({view.list_servers(voters)}). "
             f"Start the other{'s' * (missing > 1)} with -retry-join={address}{join_failure}"
         )
     if len({info.expect for _, info in alive if not info.bootstrap}) > 1:
-        expected = ", ".join(f"{outlook.list_servers([info])}: {info.expect}" for _, info in alive)
+        expected = ", ".join(f"{view.list_servers([info])}: {info.expect}" for _, info in alive)
         return f"the servers do not agree on bootstrap_expect ({expected}): give all of them the same number"
     if not expect and not any(info.bootstrap for _, info in alive):
         return (
@@ -75,12 +76,12 @@ def explain_unavailability(outlook: Outlook) -> str:
     return "the servers are about to elect a leader; if that takes longer than a few seconds, their logs say why"
 
 
-def _explain_lonely_client(outlook: Outlook, gone: Sequence[ServerInfo]) -> str:
+def _explain_missing_servers(view: ClusterView, gone: Sequence[ServerInfo]) -> str:
     """Return why a client has no server."""
-    if outlook.join_failure:
-        return f"this agent cannot join the cluster: {outlook.join_failure}"
+    if view.join_failure:
+        return f"this agent cannot join the cluster: {view.join_failure}"
     if gone:
-        return f"no server responds any more ({outlook.list_servers(gone)})"
-    if outlook.is_joining:
+        return f"no server responds any more ({view.list_servers(gone)})"
+    if view.is_joining:
         return "this agent is still joining the cluster"
     return "this agent is a client and knows no server: name one with -retry-join=ADDRESS, or make this one a server"

@@ -36,7 +36,7 @@ BURST = 32
 """Datagrams read before yielding to the event loop."""
 METHOD = "DNS"
 """The method name under which DNS queries appear in load reports."""
-SAMPLED = 16
+SAMPLE_INTERVAL = 16
 """One in this many cached responses is recorded, and weighted accordingly: each takes only a few microseconds."""
 
 
@@ -116,8 +116,8 @@ class DnsServer:
             seconds = time.perf_counter() - started
             (self._reverse_times if _ARPA_SUFFIX in data else self._times).add(seconds * 1000.0)
             self._packets += 1
-            if self._packets % SAMPLED == 0:
-                LOAD.add_sample(peer_host(client), METHOD, seconds, len(response), SAMPLED)
+            if self._packets % SAMPLE_INTERVAL == 0:
+                LOAD.add_sample(peer_host(client), METHOD, seconds, len(response), SAMPLE_INTERVAL)
 
     def _start_response(self, udp: socket.socket, data: bytes, client: Any, ancillary: Ancillary) -> None:
         if len(self._tasks) < MAX_PENDING:  # Otherwise the client retries; this bounds memory.

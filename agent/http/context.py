@@ -84,7 +84,7 @@ class AgentContext(Protocol):
         """The registered proxies, and those that run without being registered."""
 
     @property
-    def envoys(self) -> XdsServer:
+    def xds_server(self) -> XdsServer:
         """The xDS server for Envoy proxies."""
 
     @property

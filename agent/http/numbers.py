@@ -27,7 +27,7 @@ def parse_signed(text: str, status: int = 500, prefix: str = "") -> int:
     return value
 
 
-def truth(text: str, status: int = 500, prefix: str = "") -> bool:
+def parse_bool(text: str, status: int = 500, prefix: str = "") -> bool:
     """Parse a boolean; an empty string is false. Raises HttpError."""
     if text and text not in BOOLEANS:
         _refuse("ParseBool", text, "invalid syntax", status, prefix)

@@ -66,9 +66,9 @@ HEADER_SLACK = 4096
 """Extra bytes that Go's server, and thus Consul, allows beyond `max_header_bytes`."""
 GZIP_FROM = 1024
 """Size in bytes from which an API response is worth compressing."""
-ASKED_TIMEOUT, MAX_ASKED = 30.0, 32 << 20
+OWN_REQUEST_TIMEOUT, MAX_OWN_RESPONSE = 30.0, 32 << 20
 """Time and size limits for a streamed response to the agent's own request; some streams never end."""
-REASON_LASTS = 1.0
+REASON_TTL = 1.0
 """Seconds for which the explanation of an unavailable cluster is cached."""
 SHUTDOWN_TIMEOUT = 1.0
 """Seconds that responses in progress (mostly blocking queries) get when the agent stops."""
@@ -181,7 +181,7 @@ class HttpServer:
         if now >= expiry:
             text = self._agent.explain_unavailability(may_name=not self._agent.config.acl.enabled)
             reason = "".join(character if " " <= character <= "~" else "?" for character in text)
-            self._unavailability = reason, now + REASON_LASTS
+            self._unavailability = reason, now + REASON_TTL
         return reason
 
     def with_common_headers(self, request: Incoming, answer: ApiResponse) -> Outgoing:
@@ -208,7 +208,7 @@ class HttpServer:
         body = bytearray()
 
         async def collect(data: bytes) -> None:
-            if len(body) + len(data) > MAX_ASKED:
+            if len(body) + len(data) > MAX_OWN_RESPONSE:
                 raise ConnectionResetError("the answer is too large")
             body.extend(data)
 
@@ -221,7 +221,7 @@ class HttpServer:
         response, index = outgoing.answer, outgoing.headers.get("X-Consul-Index", "")
         if response.stream is not None:
             try:
-                async with asyncio.timeout(ASKED_TIMEOUT):
+                async with asyncio.timeout(OWN_REQUEST_TIMEOUT):
                     await response.stream(collect)
             except OSError:
                 return 502, b"the answer does not end, or broke off", 0

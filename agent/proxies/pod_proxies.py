@@ -48,13 +48,13 @@ class _Pod:
         self._is_expected: Callable[[], bool] = lambda: False
         self._stack = contextlib.ExitStack()
 
-    def track(self, keeper: ProxySnapshots, catalogued: CatalogProxies, on_change: Callable[[], None]) -> None:
+    def track(self, snapshots: ProxySnapshots, catalogued: CatalogProxies, on_change: Callable[[], None]) -> None:
         """Keep its snapshot fresh. Called only once its token is valid, as clients can make up names."""
         if self._handle is not None:
             return
         proxy = self.declared
         key = self._stack.enter_context(catalogued.track(proxy.node, proxy.proxy_id, proxy.token))
-        self._handle = self._stack.enter_context(keeper.track(key))
+        self._handle = self._stack.enter_context(snapshots.track(key))
         self._handle.on_change.append(on_change)
         self._stack.callback(self._handle.on_change.remove, on_change)
         self._is_expected = lambda: key in catalogued.services or not catalogued.has_synced(proxy.node)
@@ -103,8 +103,8 @@ class _Pod:
 class PodSnapshotSource:
     """Implements `agent.proxies.snapshot_sources.SnapshotSource`."""
 
-    def __init__(self, keeper: ProxySnapshots, catalogued: CatalogProxies, on_change: Callable[[], None]) -> None:
-        self._keeper = keeper
+    def __init__(self, snapshots: ProxySnapshots, catalogued: CatalogProxies, on_change: Callable[[], None]) -> None:
+        self._proxy_snapshots = snapshots
         self._catalogued = catalogued
         self._on_change = on_change
         self._pods: dict[PodProxy, _Pod] = {}
@@ -148,7 +148,7 @@ class PodSnapshotSource:
         pod.authorizer, pod.is_checked = authorizer, True
         is_declared = self._pods.get(pod.declared) is pod  # Others may have been declared meanwhile.
         if is_declared and authorizer is not None and authorizer.allowed_some("service", "write"):
-            pod.track(self._keeper, self._catalogued, self._bump_version)
+            pod.track(self._proxy_snapshots, self._catalogued, self._bump_version)
         return (pod.snapshot, pod.undecided) != before
 
     def _select_pods(self) -> dict[str, _Pod]:
@@ -197,9 +197,9 @@ class PodProxiesStream(DeltaXdsStream):
 
     __slots__ = ("_check_task", "_debounce_timer", "_pods")
 
-    def __init__(self, envoys: XdsServer, call: Call) -> None:
-        super().__init__(envoys, call)
-        self._pods = PodSnapshotSource(envoys.keeper, envoys.catalogued, self._on_change)
+    def __init__(self, xds_server: XdsServer, call: Call) -> None:
+        super().__init__(xds_server, call)
+        self._pods = PodSnapshotSource(xds_server.snapshots, xds_server.catalogued, self._on_change)
         self._check_task: asyncio.Task[None] | None = None
         self._debounce_timer: asyncio.TimerHandle | None = None
 
@@ -239,4 +239,4 @@ class PodProxiesStream(DeltaXdsStream):
 
     async def recheck_token(self) -> None:
         """Resolve the Pods' tokens again."""
-        await self._pods.recheck_tokens(self._envoys.tokens)
+        await self._pods.recheck_tokens(self._xds_server.tokens)

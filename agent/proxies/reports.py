@@ -61,13 +61,18 @@ class ProxyInspector:
     """Reports about the proxies of this agent, and collects the reports of others."""
 
     def __init__(
-        self, delegate: Delegate, node: str, proxies: ProxySnapshots, registry: CombinedProxyRegistry, envoys: XdsServer
+        self,
+        delegate: Delegate,
+        node: str,
+        proxies: ProxySnapshots,
+        registry: CombinedProxyRegistry,
+        xds_server: XdsServer,
     ) -> None:
         self._delegate = delegate
         self._node = node
         self._proxies = proxies
         self._registry = registry
-        self._envoys = envoys
+        self._xds_server = xds_server
         self._responding = 0
 
     async def collect(self, query: ProxyQuery, nodes: Collection[str]) -> list[ProxyReport]:
@@ -149,8 +154,8 @@ class ProxyInspector:
         state = ProxyState(
             running=True,
             complete=snapshot is not None,
-            problems=[*self._envoys.translation_problems(key), *snapshot.problems] if snapshot is not None else [],
-            refused=self._envoys.problems.get(key, {}),
+            problems=[*self._xds_server.translation_problems(key), *snapshot.problems] if snapshot is not None else [],
+            refused=self._xds_server.problems.get(key, {}),
             valid_before=snapshot.leaf.valid_before if snapshot is not None else 0.0,
             carries_bytes=not reads_http,
             redelivers=True,

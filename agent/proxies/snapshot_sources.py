@@ -45,7 +45,7 @@ class SingleProxySource:
 
     def __init__(
         self,
-        keeper: ProxySnapshots,
+        snapshots: ProxySnapshots,
         key: str,
         proxy_id: str,
         on_change: Callable[[], None],
@@ -53,7 +53,7 @@ class SingleProxySource:
     ) -> None:
         """`prepare` is called in a thread with each large snapshot, before it becomes the current one."""
         self._proxy_id = proxy_id
-        self._context = keeper.track(key)
+        self._context = snapshots.track(key)
         self._handle = self._context.__enter__()
         self._on_change, self._prepare = on_change, prepare
         self._handle.on_change.append(on_change)
@@ -85,8 +85,8 @@ class HostSidecarsSource:
     networks: ClassVar[Mapping[str, Network]] = {}
     undecided: ClassVar[Collection[str]] = ()
 
-    def __init__(self, keeper: ProxySnapshots, registered: ProxyRegistry, on_change: Callable[[], None]) -> None:
-        self._keeper = keeper
+    def __init__(self, snapshots: ProxySnapshots, registered: ProxyRegistry, on_change: Callable[[], None]) -> None:
+        self._proxy_snapshots = snapshots
         self._registered = registered
         self._on_change = on_change
         self._sidecars: dict[str, tuple[ProxySnapshotHandle, contextlib.ExitStack]] = {}
@@ -101,7 +101,7 @@ class HostSidecarsSource:
         is_sidecar = service is not None and service.kind == CONNECT_PROXY
         if is_sidecar and proxy_id not in self._sidecars:
             stack = contextlib.ExitStack()
-            handle = stack.enter_context(self._keeper.track(proxy_id))
+            handle = stack.enter_context(self._proxy_snapshots.track(proxy_id))
             handle.on_change.append(self._bump_version)
             stack.callback(handle.on_change.remove, self._bump_version)
             self._sidecars[proxy_id] = handle, stack

@@ -37,7 +37,7 @@ from model.methods import METHODS
 from model.structs.base import Query
 from model.structs.catalog import ExposePath, Locality, NodeService
 from rpc.caller import Caller
-from rpc.long_poll import Follower, Pace
+from rpc.long_poll import Follower, PollSettings
 
 log = logging.getLogger("lictor.agent.proxy")
 
@@ -219,7 +219,7 @@ class ProxySnapshots:
     def refresh(self) -> None:
         """Repeat all queries after a change of tokens or permissions."""
         for shared in self._followers.values():
-            shared.follower.ask_again()
+            shared.follower.refresh_now()
         for proxy in self._handles:
             self._compose_soon(proxy)
 
@@ -297,48 +297,52 @@ class ProxySnapshots:
             recursors=cluster.recursors if reads_http and remote_address is not None else None,
         )
         token = self._proxies.service_token(proxy_id)
-        answers = await self._follow_needs(proxy, {need for need, _ in self._follower_keys.get(proxy, ())}, token)
+        answers = await self._follow_dependencies(
+            proxy, {dependency for dependency, _ in self._follower_keys.get(proxy, ())}, token
+        )
         while True:
             composition = await _compose_or_offload(handle, registration, answers)
-            new_answers = await self._follow_needs(proxy, composition.needs - answers.keys(), token)
+            new_answers = await self._follow_dependencies(proxy, composition.dependencies - answers.keys(), token)
             if self._handles.get(proxy) is not handle:
                 return  # It has no users any more.
             if composition.snapshot is not None or not new_answers:
                 break
             answers |= new_answers
         if composition.snapshot is None:
-            self._missing_replies[proxy] = len(composition.needs - answers.keys())
+            self._missing_replies[proxy] = len(composition.dependencies - answers.keys())
             return  # The last snapshot stays valid until the next is complete.
-        self._release_followers(proxy, {(need, token) for need in composition.needs})
+        self._release_followers(proxy, {(dependency, token) for dependency in composition.dependencies})
         for problem in composition.snapshot.problems:
             if handle.snapshot is None or problem not in handle.snapshot.problems:
                 log.warning("proxy %s: %s", proxy_id, problem)
         handle.update(composition.snapshot)
 
-    async def _follow_needs(
-        self, proxy: _ProxyKey, needs: Iterable[Dependency[Any]], token: str
+    async def _follow_dependencies(
+        self, proxy: _ProxyKey, dependencies: Iterable[Dependency[Any]], token: str
     ) -> dict[Dependency[Any], Any]:
         """Follow all of the proxy's dependencies; returns the replies that have already arrived."""
         answers = {}
-        for need in needs:
+        for dependency in dependencies:
             await checkpoint()  # A gateway has thousands of dependencies.
             if proxy not in self._handles:
                 break  # It has no users any more.
-            key = need, token
+            key = dependency, token
             shared = self._followers.get(key)
             if shared is None:
-                shared = self._followers[key] = _SharedFollower(self._follow(need, token), set())
+                shared = self._followers[key] = _SharedFollower(self._follow(dependency, token), set())
             shared.users.add(proxy)
             self._follower_keys.setdefault(proxy, set()).add(key)
             if shared.follower.version:
-                answers[need] = shared.follower.answer
-            elif need.is_optional and is_unknown_method(shared.follower.error):
-                answers[need] = need.extract(METHODS[need.method].reply())
-            elif (reason := self._find_unavailable_reason(proxy, need, shared.follower)) is not None:
-                answers[need] = Unavailable(reason)
+                answers[dependency] = shared.follower.answer
+            elif dependency.is_optional and is_unknown_method(shared.follower.error):
+                answers[dependency] = dependency.extract(METHODS[dependency.method].reply())
+            elif (reason := self._find_unavailable_reason(proxy, dependency, shared.follower)) is not None:
+                answers[dependency] = Unavailable(reason)
         return answers
 
-    def _find_unavailable_reason(self, proxy: _ProxyKey, need: Dependency[Any], follower: Follower[Any]) -> str | None:
+    def _find_unavailable_reason(
+        self, proxy: _ProxyKey, dependency: Dependency[Any], follower: Follower[Any]
+    ) -> str | None:
         """Return why a missing reply is no longer awaited; None while it is.
 
         A running proxy must lose nothing because the servers are unreachable.
@@ -350,33 +354,36 @@ class ProxySnapshots:
         if isinstance(error, RpcError) and any(map(error.contains, _ACCESS_ERRORS)):
             return reason
         servers_unavailable = not isinstance(error, RpcError) or any(map(error.contains, _AVAILABILITY_ERRORS))
-        if servers_unavailable and getattr(need, "datacenter", "") == self._cluster.datacenter:
+        if servers_unavailable and getattr(dependency, "datacenter", "") == self._cluster.datacenter:
             return None
-        remaining = REPLY_TIMEOUT - follower.seconds_without
+        remaining = REPLY_TIMEOUT - follower.seconds_failing
         if remaining <= 0:
             return reason
         asyncio.get_running_loop().call_later(remaining + 0.01, self._compose_soon, proxy)
         return None
 
-    def _follow(self, need: Dependency[Any], token: str) -> Follower[Any]:
+    def _follow(self, dependency: Dependency[Any], token: str) -> Follower[Any]:
         # A closure that referred to the follower itself would be a reference cycle.
         def request() -> Query:
             # A proxy may still be running with data from before this agent's restart. The first reply must not be older
             # than that; later ones cannot be.
-            shared = self._followers.get((need, token))
+            shared = self._followers.get((dependency, token))
             is_first = shared is None or shared.follower.version == 0
             return msgspec.structs.replace(
-                need.request(), token=token, allow_stale=not is_first, require_consistent=is_first and not need.poll
+                dependency.request(),
+                token=token,
+                allow_stale=not is_first,
+                require_consistent=is_first and not dependency.poll,
             )
 
         def on_change() -> None:
-            shared = self._followers.get((need, token))
+            shared = self._followers.get((dependency, token))
             for proxy in shared.users if shared is not None else ():
                 self._on_reply(proxy)
 
-        caller = self._leafs if isinstance(need, Identity) else self._caller
-        pace = Pace(poll=need.poll, least=need.min_interval)
-        follower = Follower(caller, need.method, request, need.extract, str(need), pace=pace)
+        caller = self._leafs if isinstance(dependency, Identity) else self._caller
+        pace = PollSettings(poll=dependency.poll, least=dependency.min_interval)
+        follower = Follower(caller, dependency.method, request, dependency.extract, str(dependency), pace=pace)
         follower.on_change.append(on_change)
         follower.start()
         return follower

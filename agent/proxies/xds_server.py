@@ -71,7 +71,7 @@ class XdsServer:
 
     def __init__(
         self,
-        keeper: ProxySnapshots,
+        snapshots: ProxySnapshots,
         tokens: TokenResolver,
         catalogued: CatalogProxies,
         registered: ProxyRegistry,
@@ -81,7 +81,7 @@ class XdsServer:
 
         `fair_share()` returns how many streams of proxies on other nodes this agent should have at most.
         """
-        self.keeper = keeper
+        self.snapshots = snapshots
         self.registered = registered
         self.catalogued = catalogued
         self.tokens = tokens
@@ -167,13 +167,22 @@ class DeltaXdsStream:
     """The delta xDS stream of one Envoy."""
 
     __slots__ = (
-        *("_authorizer", "_call", "_close_callbacks", "_delta", "_envoys", "_hosted", "_known_as", "_discovery_pb2"),
+        *(
+            "_authorizer",
+            "_call",
+            "_close_callbacks",
+            "_delta",
+            "_xds_server",
+            "_hosted",
+            "_known_as",
+            "_discovery_pb2",
+        ),
         *("_open_task", "_ack_timer", "_retry_timer", "_source", "_translator", "_unread", "_version"),
         *("due", "problems", "proxy_id", "snapshots"),
     )
 
-    def __init__(self, envoys: XdsServer, call: Call) -> None:
-        self._envoys = envoys
+    def __init__(self, xds_server: XdsServer, call: Call) -> None:
+        self._xds_server = xds_server
         self._call = call
         self._unread: list[bytes] = []
         self._open_task: asyncio.Task[None] | None = None
@@ -215,7 +224,7 @@ class DeltaXdsStream:
     def refresh(self) -> None:
         """Rebuild the resources even though the snapshot's version is unchanged."""
         self._version = -1
-        self._envoys.schedule(self)
+        self._xds_server.schedule(self)
 
     def on_message(self, message: bytes) -> None:
         """Handle a request. Those that arrive before the stream is open are queued."""
@@ -241,14 +250,14 @@ class DeltaXdsStream:
                 timer.cancel()
         for close in reversed(self._close_callbacks):
             close()
-        self._envoys.streams.discard(self)
-        self._envoys.remote_streams.discard(self)
+        self._xds_server.streams.discard(self)
+        self._xds_server.remote_streams.discard(self)
 
     async def _open(self) -> None:
         try:
             self._discovery_pb2 = await asyncio.to_thread(_import_protobuf)
             token = self._call.metadata.get(TOKEN_HEADER, "")
-            self._authorizer = await self._envoys.tokens.authorizer(token)
+            self._authorizer = await self._xds_server.tokens.authorizer(token)
             await checkpoint()  # The first Envoys have all waited for the same import.
             node = self._decode(self._unread[0]).node
             if not node.id:
@@ -284,19 +293,19 @@ class DeltaXdsStream:
 
     def _choose_source(self, node: "_Node", token: str, authorizer: Authorizer) -> SnapshotSource:
         """Return the source of the proxies that the Envoy represents. Raises RpcError."""
-        keeper, fields = self._envoys.keeper, node.metadata.fields
+        snapshots, fields = self._xds_server.snapshots, node.metadata.fields
         if fields[WHOLE_HOST].string_value:
-            return HostSidecarsSource(keeper, self._envoys.registered, self._on_change)
+            return HostSidecarsSource(snapshots, self._xds_server.registered, self._on_change)
         key, host = node.id, fields["node_name"].string_value
-        if host and not keeper.is_registered(node.id):
+        if host and not snapshots.is_registered(node.id):
             if not authorizer.allowed_some("service", "write"):
                 raise RpcError(f"{PERMISSION_DENIED}: the token may write no service")
-            self._envoys.add_remote(self)
+            self._xds_server.add_remote(self)
             stack = contextlib.ExitStack()
-            key = stack.enter_context(self._envoys.catalogued.track(host, node.id, token))
+            key = stack.enter_context(self._xds_server.catalogued.track(host, node.id, token))
             self._close_callbacks.append(stack.close)
             self._known_as = key
-        return SingleProxySource(keeper, key, node.id, self._on_change, self._prepare)
+        return SingleProxySource(snapshots, key, node.id, self._on_change, self._prepare)
 
     def _decode(self, message: bytes) -> "_DeltaRequest":
         try:
@@ -323,16 +332,16 @@ class DeltaXdsStream:
                 "Envoy rejected its configuration: proxy=%s type=%s error=%s", self.proxy_id, discovery.type_url, reason
             )
         self.problems = self._delta.problems
-        self._envoys.schedule(self)
+        self._xds_server.schedule(self)
 
     def _on_change(self) -> None:
-        self._envoys.schedule(self)
+        self._xds_server.schedule(self)
 
     def serve(self) -> None:
         """Send all pending responses."""
         self.due = False
         source, authorizer = self._source, self._authorizer
-        if source is None or authorizer is None or self not in self._envoys.streams:
+        if source is None or authorizer is None or self not in self._xds_server.streams:
             return
         try:
             snapshots = source.snapshots(authorizer)
@@ -368,18 +377,18 @@ class DeltaXdsStream:
         """Return the resources of all proxies; None while a thread is building some, after which `serve` runs again."""
         if isinstance(source, SingleProxySource):
             ((proxy_id, single),) = snapshots.items()
-            translated = self._translator.translate(proxy_id, single, self._envoys.taps.filters_of(single.service))
+            translated = self._translator.translate(proxy_id, single, self._xds_server.taps.filters_of(single.service))
             return translated.resources if translated is not None else None
         if self._hosted is None:
             self._hosted = importlib.import_module("mesh.envoy.shared_envoy").HostResources()
         networks, end = source.networks, time.thread_time() + TIME_SLICE
         for proxy_id, snapshot in snapshots.items():
-            taps = self._envoys.taps.filters_of(snapshot.service)
+            taps = self._xds_server.taps.filters_of(snapshot.service)
             translated = self._translator.translate(proxy_id, snapshot, taps, networks.get(proxy_id))
             if translated is None:
                 return None
             if translated.own is not None and self._hosted.add(proxy_id, translated.own) and time.thread_time() >= end:
-                self._envoys.schedule(self)
+                self._xds_server.schedule(self)
                 return None
         self._hosted.retain(snapshots.keys())
         self._translator.retain(snapshots.keys())
@@ -401,23 +410,23 @@ class DeltaXdsStream:
     def _give_up_on_ack(self) -> None:
         self._ack_timer = None
         self._delta.handle_idle()
-        self._envoys.schedule(self)
+        self._xds_server.schedule(self)
 
     def _retry(self) -> None:
         self._retry_timer = None
         self._delta.retry()
-        self._envoys.schedule(self)
+        self._xds_server.schedule(self)
 
     async def recheck_token(self) -> None:
         """Resolve the token again: its permissions may have changed, or it may be deleted."""
         if self._authorizer is None:
             return
         try:
-            self._authorizer = await self._envoys.tokens.authorizer(self._call.metadata.get(TOKEN_HEADER, ""))
+            self._authorizer = await self._xds_server.tokens.authorizer(self._call.metadata.get(TOKEN_HEADER, ""))
             snapshots = self._source.snapshots(self._authorizer) if self._source is not None else None
             if snapshots is not None and snapshots != self.snapshots:
                 self.refresh()
-            service = self._envoys.catalogued.service_instead(self._known_as)
+            service = self._xds_server.catalogued.service_instead(self._known_as)
             if service is not None and self._authorizer.service_read(service.service):
                 self.finish(Code.INTERNAL, NOT_A_PROXY)
         except RpcError as error:
@@ -436,8 +445,8 @@ class DeltaXdsStream:
 class AccessLogStream:
     """The access log stream of an Envoy, which must also have an xDS stream from the same host."""
 
-    def __init__(self, envoys: XdsServer, call: Call) -> None:
-        self._envoys = envoys
+    def __init__(self, xds_server: XdsServer, call: Call) -> None:
+        self._xds_server = xds_server
         self._call = call
         self._xds_stream: DeltaXdsStream | None = None
         self._log_name = ""
@@ -446,7 +455,7 @@ class AccessLogStream:
         """Handle log entries. Entries from an Envoy that this agent does not configure are rejected unread."""
         host = strip_port(self._call.client)
         if self._xds_stream is None and not any(
-            stream.proxy_id and stream.host == host for stream in self._envoys.streams
+            stream.proxy_id and stream.host == host for stream in self._xds_server.streams
         ):
             raise CallError(Code.PERMISSION_DENIED, UNKNOWN_ENVOY)
         tap = importlib.import_module("mesh.envoy.tap")  # Already imported to configure that Envoy.
@@ -455,7 +464,9 @@ class AccessLogStream:
         except ValueError:
             raise CallError(Code.INVALID_ARGUMENT, "not a StreamAccessLogsMessage") from None
         if proxy_id:
-            matches = (stream for stream in self._envoys.streams if (stream.proxy_id, stream.host) == (proxy_id, host))
+            matches = (
+                stream for stream in self._xds_server.streams if (stream.proxy_id, stream.host) == (proxy_id, host)
+            )
             self._xds_stream = next(matches, None)
             self._log_name = log_name
         if self._xds_stream is None:
@@ -463,8 +474,8 @@ class AccessLogStream:
         for snapshot in self._xds_stream.snapshots.values():
             if len(self._xds_stream.snapshots) > 1 and self._log_name != tap.tap_log_name(snapshot.proxy_id):
                 continue  # An Envoy for a whole host has a log for each of its proxies.
-            if self._envoys.taps.filters_of(snapshot.service):
-                self._envoys.taps.publish(
+            if self._xds_server.taps.filters_of(snapshot.service):
+                self._xds_server.taps.publish(
                     snapshot.service, list(tap.parse_requests(snapshot.proxy_id, entries[:MAX_LOG_ENTRIES]))
                 )
 

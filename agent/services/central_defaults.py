@@ -8,7 +8,7 @@ from model.kinds import PROXY_KINDS
 from model.structs.catalog import NodeService, ServiceID
 from model.structs.config_rpc import ServiceConfigRequest, ServiceConfigResponse
 from rpc.caller import Caller
-from rpc.long_poll import Follower, Pace
+from rpc.long_poll import Follower, PollSettings
 
 HOLD_REASON = "its central defaults"
 MAX_HOLD = 3.0
@@ -59,7 +59,7 @@ class CentralDefaults:
             apply_defaults,
             f"the central defaults of {registered.id}",
             lambda error: self._local.release(registered.id, HOLD_REASON),
-            Pace(least=0.0),  # Scripts write the defaults, then immediately generate Envoy's bootstrap.
+            PollSettings(least=0.0),  # Scripts write the defaults, then immediately generate Envoy's bootstrap.
         )
         follower.start()
         return follower

@@ -16,15 +16,15 @@ def timestamp() -> str:
     return datetime.datetime.now(datetime.UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
-class _Read(msgspec.Struct, rename="camel", frozen=True, omit_defaults=True):
+class _ApiStruct(msgspec.Struct, rename="camel", frozen=True, omit_defaults=True):
     """Base class of the decoded structs. Kubernetes omits empty fields."""
 
 
-class OwnerReference(_Read, frozen=True, gc=False):
+class OwnerReference(_ApiStruct, frozen=True, gc=False):
     """The owner of an object; only its presence matters."""
 
 
-class Metadata(_Read, frozen=True):
+class Metadata(_ApiStruct, frozen=True):
     """The metadata of an object."""
 
     name: str = ""
@@ -48,21 +48,21 @@ class Metadata(_Read, frozen=True):
         return self.namespace, self.name
 
 
-class ContainerPort(_Read, frozen=True):
+class ContainerPort(_ApiStruct, frozen=True):
     """A port that a container declares."""
 
     name: str = ""
     container_port: int = 0
 
 
-class Container(_Read, frozen=True):
+class Container(_ApiStruct, frozen=True):
     """A container; only its ports are read."""
 
     name: str = ""
     ports: list[ContainerPort] = []
 
 
-class PodSpec(_Read, frozen=True):
+class PodSpec(_ApiStruct, frozen=True):
     """The spec of a Pod."""
 
     node_name: str = ""
@@ -72,17 +72,17 @@ class PodSpec(_Read, frozen=True):
     containers: list[Container] = []
 
 
-class Running(_Read, frozen=True):
+class Running(_ApiStruct, frozen=True):
     """The state of a running container."""
 
 
-class ContainerState(_Read, frozen=True):
+class ContainerState(_ApiStruct, frozen=True):
     """The fields of a container's state that are read."""
 
     running: Running | None = None
 
 
-class ContainerStatus(_Read, frozen=True):
+class ContainerStatus(_ApiStruct, frozen=True):
     """The status of a container."""
 
     name: str = ""
@@ -90,7 +90,7 @@ class ContainerStatus(_Read, frozen=True):
     ready: bool = False
 
 
-class PodStatus(_Read, frozen=True):
+class PodStatus(_ApiStruct, frozen=True):
     """The status of a Pod."""
 
     phase: str = ""
@@ -100,7 +100,7 @@ class PodStatus(_Read, frozen=True):
     container_statuses: list[ContainerStatus] = []
 
 
-class Pod(_Read, frozen=True):
+class Pod(_ApiStruct, frozen=True):
     """A Pod."""
 
     metadata: Metadata
@@ -116,7 +116,7 @@ class Pod(_Read, frozen=True):
         return int(text) if text.isascii() and text.isdigit() and len(text) < 6 and int(text) < 65536 else 0
 
 
-class ServicePort(_Read, frozen=True):
+class ServicePort(_ApiStruct, frozen=True):
     """A port of a Service."""
 
     name: str = ""
@@ -127,7 +127,7 @@ class ServicePort(_Read, frozen=True):
     protocol: str = "TCP"
 
 
-class ServiceSpec(_Read, frozen=True):
+class ServiceSpec(_ApiStruct, frozen=True):
     """The spec of a Service."""
 
     type: str = "ClusterIP"
@@ -138,26 +138,26 @@ class ServiceSpec(_Read, frozen=True):
     external_name: str = ""
 
 
-class Ingress(_Read, frozen=True):
+class Ingress(_ApiStruct, frozen=True):
     """An address of a load balancer."""
 
     ip: str = ""
     hostname: str = ""
 
 
-class LoadBalancer(_Read, frozen=True):
+class LoadBalancer(_ApiStruct, frozen=True):
     """A Service's load balancer."""
 
     ingress: list[Ingress] = []
 
 
-class ServiceStatus(_Read, frozen=True):
+class ServiceStatus(_ApiStruct, frozen=True):
     """The status of a Service."""
 
     load_balancer: LoadBalancer = LoadBalancer()
 
 
-class Service(_Read, frozen=True):
+class Service(_ApiStruct, frozen=True):
     """A Service."""
 
     metadata: Metadata
@@ -165,7 +165,7 @@ class Service(_Read, frozen=True):
     status: ServiceStatus = ServiceStatus()
 
 
-class Reference(_Read, frozen=True):
+class Reference(_ApiStruct, frozen=True):
     """The object behind an endpoint."""
 
     kind: str = ""
@@ -173,7 +173,7 @@ class Reference(_Read, frozen=True):
     name: str = ""
 
 
-class Conditions(_Read, frozen=True):
+class Conditions(_ApiStruct, frozen=True):
     """The conditions of an endpoint; without any it is ready."""
 
     ready: bool | None = None
@@ -181,7 +181,7 @@ class Conditions(_Read, frozen=True):
     terminating: bool | None = None
 
 
-class Endpoint(_Read, frozen=True):
+class Endpoint(_ApiStruct, frozen=True):
     """An endpoint of a Service."""
 
     addresses: list[str] = []
@@ -196,7 +196,7 @@ class Endpoint(_Read, frozen=True):
         return self.conditions.ready is not False and not self.conditions.terminating
 
 
-class EndpointPort(_Read, frozen=True):
+class EndpointPort(_ApiStruct, frozen=True):
     """A port of all endpoints of a slice."""
 
     name: str | None = None
@@ -207,7 +207,7 @@ SERVICE_NAME = "kubernetes.io/service-name"
 """The label that names a slice's Service."""
 
 
-class EndpointSlice(_Read, frozen=True):
+class EndpointSlice(_ApiStruct, frozen=True):
     """Some of a Service's endpoints."""
 
     metadata: Metadata
@@ -220,19 +220,19 @@ class EndpointSlice(_Read, frozen=True):
         return self.metadata.namespace, self.metadata.labels.get(SERVICE_NAME, "")
 
 
-class Namespace(_Read, frozen=True):
+class Namespace(_ApiStruct, frozen=True):
     """A namespace."""
 
     metadata: Metadata
 
 
-class ServiceAccount(_Read, frozen=True):
+class ServiceAccount(_ApiStruct, frozen=True):
     """A service account."""
 
     metadata: Metadata
 
 
-class Resource(_Read, frozen=True):
+class Resource(_ApiStruct, frozen=True):
     """An object of a kind that is translated as a whole.
 
     A definition without a schema admits anything, and one object that cannot be decoded would end the watch of all.

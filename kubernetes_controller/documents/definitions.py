@@ -15,18 +15,18 @@ ACCEPTOR, DIALER = "PeeringAcceptor", "PeeringDialer"
 PEERING_KINDS = (ACCEPTOR, DIALER)
 
 
-class _Read(msgspec.Struct, rename="camel", frozen=True):
+class _ApiStruct(msgspec.Struct, rename="camel", frozen=True):
     pass
 
 
-class Names(_Read, frozen=True):
+class Names(_ApiStruct, frozen=True):
     """The names of a kind."""
 
     kind: str
     plural: str
 
 
-class Version(_Read, frozen=True):
+class Version(_ApiStruct, frozen=True):
     """A version of a kind."""
 
     name: str
@@ -34,7 +34,7 @@ class Version(_Read, frozen=True):
     storage: bool = False
 
 
-class DefinitionSpec(_Read, frozen=True):
+class DefinitionSpec(_ApiStruct, frozen=True):
     """The fields of a definition's spec that are read."""
 
     group: str
@@ -42,7 +42,7 @@ class DefinitionSpec(_Read, frozen=True):
     versions: list[Version]
 
 
-class Definition(_Read, frozen=True):
+class Definition(_ApiStruct, frozen=True):
     """A CustomResourceDefinition."""
 
     metadata: Metadata

@@ -190,7 +190,7 @@ def _listener_accepted_condition(listener: Listener, conflict: str) -> Condition
         return Condition("Accepted", False, conflict, f"another listener of this port has {conflicting_part}")
     if listener.port in RESERVED_PORTS:
         return Condition("Accepted", False, "PortUnavailable", "the gateway itself uses this port")
-    if listener.protocol == "HTTPS" and not listener.ends_tls:
+    if listener.protocol == "HTTPS" and not listener.terminates_tls:
         return Condition("Accepted", False, "UnsupportedValue", "HTTP routes need a listener that terminates TLS")
     if listener.tls is not None and listener.tls.options:
         return Condition("Accepted", True, "Accepted", "tls.options have no effect")
@@ -220,12 +220,12 @@ def _certificates(
     """Return the valid certificates of a listener, and a condition if some are not valid."""
     valid: list[Key] = []
     problem: Condition | None = None
-    for reference in listener.tls.certificate_refs if listener.tls is not None and listener.ends_tls else ():
+    for reference in listener.tls.certificate_refs if listener.tls is not None and listener.terminates_tls else ():
         key, invalid = resolve_certificate(reference, source, grants, problem_of)
         problem = invalid or problem
         if invalid is None:
             valid.append(key)
-    if listener.ends_tls and not valid and problem is None:
+    if listener.terminates_tls and not valid and problem is None:
         problem = Condition("ResolvedRefs", False, "InvalidCertificateRef", "the certificate does not exist")
     return tuple(valid), problem
 

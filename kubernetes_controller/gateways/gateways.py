@@ -45,12 +45,12 @@ from kubernetes_controller.pods.injection import Injection
 from kubernetes_controller.pods.workloads import RunningGateway
 from kubernetes_controller.services.mesh_services import MeshServices
 from mesh.documents.document import Problem, Reference
-from mesh.documents.istio import services as istio
+from mesh.documents.istio.services import GROUP as ISTIO_GROUP
 from mesh.documents.names import GATEWAY_CLASS_LABEL, GATEWAY_LABEL, INGRESS_LABELS, ISTIO_ROOT, Part, Place
 
 log = logging.getLogger("lictor.kubernetes")
 T = TypeVar("T")
-_ISTIO_GATEWAY = istio.GROUP, GATEWAY
+_ISTIO_GATEWAY = ISTIO_GROUP, GATEWAY
 
 
 class Binding(NamedTuple):

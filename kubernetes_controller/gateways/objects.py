@@ -22,25 +22,25 @@ Key = tuple[str, str]
 """Namespace and name."""
 
 
-class _Read(msgspec.Struct, rename="camel", frozen=True, omit_defaults=True):
+class _ApiStruct(msgspec.Struct, rename="camel", frozen=True, omit_defaults=True):
     """Base class of the decoded structs."""
 
 
-class ParametersReference(_Read, frozen=True):
+class ParametersReference(_ApiStruct, frozen=True):
     """Settings of a gateway in an object of their own."""
 
     kind: str = ""
     name: str = ""
 
 
-class GatewayClassSpec(_Read, frozen=True):
+class GatewayClassSpec(_ApiStruct, frozen=True):
     """The controller of a class of Gateways."""
 
     controller_name: str
     parameters_ref: ParametersReference | None = None
 
 
-class SecretReference(_Read, frozen=True):
+class SecretReference(_ApiStruct, frozen=True):
     """A certificate."""
 
     name: str
@@ -49,7 +49,7 @@ class SecretReference(_Read, frozen=True):
     namespace: str = ""
 
 
-class AuthorityReference(_Read, frozen=True):
+class AuthorityReference(_ApiStruct, frozen=True):
     """A reference to CA certificates."""
 
     name: str
@@ -58,27 +58,27 @@ class AuthorityReference(_Read, frozen=True):
     namespace: str = ""
 
 
-class ClientValidation(_Read, frozen=True):
+class ClientValidation(_ApiStruct, frozen=True):
     """The CAs for the certificates that clients must present."""
 
     ca_certificate_refs: list[AuthorityReference] = []
     mode: str = "AllowValidOnly"
 
 
-class ClientTls(_Read, frozen=True):
+class ClientTls(_ApiStruct, frozen=True):
     """The requirements for clients of HTTPS listeners."""
 
     validation: ClientValidation | None = None
 
 
-class PortTls(_Read, frozen=True):
+class PortTls(_ApiStruct, frozen=True):
     """The client requirements for one port."""
 
     port: int
     tls: ClientTls = ClientTls()
 
 
-class FrontendTls(_Read, frozen=True):
+class FrontendTls(_ApiStruct, frozen=True):
     """TLS between clients and a Gateway."""
 
     default: ClientTls = ClientTls()
@@ -89,20 +89,20 @@ class FrontendTls(_Read, frozen=True):
         return next((item.tls for item in self.per_port if item.port == port), self.default).validation
 
 
-class BackendTls(_Read, frozen=True):
+class BackendTls(_ApiStruct, frozen=True):
     """TLS between a Gateway and Services."""
 
     client_certificate_ref: SecretReference | None = None
 
 
-class GatewayTls(_Read, frozen=True):
+class GatewayTls(_ApiStruct, frozen=True):
     """The TLS of a whole Gateway."""
 
     frontend: FrontendTls = FrontendTls()
     backend: BackendTls = BackendTls()
 
 
-class ListenerTls(_Read, frozen=True):
+class ListenerTls(_ApiStruct, frozen=True):
     """The TLS mode and certificates of a listener."""
 
     mode: str = "Terminate"
@@ -110,7 +110,7 @@ class ListenerTls(_Read, frozen=True):
     options: dict[str, str] = {}
 
 
-class Requirement(_Read, frozen=True):
+class Requirement(_ApiStruct, frozen=True):
     """A condition on a label."""
 
     key: str
@@ -118,7 +118,7 @@ class Requirement(_Read, frozen=True):
     values: list[str] = []
 
 
-class Selector(_Read, frozen=True):
+class Selector(_ApiStruct, frozen=True):
     """Conditions on labels, which must all hold."""
 
     match_labels: dict[str, str] = {}
@@ -142,7 +142,7 @@ def _matches(condition: Requirement, labels: Mapping[str, str]) -> bool:
     return condition.operator == "NotIn" and value not in condition.values
 
 
-class RouteNamespaces(_Read, frozen=True):
+class RouteNamespaces(_ApiStruct, frozen=True):
     """The namespaces from which a listener accepts routes: All, Same, Selector or None."""
 
     from_: str = msgspec.field(default="Same", name="from")
@@ -155,21 +155,21 @@ class RouteNamespaces(_Read, frozen=True):
         return self.from_ == "All" or (self.from_ == "Same" and namespace == own)
 
 
-class RouteKind(_Read, frozen=True):
+class RouteKind(_ApiStruct, frozen=True):
     """A kind of route."""
 
     kind: str
     group: str = GROUP
 
 
-class AllowedRoutes(_Read, frozen=True):
+class AllowedRoutes(_ApiStruct, frozen=True):
     """The routes that a listener accepts."""
 
     namespaces: RouteNamespaces = RouteNamespaces()
     kinds: list[RouteKind] = []
 
 
-class Listener(_Read, frozen=True):
+class Listener(_ApiStruct, frozen=True):
     """A port of a Gateway, or a share of it."""
 
     name: str
@@ -180,19 +180,19 @@ class Listener(_Read, frozen=True):
     allowed_routes: AllowedRoutes = AllowedRoutes()
 
     @property
-    def ends_tls(self) -> bool:
+    def terminates_tls(self) -> bool:
         """Whether the gateway terminates TLS here, for which it needs a certificate."""
         return self.protocol in ("HTTPS", "TLS") and (self.tls is None or self.tls.mode == "Terminate")
 
 
-class Address(_Read, frozen=True):
+class Address(_ApiStruct, frozen=True):
     """A requested address of a Gateway."""
 
     type: str = "IPAddress"
     value: str = ""
 
 
-class Infrastructure(_Read, frozen=True):
+class Infrastructure(_ApiStruct, frozen=True):
     """Labels and annotations for the objects that make up a Gateway."""
 
     labels: dict[str, str] = {}
@@ -200,13 +200,13 @@ class Infrastructure(_Read, frozen=True):
     parameters_ref: ParametersReference | None = None
 
 
-class AllowedListeners(_Read, frozen=True):
+class AllowedListeners(_ApiStruct, frozen=True):
     """The namespaces whose ListenerSets a Gateway accepts."""
 
     namespaces: RouteNamespaces = RouteNamespaces("None")
 
 
-class GatewaySpec(_Read, frozen=True):
+class GatewaySpec(_ApiStruct, frozen=True):
     """The spec of a Gateway."""
 
     gateway_class_name: str
@@ -222,7 +222,7 @@ class GatewaySpec(_Read, frozen=True):
         return [address.value for address in self.addresses if address.value]
 
 
-class ParentReference(_Read, frozen=True):
+class ParentReference(_ApiStruct, frozen=True):
     """A parent of a route: a Gateway, or one of its listeners."""
 
     name: str
@@ -233,21 +233,21 @@ class ParentReference(_Read, frozen=True):
     port: int = 0
 
 
-class ListenerSetSpec(_Read, frozen=True):
+class ListenerSetSpec(_ApiStruct, frozen=True):
     """The spec of a ListenerSet: further listeners of a Gateway."""
 
     parent_ref: ParentReference
     listeners: list[Listener] = []
 
 
-class RouteSpec(_Read, frozen=True):
+class RouteSpec(_ApiStruct, frozen=True):
     """The fields of a route that decide where it is attached."""
 
     parent_refs: list[ParentReference] = []
     hostnames: list[str] = []
 
 
-class PolicyTarget(_Read, frozen=True):
+class PolicyTarget(_ApiStruct, frozen=True):
     """The Service of a policy, or one of its ports."""
 
     name: str
@@ -256,34 +256,34 @@ class PolicyTarget(_Read, frozen=True):
     section_name: str = ""
 
 
-class BackendValidation(_Read, frozen=True):
+class BackendValidation(_ApiStruct, frozen=True):
     """The CAs for a Service's certificates."""
 
     ca_certificate_refs: list[AuthorityReference] = []
     well_known: str = msgspec.field(default="", name="wellKnownCACertificates")
 
 
-class BackendPolicySpec(_Read, frozen=True):
+class BackendPolicySpec(_ApiStruct, frozen=True):
     """The fields of a BackendTLSPolicy that decide whether it is in force."""
 
     target_refs: list[PolicyTarget] = []
     validation: BackendValidation = BackendValidation()
 
 
-class AuthorityData(_Read, frozen=True):
+class AuthorityData(_ApiStruct, frozen=True):
     """The only value of a ConfigMap that is read, and so kept in memory."""
 
     certificates: str | None = msgspec.field(default=None, name=CA_KEY)
 
 
-class ConfigMap(_Read, frozen=True):
+class ConfigMap(_ApiStruct, frozen=True):
     """A ConfigMap that may hold CA certificates."""
 
     metadata: Metadata
     data: AuthorityData = AuthorityData()
 
 
-class Secret(_Read, frozen=True):
+class Secret(_ApiStruct, frozen=True):
     """A certificate with its key, in base64."""
 
     metadata: Metadata

@@ -27,7 +27,7 @@ def gateway_document(gateway: AttachedGateway) -> dict[str, Any]:
             "hostname": attached.spec.hostname,
             "allowedRoutes": {"namespaces": {"from": "All"}},  # Already decided here.
         }
-        if attached.spec.ends_tls:
+        if attached.spec.terminates_tls:
             # A listener whose certificates are missing is closed; no Secret can be named `-`.
             certificates = attached.certificates or ((resource.metadata.namespace, "-"),)
             listener["tls"] = {"certificateRefs": _references(certificates)}

@@ -34,4 +34,4 @@ def documents(choices: TemplateValues) -> Iterator[str]:
     yield from documents_if(choices.own_servers, servers.documents(choices))
     yield from controllers.documents(choices)
     yield from installed_gateways.documents(choices)
-    yield from documents_if(choices.of_nodes, nodes.documents(choices))
+    yield from documents_if(choices.has_node_proxies, nodes.documents(choices))

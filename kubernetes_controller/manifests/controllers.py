@@ -25,8 +25,8 @@ def documents(values: TemplateValues) -> Iterator[str]:
     """Yield everything that controllers need."""
     namespace = values.namespace
     yield parts.account("Controllers.", NAME, namespace)
-    yield parts.rights("", NAME, namespace, list(_cluster_rules(values)))
-    yield parts.rights(
+    yield parts.role_with_binding("", NAME, namespace, list(_cluster_rules(values)))
+    yield parts.role_with_binding(
         "",
         NAME,
         namespace,
@@ -55,7 +55,7 @@ def documents(values: TemplateValues) -> Iterator[str]:
         ),
     ]
     yield from documents_if(
-        values.shows, [parts.rights("", IMPORTER_ROLE, namespace, shown, values.show_in, account=NAME)]
+        values.shows, [parts.role_with_binding("", IMPORTER_ROLE, namespace, shown, values.show_in, account=NAME)]
     )
     yield document(
         "Empty: the controller that starts first fills it.",
@@ -67,7 +67,7 @@ def documents(values: TemplateValues) -> Iterator[str]:
     )
     # Without peering the role is empty rather than absent, so that the permission is revoked and uninstalling always
     # removes it.
-    yield parts.rights("", PEERING_ROLE, namespace, Conditional(values.peering, [tokens], []), account=NAME)
+    yield parts.role_with_binding("", PEERING_ROLE, namespace, Conditional(values.peering, [tokens], []), account=NAME)
     yield from _reviewer(namespace)
     ports = {"webhook": (443, _PORT)}
     yield parts.service("Where the API server asks about new Pods.", NAME, namespace, "controller", ports)
@@ -120,7 +120,7 @@ def _reviewer(namespace: str) -> Iterator[str]:
     )
     yield parts.binding("", "ClusterRole", "system:auth-delegator", REVIEWER, namespace)
     needs = "An annotation of a service account may stand for its name."
-    yield parts.rights("", REVIEWER, namespace, [parts.rule(needs, "core", "serviceaccounts", "get")])
+    yield parts.role_with_binding("", REVIEWER, namespace, [parts.rule(needs, "core", "serviceaccounts", "get")])
 
 
 def _deployment(values: TemplateValues) -> str:

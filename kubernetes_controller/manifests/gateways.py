@@ -18,7 +18,7 @@ def documents(values: TemplateValues) -> Iterator[str]:
     # Without gateways the role is empty rather than absent, so that the permissions are revoked and uninstalling always
     # removes it.
     cluster_rules = Conditional(values.gateways, list(_cluster_rules()), [])
-    yield parts.rights("", RIGHTS, values.namespace, cluster_rules, account=NAME)
+    yield parts.role_with_binding("", RIGHTS, values.namespace, cluster_rules, account=NAME)
     yield from documents_if(values.gateways, list(_namespace_documents(values.namespace)))
 
 
@@ -26,7 +26,7 @@ def _namespace_documents(namespace: str) -> Iterator[str]:
     yield parts.account("Gateways run as this account. It has no rights in Kubernetes.", ACCOUNT, namespace)
     needs = "Each Gateway is a Deployment and a Service in this namespace."
     rules = [parts.rule(needs, "apps", "deployments", "create patch delete")]
-    yield parts.rights("", RIGHTS, namespace, rules, namespace, account=NAME)
+    yield parts.role_with_binding("", RIGHTS, namespace, rules, namespace, account=NAME)
 
 
 def _cluster_rules() -> Iterator[Any]:

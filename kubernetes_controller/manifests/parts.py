@@ -35,7 +35,7 @@ def rule(comment: str, groups: str, resources: str, verbs: str, names: Sequence[
     return Commented(comment, fields)
 
 
-def rights(
+def role_with_binding(
     comment: str,
     name: str,
     account_namespace: str,

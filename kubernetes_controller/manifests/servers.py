@@ -16,7 +16,9 @@ def documents(values: TemplateValues) -> Iterator[str]:
     namespace = values.namespace
     yield parts.account("Servers.", SERVER, namespace)
     needs = "The server that starts first makes the authority, the gossip key and the first token."
-    yield parts.rights("", SERVER, namespace, [parts.rule(needs, "core", "secrets", "get update", [SECRET])], namespace)
+    yield parts.role_with_binding(
+        "", SERVER, namespace, [parts.rule(needs, "core", "secrets", "get update", [SECRET])], namespace
+    )
     yield document(
         "Empty: the first server fills it. It goes when this file is deleted, and with it what is encrypted by it.",
         {"apiVersion": "v1", "kind": "Secret", "metadata": parts.metadata(SECRET, namespace)},

@@ -181,7 +181,7 @@ class Values(msgspec.Struct, frozen=True, kw_only=True):
             shows=bool(self.show_in),
             gateways=self.gateways,
             proxies=self.proxies,
-            of_nodes=self.proxies != "pod",
+            has_node_proxies=self.proxies != "pod",
             inject_all=self.inject_all,
             names_transparency=self.transparent is not None,
             transparent=str(self.transparent).lower(),
@@ -249,7 +249,7 @@ class TemplateValues(msgspec.Struct, frozen=True, kw_only=True):
     auth_method: str
     api_url: str
     proxies: str
-    of_nodes: Condition
+    has_node_proxies: Condition
     """Whether nodes have proxies."""
     own_servers: Condition
     several_servers: Condition

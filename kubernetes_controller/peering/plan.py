@@ -113,7 +113,7 @@ def next_step(
     if peering.state == DELETING:
         raise Refused("an earlier peering of this name is still being deleted")
     has_token = bool(peer_id) and peer_id == (peering.id if request.accepts else peering.peer_id)
-    if is_made_in(peering, kubernetes):
+    if was_created_in(peering, kubernetes):
         if peering.meta[OWNER] != owner(request, kubernetes) or request.accepts == bool(peering.peer_id):
             return Step.DELETE
     elif not has_token and not may_take_over(request.document):
@@ -149,7 +149,7 @@ def owner(request: Request, kubernetes: str) -> str:
     return f"{kubernetes}/{request.document.metadata.namespace}"
 
 
-def is_made_in(peering: Peering, kubernetes: str) -> bool:
+def was_created_in(peering: Peering, kubernetes: str) -> bool:
     """Return whether a peering was created by a document in this Kubernetes cluster."""
     return peering.meta.get(OWNER, "").startswith(f"{kubernetes}/")
 

@@ -72,12 +72,12 @@ class PeeringSync:
     # Changes
 
     def _document_changed(self, before: Resource | None, after: Resource | None) -> None:
-        def wish(document: Resource | None) -> object:
+        def desired_state(document: Resource | None) -> object:
             """Return everything but the status: reporting a failure must not cut the retry backoff short."""
             return document and (document.spec, msgspec.structs.replace(document.metadata, resource_version=""))
 
         document = after or before
-        if document is not None and document.kind in PEERING_KINDS and wish(before) != wish(after):
+        if document is not None and document.kind in PEERING_KINDS and desired_state(before) != desired_state(after):
             self._queue.add(document.metadata.name)
 
     def _secret_changed(self, before: Secret | None, after: Secret | None) -> None:
@@ -100,7 +100,9 @@ class PeeringSync:
                 log.warning("cannot read the peerings: error=%s", error)
                 await asyncio.sleep(RETRY_INTERVAL)
                 continue
-            names = {row["Name"] for row in rows if plan.is_made_in(msgspec.convert(row, Peering), self._kubernetes)}
+            names = {
+                row["Name"] for row in rows if plan.was_created_in(msgspec.convert(row, Peering), self._kubernetes)
+            }
             for name in names.union(document.metadata.name for document in self._all_documents()):
                 if not self._queue.error(name):  # A failed attempt changes the peering, too.
                     self._queue.add(name)
@@ -173,7 +175,7 @@ class PeeringSync:
         """Delete the peering and the Secret of a document that is gone."""
         peering = await self._peering(peer)
         if peering is not None and (
-            was_in_force or peer in self._in_force or plan.is_made_in(peering, self._kubernetes)
+            was_in_force or peer in self._in_force or plan.was_created_in(peering, self._kubernetes)
         ):
             await self._delete_peering(peer)
         self._in_force.discard(peer)

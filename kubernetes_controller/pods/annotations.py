@@ -83,7 +83,7 @@ class PodSettings(msgspec.Struct, frozen=True):
     port: int = 0
     ports: tuple[int, ...] = ()
     """All its mesh ports, if an annotation lists them; otherwise the ports of its Kubernetes Service are used."""
-    beside: dict[str, int] = {}
+    additional_services: dict[str, int] = {}
     """Additional services that the Pod provides, with their ports; each has its own proxy."""
     shared: bool = False
     """Whether it uses its node's proxy."""
@@ -145,7 +145,7 @@ class _Parser:
         service_metrics = pop("service-metrics-port", self._parse_port, port)
         settings = PodSettings(
             inject=flag("connect-inject", defaults.inject),
-            beside=additional,
+            additional_services=additional,
             shared=shared,
             service=pop("connect-service", _parse_service, ""),
             kubernetes_service=pop("kubernetes-service", str, ""),

@@ -117,7 +117,7 @@ def inject(
         prometheus = {"scrape": "true", "path": settings.metrics_path, "port": str(settings.metrics_port)}
         for name, value in prometheus.items():
             annotations.setdefault(f"prometheus.io/{name}", value)
-    sidecars = [_sidecar(settings, injection, number) for number in range(len(settings.beside) + 1)]
+    sidecars = [_sidecar(settings, injection, number) for number in range(len(settings.additional_services) + 1)]
     if settings.shared:
         init_containers = [_join_container(settings, injection), *init_containers]
     elif injection.minor >= NATIVE_SIDECARS:
@@ -137,8 +137,8 @@ def inject(
 
 def _sidecar(settings: PodSettings, injection: Injection, number: int) -> dict[str, Any]:
     """Return the proxy container for the Pod's service with this number; 0 is the first one."""
-    services = [settings.service, *settings.beside]
-    flags = [f"-service={services[number]}", f"-number={number}"] if settings.beside else []
+    services = [settings.service, *settings.additional_services]
+    flags = [f"-service={services[number]}", f"-number={number}"] if settings.additional_services else []
     if settings.metrics_port and not number:
         flags.append(f"-metrics-path={settings.metrics_path}")
         if settings.service_metrics_port:
@@ -161,7 +161,7 @@ def _wait_container(settings: PodSettings, injection: Injection) -> dict[str, An
         "name": WAIT,
         "image": injection.image,
         "command": ["lictor"],
-        "args": ["kubernetes", "await-proxy", f"-number={len(settings.beside)}"],
+        "args": ["kubernetes", "await-proxy", f"-number={len(settings.additional_services)}"],
         "resources": settings.resources,
         "securityContext": _UNPRIVILEGED,
     }

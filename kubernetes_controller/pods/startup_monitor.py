@@ -11,7 +11,7 @@ from kubernetes_controller.client.objects import Pod
 from kubernetes_controller.pods.injection import JOIN, SIDECAR, WAIT
 
 CHECK_INTERVAL = 3.0
-PATIENCE = 10.0
+WARNING_DELAY = 10.0
 """Seconds for which a Pod may wait without an event."""
 REASON = "WaitingForProxy"
 
@@ -29,13 +29,17 @@ class StartupMonitor:
     """Records an event on each Pod that waits for longer than usual."""
 
     def __init__(
-        self, pods: Informer[Pod], events: EventRecorder, obstacle: Callable[[Pod], str], patience: float = PATIENCE
+        self,
+        pods: Informer[Pod],
+        events: EventRecorder,
+        obstacle: Callable[[Pod], str],
+        warning_delay: float = WARNING_DELAY,
     ) -> None:
         """`obstacle` returns why a Pod is not in the catalog, or "" if it is."""
         self._pods = pods
         self._events = events
         self._obstacle = obstacle
-        self._patience = patience
+        self._warning_delay = warning_delay
         self._waiting_since: dict[str, float] = {}
         """By the UID of the Pod."""
 
@@ -51,7 +55,7 @@ class StartupMonitor:
         self._waiting_since = {uid: self._waiting_since.get(uid, now) for uid in waiting}
         for uid, pod in waiting.items():
             await checkpoint()
-            if now - self._waiting_since[uid] >= self._patience:
+            if now - self._waiting_since[uid] >= self._warning_delay:
                 await self._events.warn("Pod", "v1", pod.metadata, REASON, self._describe(pod))
 
     def _describe(self, pod: Pod) -> str:

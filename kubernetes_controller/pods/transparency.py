@@ -15,7 +15,7 @@ BY_DEFAULT = "lictor.io/transparent-by-default"
 _POD_SECURITY = "pod-security.kubernetes.io/enforce"
 
 
-def suits_installation(pods: Iterable[Pod]) -> bool:
+def can_default_to_transparent(pods: Iterable[Pod]) -> bool:
     """Return whether a new installation may use the default: Pods left by an earlier one must keep their mode."""
     injected = [pod.metadata.annotations for pod in pods if pod.metadata.annotations.get(STATUS) == "injected"]
     return any(BY_DEFAULT in annotations for annotations in injected) or all(
@@ -27,7 +27,7 @@ def find_obstacle(pod: Mapping[str, Any], settings: PodSettings, labels: Mapping
     """Return why a Pod would not run with a transparent proxy, or "". `labels` are those of its namespace."""
     if (level := labels.get(_POD_SECURITY)) in ("baseline", "restricted"):
         return f"its namespace enforces the Pod Security Standard {level}, which does not allow NET_ADMIN"
-    if settings.beside:
+    if settings.additional_services:
         return "it is several services"
     if ports := sorted(set(_https_probe_ports(pod)).difference(settings.open_ports)):
         return f"its HTTPS probe would fail unless {TRANSPARENT}-exclude-inbound-ports names the port {ports[0]}"

@@ -108,9 +108,13 @@ class Workloads:
             services.append(own)  # Its endpoints are written by hand.
         names = [item.metadata.name for item in services if settings.kubernetes_service in ("", item.metadata.name)]
         targets = (str(port.target_port or port.port) for service in services for port in service.spec.ports)
-        ports = {settings.port, *(settings.ports or map(pod.resolve_port, targets)), *settings.beside.values()} - {0}
+        ports = {
+            settings.port,
+            *(settings.ports or map(pod.resolve_port, targets)),
+            *settings.additional_services.values(),
+        } - {0}
         for name in dict.fromkeys(
-            item if item in settings.beside else settings.service or item for item in names or [account]
+            item if item in settings.additional_services else settings.service or item for item in names or [account]
         ):
             if not self._owner_of(name, namespace):
                 is_permitted = (

@@ -112,8 +112,12 @@ def compose_registrations(
                 settings = settings_of(pod)
                 if settings.kubernetes_service in ("", service.metadata.name):
                     service_name = service.metadata.name
-                    name = service_name if service_name in settings.beside else settings.service or service_name
-                    if reason := identities.claim_problem(pod, name, settings.beside):
+                    name = (
+                        service_name
+                        if service_name in settings.additional_services
+                        else settings.service or service_name
+                    )
+                    if reason := identities.claim_problem(pod, name, settings.additional_services):
                         problems.append(Problem(pod, name, f"it cannot be the service {name!r}: {reason}"))
                         continue
                     for service_id, body in _mesh_registrations(service, pod, endpoint, settings, name).items():
@@ -129,9 +133,11 @@ def _mesh_registrations(
     service: Service, pod: Pod, endpoint: Endpoint, settings: PodSettings, name: str
 ) -> Registrations:
     """Return the registrations of a Pod as one of its services, and of that service's proxy."""
-    number = [*settings.beside].index(name) + 1 if name in settings.beside else 0
+    number = [*settings.additional_services].index(name) + 1 if name in settings.additional_services else 0
     if number:  # Upstreams and metrics belong to the first service.
-        settings = msgspec.structs.replace(settings, port=settings.beside[name], upstreams=(), metrics_port=0)
+        settings = msgspec.structs.replace(
+            settings, port=settings.additional_services[name], upstreams=(), metrics_port=0
+        )
     if not (pod.spec.node_name and pod.status.host_ip and endpoint.addresses):
         return {}  # It is registered once Kubernetes has assigned its node and address.
     address = pod_address(pod, endpoint)
@@ -152,7 +158,7 @@ def _mesh_registrations(
     if not settings.port:  # Containers need not declare their ports.
         first = next((port for port_name in service.spec.ports if (port := _target_port(port_name, pod))), 0)
         settings = msgspec.structs.replace(settings, port=first)
-    ports = _named_ports(service, pod, settings) if not settings.beside else {}
+    ports = _named_ports(service, pod, settings) if not settings.additional_services else {}
     others = {port_name: port for port_name, port in ports.items() if port != settings.port}
     if settings.port:
         proxy |= {"LocalServiceAddress": "127.0.0.1", "LocalServicePort": settings.port}

@@ -47,7 +47,7 @@ log = logging.getLogger("lictor.kubernetes")
 COMPARE_INTERVAL = 60.0
 MAX_CONCURRENT_WRITES = 32
 """Maximum concurrent registration writes per Service."""
-PIECE = 50
+ENDPOINT_BATCH_SIZE = 50
 """Endpoints whose registrations are composed in one event loop iteration."""
 NOTE_PREFIX = "lictor"
 """The prefix of our checks' notes; the Kubernetes cluster and a digest of the registration follow."""
@@ -203,7 +203,7 @@ class ServiceSync:
             return settings
 
         if service is not None:
-            for piece in _pieces(slices):
+            for piece in _batch_endpoints(slices):
                 registrations, obstacles = compose_registrations(
                     service, piece, self._informers.pods.get, wanted_of, self._options, self._identities
                 )
@@ -435,13 +435,13 @@ def _pods_of(endpoint_slice: EndpointSlice) -> Iterator[Key]:
     return ((target.namespace, target.name) for target in targets if target is not None)
 
 
-def _pieces(slices: list[EndpointSlice]) -> list[list[EndpointSlice]]:
+def _batch_endpoints(slices: list[EndpointSlice]) -> list[list[EndpointSlice]]:
     """Split a Service's endpoints into lists of one small slice each; one empty list if it has none."""
     pieces = [
-        [msgspec.structs.replace(whole, endpoints=whole.endpoints[start : start + PIECE])]
+        [msgspec.structs.replace(whole, endpoints=whole.endpoints[start : start + ENDPOINT_BATCH_SIZE])]
         for whole in slices
         if whole.endpoints
-        for start in range(0, len(whole.endpoints), PIECE)
+        for start in range(0, len(whole.endpoints), ENDPOINT_BATCH_SIZE)
     ]
     return pieces or [[]]
 

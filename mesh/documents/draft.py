@@ -94,7 +94,7 @@ class SharedState:
     first.
     """
 
-    standing: Baseline
+    baseline: Baseline
     is_survey: bool = False
     parts: dict[Key, Part] = field(default_factory=dict)
     routes: dict[str, list[PortRoutes]] = field(default_factory=dict)
@@ -102,7 +102,7 @@ class SharedState:
     gateway_rules: dict[str, list[ServiceRule]] = field(default_factory=dict)
     tokens: dict[str, list[tuple[Token, Document]]] = field(default_factory=dict)
     tls_modes: dict[str, list[TlsMode]] = field(default_factory=dict)
-    wholes: dict[str, str] = field(default_factory=dict)
+    main_services: dict[str, str] = field(default_factory=dict)
     sole_routers: dict[str, Document] = field(default_factory=dict)
     default_ports: list[tuple[Document, str, str, Sequence[str]]] = field(default_factory=list)
 
@@ -124,7 +124,7 @@ class Draft:
         self._gateway_rules = state.gateway_rules
         self._tokens = state.tokens
         self._tls_modes = state.tls_modes
-        self._main_services = state.wholes
+        self._main_services = state.main_services
         """The main service of each service that is a part of another."""
         self._ports: dict[str, int] = {}
         """The port of each service in the first document that names one."""

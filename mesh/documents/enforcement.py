@@ -44,7 +44,7 @@ class Enforcement:
     def __init__(self, draft: Draft, state: SharedState) -> None:
         self._draft = draft
         self._state = state
-        self._baseline = state.standing
+        self._baseline = state.baseline
 
     def finish(self) -> None:
         """Add the entries to the draft."""
@@ -157,7 +157,7 @@ class Enforcement:
         matching = dict.fromkeys(item.document for item in listed if item.rule.requests)
         verifying = dict.fromkeys(document for _, document in tokens)
         protocol = self._draft.documented_protocol(service) if is_applied else ""
-        if (matching or verifying) and self._is_tcp_by_hand(service):
+        if (matching or verifying) and self._has_manual_tcp_protocol(service):
             selecting = [document for _, document in self._state.tokens.get(service, ())]
             if is_applied or not (matching or selecting):
                 protocol = "tcp"
@@ -184,7 +184,7 @@ class Enforcement:
             self._draft.require_protocol(document, [service], protocol)
         return rules, tokens
 
-    def _is_tcp_by_hand(self, service: str) -> bool:
+    def _has_manual_tcp_protocol(self, service: str) -> bool:
         """Return whether a service's manual defaults have the protocol tcp, and no document has given it another."""
         manual = self._baseline.entries.get((EntryKind.SERVICE_DEFAULTS, self._draft.main_service(service)))
         return manual is not None and manual.protocol == "tcp" and not self._draft.documented_protocol(service)

@@ -252,7 +252,7 @@ def encode_record(record: Record) -> str:
     return json.dumps(row, ensure_ascii=False, separators=(",", ":"))
 
 
-def decode_makers(rows: Iterable[tuple[str, str]]) -> dict[DocumentId, list[Key]]:
+def decode_generating_documents(rows: Iterable[tuple[str, str]]) -> dict[DocumentId, list[Key]]:
     """Decode the documents of rows, and the entries that each generates. Raises ValueError for a later version."""
     result: dict[DocumentId, list[Key]] = {}
     for key, text in rows:  # Document rows come first.

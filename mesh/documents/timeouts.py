@@ -37,7 +37,7 @@ class Timeouts:
         parts = self._state.parts
         for service, document in self._state.sole_routers.items():
             key: tuple[str, str] = EntryKind.SERVICE_ROUTER, service
-            if _is_istio(document) and key not in parts and key not in self._state.standing.entries:
+            if _is_istio(document) and key not in parts and key not in self._state.baseline.entries:
                 self._draft.add(document, ServiceRouterConfigEntry(kind=EntryKind.SERVICE_ROUTER, name=service))
         for key, part in list(parts.items()):
             documents = [item for item in part.documents if item.reference.group not in (GROUP, NATIVE_GROUP)]
@@ -52,7 +52,7 @@ class Timeouts:
     def _find_entries(self, kind: str, name: str) -> list[Any]:
         """Return the documents' version and the manual version of an entry, whichever exist."""
         part = self._state.parts.get((kind, name))
-        entries = (part.entry if part is not None else None, self._state.standing.entries.get((kind, name)))
+        entries = (part.entry if part is not None else None, self._state.baseline.entries.get((kind, name)))
         return [entry for entry in entries if entry is not None]
 
     def _has_own_timeout(self, service: str) -> bool:

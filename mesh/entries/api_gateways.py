@@ -408,7 +408,7 @@ def normalize_certificate(entry: InlineCertificateConfigEntry) -> InlineCertific
     return msgspec.structs.replace(entry, kind=EntryKind.INLINE_CERTIFICATE)
 
 
-def normal_certificate_files(entry: FileSystemCertificateConfigEntry) -> FileSystemCertificateConfigEntry:
+def normalize_certificate_files(entry: FileSystemCertificateConfigEntry) -> FileSystemCertificateConfigEntry:
     """Return the stored form of a certificate in files, which only the gateway can read. Raises RpcError."""
     _require_name(entry.name)
     for field, path in (("Certificate", entry.certificate), ("PrivateKey", entry.private_key)):

@@ -12,7 +12,7 @@ from model.uuids import UUID
 
 GLOBAL = "global"
 """The name of the only entry that is for all calls."""
-VITAL_METHODS = frozenset(
+EXEMPT_METHODS = frozenset(
     (
         # Agents use these to keep their health and services up to date, and sessions alive.
         *("Catalog.Register", "Catalog.Deregister", "Catalog.NodeServiceList", "Health.NodeChecks", "Session.Renew"),
@@ -57,7 +57,7 @@ def _normalize_caller(caller: str) -> str:
 
 
 def _check_method(method: str) -> None:
-    if method in VITAL_METHODS:
+    if method in EXEMPT_METHODS:
         raise RpcError(f"{method} is never limited: the cluster or its operators need it")
     if method and method not in METHODS and method not in {name.partition(".")[0] for name in METHODS}:
         raise RpcError(f'there is no RPC method "{method}": `lictor top` shows their names, such as KVS.Get')

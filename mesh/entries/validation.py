@@ -3,9 +3,9 @@
 from collections.abc import Callable
 from typing import Any
 
-from mesh import intentions as intention_logic
 from mesh.entries import api_gateways, defaults, gateways, jwt_providers, rate_limits, traffic
 from mesh.intention_changes import check_entry
+from mesh.intentions import normalize_intentions
 from model.errors import RpcError
 from model.structs.api_gateway import (
     APIGatewayConfigEntry,
@@ -33,7 +33,7 @@ def _normalize_intentions(entry: ServiceIntentionsConfigEntry) -> ServiceIntenti
     if not entry.sources:
         raise RpcError("At least one source is required")
     check_entry(entry)
-    return intention_logic.normalize_intentions(entry)
+    return normalize_intentions(entry)
 
 
 _NORMALIZERS: dict[type, Callable[[Any], Any]] = {
@@ -52,7 +52,7 @@ _NORMALIZERS: dict[type, Callable[[Any], Any]] = {
     HTTPRouteConfigEntry: api_gateways.normalize_http_route,
     TCPRouteConfigEntry: api_gateways.normalize_tcp_route,
     InlineCertificateConfigEntry: api_gateways.normalize_certificate,
-    FileSystemCertificateConfigEntry: api_gateways.normal_certificate_files,
+    FileSystemCertificateConfigEntry: api_gateways.normalize_certificate_files,
     BoundAPIGatewayConfigEntry: lambda entry: entry,
     GlobalRateLimitConfigEntry: rate_limits.normalize_rate_limit,
 }

@@ -59,7 +59,7 @@ def cluster_message(cluster: Cluster) -> Message:
         return message
     message.type = cluster_pb2.Cluster.DiscoveryType.Value(_DISCOVERY[cluster.discovery])
     if cluster.discovery == "endpoints":
-        message.eds_cluster_config.eds_config.CopyFrom(ads_source(cluster.patience))
+        message.eds_cluster_config.eds_config.CopyFrom(ads_source(cluster.initial_fetch_timeout))
     elif cluster.endpoints:
         message.load_assignment.CopyFrom(assignment_message(cluster.name, cluster.endpoints))
     if cluster.discovery in ("strict-dns", "logical-dns"):

@@ -16,7 +16,7 @@ from mesh.snapshot.parts import Telemetry, Tunneling, UdpListener, UdpTunnel
 
 MAX_BUFFERED_DATAGRAMS, MAX_BUFFERED_BYTES = 1024, 65_536
 """Limits on what a session buffers while its tunnel is opening or congested."""
-_WHOLE_DATAGRAMS = {"max_rx_datagram_size": {"value": 9000}, "prefer_gro": {"value": False}}
+_LARGE_DATAGRAM_OPTIONS = {"max_rx_datagram_size": {"value": 9000}, "prefer_gro": {"value": False}}
 """By default Envoy drops datagrams over 1,500 bytes, which DNS uses."""
 _UPGRADE = "connect-udp"
 _TARGET = "service"
@@ -28,14 +28,14 @@ def udp_listener_message(listener: UdpListener, telemetry: Telemetry) -> Message
     config = udp_proxy_pb2.UdpProxyConfig(
         stat_prefix=listener.stat_prefix or f"ingress_upstream_udp_{listener.port}",
         matcher={"on_no_match": {"action": named_config("route", route_pb2.Route(cluster=listener.cluster))}},
-        upstream_socket_config=_WHOLE_DATAGRAMS,
+        upstream_socket_config=_LARGE_DATAGRAM_OPTIONS,
     )
     if listener.tunneling is not None:
         config.MergeFrom(_tunneling_config(listener.tunneling, telemetry))
     return listener_pb2.Listener(
         name=listener.name,
         address={"socket_address": {"protocol": "UDP", "address": listener.address, "port_value": listener.port}},
-        udp_listener_config={"downstream_socket_config": _WHOLE_DATAGRAMS},
+        udp_listener_config={"downstream_socket_config": _LARGE_DATAGRAM_OPTIONS},
         listener_filters=[named_config("envoy.filters.udp_listener.udp_proxy", config)],
         traffic_direction="OUTBOUND",
     )

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from google.protobuf import any_pb2
 
-from mesh.envoy.extensions.filters import ends_tunnels
+from mesh.envoy.extensions.filters import terminates_tunnels
 from mesh.envoy.http.route_filters import CORS
 from mesh.envoy.messages import Message, pack, unpack
 from mesh.envoy.versions import Release, describe_requirement
@@ -142,7 +142,7 @@ def _add_preflight_routes(host: Message) -> None:
 
 
 def _remove_tunnel_chains(listener: Message) -> None:
-    for chain in list(filter(ends_tunnels, listener.filter_chains)):
+    for chain in list(filter(terminates_tunnels, listener.filter_chains)):
         listener.filter_chains.remove(chain)
 
 
@@ -180,7 +180,7 @@ _CHANGES: dict[str, tuple[_Change, ...]] = {
         _Change(
             (1, 28),
             _UDP,
-            lambda listener: any(map(ends_tunnels, listener.filter_chains)),
+            lambda listener: any(map(terminates_tunnels, listener.filter_chains)),
             _remove_tunnel_chains,
             is_equivalent=False,
         ),

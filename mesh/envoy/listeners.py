@@ -50,8 +50,10 @@ def listener_message(listener: Listener, telemetry: Telemetry) -> Message:
         message.address.socket_address.ipv4_compat = True
     if listener.default is not None:
         message.default_filter_chain.CopyFrom(_filter_chain(listener.default, telemetry))
-    if listener.patience is not None:
-        change_http_managers(message, lambda reader: reader.rds.config_source.CopyFrom(ads_source(listener.patience)))
+    if listener.initial_fetch_timeout is not None:
+        change_http_managers(
+            message, lambda reader: reader.rds.config_source.CopyFrom(ads_source(listener.initial_fetch_timeout))
+        )
     message.access_log.extend(access_logs(telemetry.access_log, listener=True))
     if listener.balance_connections:
         message.connection_balance_config.exact_balance.SetInParent()

@@ -22,7 +22,7 @@ from envoy.service.discovery.v3 import discovery_pb2
 from google.protobuf import any_pb2
 
 from mesh.envoy.bootstrap.config import AGENT_CLUSTER, PROXY_SEPARATOR, name_prefix
-from mesh.envoy.extensions.filters import ends_tunnels
+from mesh.envoy.extensions.filters import terminates_tunnels
 from mesh.envoy.messages import Message, encode_resource, pack, unpack
 from mesh.envoy.resource import CLUSTER, FILTER, LISTENER, ORDER, SECRET, Resource, Resources
 from mesh.pod_proxies import Network
@@ -147,7 +147,7 @@ def _set_network(message: Message, kind: str, network: Network) -> None:
     """Make a listener or cluster create its sockets in another network namespace."""
     if kind == LISTENER:
         # Envoy would send their datagrams from its own network, to the loopback address of the node.
-        for chain in list(filter(ends_tunnels, message.filter_chains)):
+        for chain in list(filter(terminates_tunnels, message.filter_chains)):
             message.filter_chains.remove(chain)
         for listener_address in (message.address, *(additional.address for additional in message.additional_addresses)):
             if listener_address.HasField("socket_address"):

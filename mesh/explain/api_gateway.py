@@ -34,7 +34,7 @@ MAX_CHAINS = 50
 """Maximum number of other services that are followed to see whether they lead to the destination."""
 
 
-class _Way(NamedTuple):
+class _GatewayPath(NamedTuple):
     """A class of calls to a listener, and their services; for TCP and UDP, the rule and its match are empty."""
 
     listener: APIGatewayListener
@@ -51,15 +51,15 @@ def list_gateway_branches(call: Call, cluster: Cluster, findings: Findings) -> l
         cluster.entry(EntryKind.API_GATEWAY, call.source),
         cluster.entry(EntryKind.BOUND_API_GATEWAY, call.source),
     )
-    ways: list[_Way] = []
+    ways: list[_GatewayPath] = []
     hidden = [item for item in (gateway, bound) if isinstance(item, Unknown)]
     if isinstance(gateway, APIGatewayConfigEntry) and isinstance(bound, BoundAPIGatewayConfigEntry):
-        ways = list(_list_ways(gateway, bound, cluster, hidden))
+        ways = list(_list_paths(gateway, bound, cluster, hidden))
     if hidden:
         findings.hidden("not-visible", f"The routes of {call.source} are not visible: {hidden[0].reason}")
         return []
     names = _names_leading_to(call.destination, ways, cluster)
-    taken = _ways_of(call.request, ways) if call.request is not None else ways
+    taken = _match_paths(call.request, ways) if call.request is not None else ways
     leading = [way for way in taken if any(service.name in names for service in way.services)]
     if not leading:
         subject = "this request" if names else "any call"
@@ -75,9 +75,9 @@ def list_gateway_branches(call: Call, cluster: Cluster, findings: Findings) -> l
     return [branch for number, branch in enumerate(branches) if branch not in branches[:number]]
 
 
-def _list_ways(
+def _list_paths(
     gateway: APIGatewayConfigEntry, bound: BoundAPIGatewayConfigEntry, cluster: Cluster, hidden: list[Unknown]
-) -> Iterator[_Way]:
+) -> Iterator[_GatewayPath]:
     """Yield the paths through all listeners, oldest routes first; unreadable routes are added to `hidden`."""
     references = {item.name: item.routes or () for item in bound.listeners or ()}
     for listener in gateway.listeners or ():
@@ -89,15 +89,15 @@ def _list_ways(
         own_host = listener.hostname or ANY
         for route in routes[:1] if listener.protocol in ("tcp", "udp") else routes:
             if isinstance(route, TCPRouteConfigEntry):
-                yield _Way(listener, route.services or ())
+                yield _GatewayPath(listener, route.services or ())
                 continue
             for host in common_hosts(own_host, hosts_of(route)):
                 if most_specific_listener(host, neighbours) == own_host:
                     for rank, match, rule in ranked_matches(route):
-                        yield _Way(listener, rule.services or (), rule, match, host, rank)
+                        yield _GatewayPath(listener, rule.services or (), rule, match, host, rank)
 
 
-def _names_leading_to(destination: str, ways: Sequence[_Way], cluster: Cluster) -> set[str]:
+def _names_leading_to(destination: str, ways: Sequence[_GatewayPath], cluster: Cluster) -> set[str]:
     """Return the services of routes that are the destination, or else those whose chains lead to it."""
     names = sorted({service.name for way in ways for service in way.services if service.name})
     if destination in names:
@@ -111,9 +111,9 @@ def _names_leading_to(destination: str, ways: Sequence[_Way], cluster: Cluster) 
     }
 
 
-def _ways_of(request: Request, ways: Sequence[_Way]) -> Iterator[_Way]:
+def _match_paths(request: Request, ways: Sequence[_GatewayPath]) -> Iterator[_GatewayPath]:
     """Yield the path that a request takes at each port; without a host, one for each host of the port."""
-    by_host: dict[tuple[int, str], list[_Way]] = {}
+    by_host: dict[tuple[int, str], list[_GatewayPath]] = {}
     for way in ways:
         if way.rank:
             by_host.setdefault((way.listener.port, way.host), []).append(way)
@@ -130,7 +130,7 @@ def _ways_of(request: Request, ways: Sequence[_Way]) -> Iterator[_Way]:
             yield min(matching, key=lambda way: way.rank)
 
 
-def _follow(call: Call, way: _Way, names: set[str], cluster: Cluster, findings: Findings) -> Iterator[Branch]:
+def _follow(call: Call, way: _GatewayPath, names: set[str], cluster: Cluster, findings: Findings) -> Iterator[Branch]:
     """Report what a path requires, and yield its branches in the mesh."""
     listener, described = way.listener, describe_match(way.match)
     words = f"The listener {listener.name} of {call.source}"
@@ -167,7 +167,7 @@ def _check_outside(call: Call, service: HTTPService | TCPService, cluster: Clust
     findings.hidden("gateway-calls-directly", text)
 
 
-def _rewrite(request: Request, way: _Way, service: HTTPService | TCPService) -> Request:
+def _rewrite(request: Request, way: _GatewayPath, service: HTTPService | TCPService) -> Request:
     """Return a request as the gateway passes it on."""
     if not isinstance(service, HTTPService):
         return request

@@ -6,7 +6,7 @@ from typing import Any
 import msgspec
 
 from mesh.chains import UDP
-from mesh.explain.extensions import takes_plain_calls
+from mesh.explain.extensions import accepts_plain_calls
 from mesh.explain.facts import Call, CallPath, Cluster, InstanceQuery, ProxyReport, Unknown
 from mesh.explain.findings import Findings, Level
 from mesh.explain.instances import NODE_CHECK, Rows, describe_check, is_alias, is_maintenance
@@ -47,7 +47,7 @@ def check_caller(call: Call, cluster: Cluster, now: float, findings: Findings) -
         return CallPath(place=locality_of(rows[0]))
     proxies = cluster.instances(InstanceQuery(call.source, connect=True))
     sidecars = [] if isinstance(proxies, Unknown) else [row for row in proxies if _is_sidecar(row, call.source)]
-    if not sidecars and not call.peer and takes_plain_calls(call.destination, cluster):
+    if not sidecars and not call.peer and accepts_plain_calls(call.destination, cluster):
         text = f"{call.source} has no sidecar: it can call those of {call.destination} at their ports, without TLS"
         findings.note("plain-call", text)
         return CallPath(plain=True)

@@ -9,7 +9,7 @@ from mesh.explain.authorization import check_intentions
 from mesh.explain.caller import check_caller
 from mesh.explain.extensions import check_extensions
 from mesh.explain.facts import Call, CallPath, Cluster, InstanceQuery, ProxyReport, Unknown, format_endpoint
-from mesh.explain.findings import ELSEWHERE, Explanation, Finding, Findings, Level
+from mesh.explain.findings import VISIBLE_ELSEWHERE_KINDS, Explanation, Finding, Findings, Level
 from mesh.explain.instances import Rows, check_target, describe_target, report_locality
 from mesh.explain.proxies import check_proxy, find_report
 from mesh.explain.redelivery import InstanceFindings, Redelivery
@@ -48,7 +48,7 @@ def explain(call: Call, cluster: Cluster, now: float) -> Explanation:
     decided = {Level.FAULT: "no", Level.PARTIAL: "partly", Level.HIDDEN: "unknown"}
     works = next((word for level, word in decided.items() if level in levels), "yes")
     if works == "no":  # Findings that point elsewhere are no help then.
-        findings = Findings(item for item in findings if item.kind not in ELSEWHERE)
+        findings = Findings(item for item in findings if item.kind not in VISIBLE_ELSEWHERE_KINDS)
     if any(item.kind in ("udp-not-sent", "udp-not-received") for item in findings):  # The proxy reports the same.
         findings = Findings(item for item in findings if item.kind != "proxy-problem" or NO_DATAGRAMS not in item.text)
     return Explanation(call.source, call.destination, works, tuple(sorted(findings, key=_sort_key)))
@@ -79,7 +79,7 @@ def _sort_key(finding: Finding) -> int:
     return list(Level).index(finding.level)
 
 
-def _is_weak(findings: Sequence[Finding]) -> bool:
+def _triggers_failover(findings: Sequence[Finding]) -> bool:
     """Return whether findings about a target send its calls to a failover target."""
     return any(item.level == Level.FAULT or item.kind == "agent-stopped" for item in findings)
 
@@ -126,9 +126,9 @@ class _Destination(NamedTuple):
         if reached.peer:  # A peer does not report the state of its proxies.
             return
         call, rules = self.call._replace(request=branch.request or self.call.request), Findings()
-        judges_requests = check_intentions(call, reached.service, self.cluster, rules)
+        authorizes_requests = check_intentions(call, reached.service, self.cluster, rules)
         check_extensions(call, reached.service, rows, self.cluster, rules)
-        results = self._check_instances(reached, rows[:MAX_PROXIES], judges_requests)
+        results = self._check_instances(reached, rows[:MAX_PROXIES], authorizes_requests)
         own_chain = self.cluster.chain(reached.service, CallPath(port=self.way.port))
         received = self.protocol if isinstance(own_chain, Unknown) else own_chain.protocol
         redelivery = Redelivery(self.way, self.protocol, received)
@@ -164,7 +164,9 @@ class _Destination(NamedTuple):
         findings.merge(later_findings)
         return True
 
-    def _check_instances(self, target: DiscoveryTarget, rows: Rows, judges_requests: bool) -> list[InstanceFindings]:
+    def _check_instances(
+        self, target: DiscoveryTarget, rows: Rows, authorizes_requests: bool
+    ) -> list[InstanceFindings]:
         """Return the findings about each healthy instance of a target."""
         nodes = tuple(dict.fromkeys(row.node.node for row in rows if row.node is not None))
         datacenter = target.datacenter if target.datacenter != self.cluster.datacenter else ""
@@ -174,11 +176,11 @@ class _Destination(NamedTuple):
         for row in rows:
             row_findings = InstanceFindings()
             if row.service is not None and row.service.kind == CONNECT_PROXY:
-                self._check_sidecar(row, row.service, reports, judges_requests, row_findings)
+                self._check_sidecar(row, row.service, reports, authorizes_requests, row_findings)
             elif row.service is not None and self.protocol == UDP:
                 row_findings.fault("udp-not-received", f"{row.service.id} takes no datagrams: only sidecars do")
             elif row.service is not None and row.service.kind == ServiceKind.TERMINATING_GATEWAY:
-                self._check_exit(row, row.service, target.service, datacenter, row_findings)
+                self._check_terminating_gateway(row, row.service, target.service, datacenter, row_findings)
             if not row_findings.has_fault:
                 self._check_endpoint(row, unreachable, row_findings)
             results.append(row_findings)
@@ -194,12 +196,12 @@ class _Destination(NamedTuple):
         first_findings = Findings()
         rows = check_target(first, self.call.source, self.cluster, first_findings)
         chosen = None if first_findings.has_fault else (first, rows, first_findings)
-        for other in self._sort_failover_targets(branch, others) if _is_weak(first_findings) else ():
+        for other in self._sort_failover_targets(branch, others) if _triggers_failover(first_findings) else ():
             other_findings = Findings()
             rows = check_target(other, self.call.source, self.cluster, other_findings)
-            if not _is_weak(other_findings) or (chosen is None and not other_findings.has_fault):
+            if not _triggers_failover(other_findings) or (chosen is None and not other_findings.has_fault):
                 chosen = other, rows, other_findings
-            if not _is_weak(other_findings):
+            if not _triggers_failover(other_findings):
                 break
         if chosen is None:
             findings.merge(first_findings)
@@ -209,7 +211,7 @@ class _Destination(NamedTuple):
             return first, ()
         target, rows, target_findings = chosen
         if target is not first:
-            reasons = "; ".join(item.text for item in first_findings if _is_weak([item]))
+            reasons = "; ".join(item.text for item in first_findings if _triggers_failover([item]))
             text = f"Calls fail over from {describe_target(first, datacenter)} to {describe_target(target, datacenter)}"
             findings.warn("failover-in-use", f"{text}: {reasons}")
         findings.merge(target_findings)
@@ -227,7 +229,7 @@ class _Destination(NamedTuple):
 
         return sorted(others, key=target_distance)
 
-    def _check_exit(
+    def _check_terminating_gateway(
         self, row: CheckServiceNode, gateway: NodeService, service: str, datacenter: str, findings: InstanceFindings
     ) -> None:
         """Check that a terminating gateway runs and reaches the service, which is outside the mesh."""
@@ -279,7 +281,7 @@ class _Destination(NamedTuple):
         row: CheckServiceNode,
         service: NodeService,
         reports: Sequence[ProxyReport] | Unknown,
-        judges_requests: bool,
+        authorizes_requests: bool,
         findings: InstanceFindings,
     ) -> None:
         """Check that a sidecar runs and reaches its service."""
@@ -293,7 +295,7 @@ class _Destination(NamedTuple):
             return
         findings.state, findings.has_one_port = report.state, len(proxy.local_service_ports or ()) <= 1
         check_proxy(service, report.state, proxy.destination_service_name, self.now, findings)
-        if judges_requests and report.state.carries_bytes:
+        if authorizes_requests and report.state.carries_bytes:
             text = f"An intention depends on requests, which {service.id} cannot read, so it refuses all calls"
             findings.fault("permissions-need-envoy", text)
         if self.protocol == UDP and (obstacle := find_inbound_obstacle(service, not report.state.carries_bytes)):

@@ -28,7 +28,7 @@ def _defaults(service: str, cluster: Cluster) -> ServiceConfigResponse:
     return resolve_defaults(lookup, service, [])
 
 
-def takes_plain_calls(service: str, cluster: Cluster) -> bool:
+def accepts_plain_calls(service: str, cluster: Cluster) -> bool:
     """Return whether the entries let the sidecars of a service accept calls without TLS at their own ports."""
     defaults = _defaults(service, cluster)
     return defaults.mutual_tls_mode == PERMISSIVE and any(

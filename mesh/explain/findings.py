@@ -127,7 +127,7 @@ ADVICE = {
     "default-unknown": "Check acl.default_policy of the servers.",
 }
 """Every kind of finding, with its advice. Words in capitals are placeholders for the finding's names."""
-ELSEWHERE = frozenset(
+VISIBLE_ELSEWHERE_KINDS = frozenset(
     ("peer-decides", "proxy-unseen", "service-unseen", "udp-port-unseen", "service-silent", "instances-unseen")
 )
 """Kinds of findings about what can only be seen elsewhere."""

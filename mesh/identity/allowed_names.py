@@ -62,13 +62,13 @@ def allowed_names(
     dns_names: Iterable[str],
     addresses: Iterable[Address],
     domain: str,
-    is_anothers: Callable[[str], bool] = lambda address: False,
+    belongs_to_other_node: Callable[[str], bool] = lambda address: False,
     hosts: Iterable[str] | None = None,
 ) -> list[x509.GeneralName]:
     """Return the requested names that a certificate's owner may have; `domain` is that of the agents' DNS.
 
-    `is_anothers` returns whether an IP address belongs to another node. `hosts` are those of a service that is an
-    ingress or API gateway, None for any other.
+    `belongs_to_other_node` returns whether an IP address belongs to another node. `hosts` are those of a service that
+    is an ingress or API gateway, None for any other.
     """
     domain = domain.strip(".").lower()
     allowed_list: list[x509.GeneralName] = []
@@ -87,6 +87,8 @@ def allowed_names(
             allowed_list.append(x509.DNSName(name))
     if isinstance(identity, AgentIdentity):
         for address in dict.fromkeys(addresses):
-            if str(address) in ("127.0.0.1", "::1") or not (address.is_unspecified or is_anothers(str(address))):
+            if str(address) in ("127.0.0.1", "::1") or not (
+                address.is_unspecified or belongs_to_other_node(str(address))
+            ):
                 allowed_list.append(x509.IPAddress(address))
     return allowed_list

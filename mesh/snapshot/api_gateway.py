@@ -76,8 +76,8 @@ def _add_udp_listener(draft: Draft, port: int, route: TCPRouteConfigEntry) -> No
     total = sum(max(1, item.weight) for item in services)
     weights: dict[tuple[str, int], float] = {}
     for service in services:
-        need = Endpoints(service.name, draft.datacenter, connect=False, port=service.port.lower())
-        instances = draft.instances(need).endpoints or ()
+        dependency = Endpoints(service.name, draft.datacenter, connect=False, port=service.port.lower())
+        instances = draft.instances(dependency).endpoints or ()
         unit = MAX_WEIGHT * max(1, service.weight) / total / max(1, sum(item.weight for item in instances))
         for item in instances:
             weights[item.address, item.port] = weights.get((item.address, item.port), 0) + unit * item.weight

@@ -39,7 +39,7 @@ class Composition(NamedTuple):
     """
 
     snapshot: Snapshot | None
-    needs: frozenset[Dependency[Any]]
+    dependencies: frozenset[Dependency[Any]]
 
 
 def compose(registration: Registration, results: Results) -> Composition:
@@ -57,17 +57,17 @@ def compose(registration: Registration, results: Results) -> Composition:
     routes = list(draft.routes.values())
     if routes and draft.mesh.validate_clusters:
         routes = [msgspec.structs.replace(table, validates_clusters=True) for table in routes]
-    needs = frozenset(draft.needs)
+    dependencies = frozenset(draft.dependencies)
     if draft.missing or roots is None or leaf is None:
-        return Composition(None, needs)
+        return Composition(None, dependencies)
     logs = _access_log(draft, service.proxy.access_logs)
     fetch_timeout = draft.settings.milliseconds("xds_fetch_timeout_ms")
     listeners = [item for item in draft.listeners if item.chains or item.default is not None]
     listeners = _with_dual_stack(listeners)
     clusters = list(draft.clusters.values())
     if fetch_timeout is not None:
-        listeners = [msgspec.structs.replace(item, patience=fetch_timeout) for item in listeners]
-        clusters = [msgspec.structs.replace(item, patience=fetch_timeout) for item in clusters]
+        listeners = [msgspec.structs.replace(item, initial_fetch_timeout=fetch_timeout) for item in listeners]
+        clusters = [msgspec.structs.replace(item, initial_fetch_timeout=fetch_timeout) for item in clusters]
     snapshot = Snapshot(
         proxy_id=service.id,
         kind=service.kind,
@@ -88,7 +88,7 @@ def compose(registration: Registration, results: Results) -> Composition:
         problems=tuple(draft.problems),
         has_unprivileged_code=is_marked(service.proxy.config) and bool(code_of_proxy(service.proxy)),
     )
-    return Composition(snapshot, needs)
+    return Composition(snapshot, dependencies)
 
 
 def _with_dual_stack(listeners: list[Listener]) -> list[Listener]:

@@ -88,7 +88,7 @@ class Draft:
         self.service = registration.service
         self.datacenter = registration.datacenter
         self._results = results
-        self.needs: set[Dependency[Any]] = set()
+        self.dependencies: set[Dependency[Any]] = set()
         self.missing = False
         self.listeners: list[Listener] = []
         self.routes: dict[str, RouteTable] = {}
@@ -110,22 +110,22 @@ class Draft:
         """Adds a setting that cannot be applied to the problems, once."""
         self.settings = Settings(config, "the proxy's configuration", self.add_problem, PROXY_KEYS)
 
-    def require(self, need: Dependency[T]) -> T | None:
+    def require(self, dependency: Dependency[T]) -> T | None:
         """Return the result of a dependency; None if it is missing, unavailable, or None itself."""
         charge(10)
-        self.needs.add(need)
-        if need not in self._results:
+        self.dependencies.add(dependency)
+        if dependency not in self._results:
             self.missing = True
             return None
-        result: T | Unavailable = self._results[need]
+        result: T | Unavailable = self._results[dependency]
         if isinstance(result, Unavailable):
             self.add_problem(result.reason)
             return None
         return result
 
-    def instances(self, need: Dependency[Instances]) -> Instances:
+    def instances(self, dependency: Dependency[Instances]) -> Instances:
         """Return the result of a dependency on instances."""
-        return self.require(need) or Instances(endpoints=None)
+        return self.require(dependency) or Instances(endpoints=None)
 
     def add_cluster(self, cluster: Cluster, endpoints: tuple[Endpoint, ...] | None = ()) -> None:
         """Add a cluster; the first one with a given name wins.

@@ -98,12 +98,12 @@ class RouteComposer:
         tls = backend_tls(service.tls, self._certificate) if isinstance(service, HTTPService) else None
         key, datacenter = (service.name, service.port.lower(), service.outside, tls), self._draft.datacenter
         if key not in self._traffic_by_target:
-            need = Chain(service.name, datacenter, evaluate_in=datacenter, port=service.port.lower())
+            dependency = Chain(service.name, datacenter, evaluate_in=datacenter, port=service.port.lower())
             limits = self._limits.get(service.name, IngressServiceConfig())
             options = compose_upstream_options(limits, self._gateway.defaults)._replace(
                 outside=service.outside, tls=tls
             )
-            self._traffic_by_target[key] = chain_traffic(self._draft, need, self._trust_domain, options)
+            self._traffic_by_target[key] = chain_traffic(self._draft, dependency, self._trust_domain, options)
         return self._traffic_by_target[key]
 
     def route(self, rule: HTTPRouteRule, port: int) -> Route | None:

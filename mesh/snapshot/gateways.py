@@ -112,8 +112,10 @@ def compose_mesh_gateway(draft: Draft, trust_domain: str) -> None:
             continue
         resolver = resolvers.get(service)
         for subset, definition in _subsets(resolver):
-            need = Endpoints(service, datacenter_name, filter=definition.filter, only_passing=definition.only_passing)
-            instances = draft.instances(need)
+            dependency = Endpoints(
+                service, datacenter_name, filter=definition.filter, only_passing=definition.only_passing
+            )
+            instances = draft.instances(dependency)
             if instances.endpoints == () and not subset:
                 continue  # It has no instance in the mesh.
             name = service_sni(service, datacenter_name, trust_domain, subset=subset)
@@ -233,13 +235,13 @@ def _list_egresses(
             yield _Egress(name, ServiceResolverSubset(), (Endpoint(address, outside.port),), host)
         return
     for subset, definition in _subsets(resolver):
-        need = Endpoints(
+        dependency = Endpoints(
             service, datacenter, connect=False, filter=definition.filter, only_passing=definition.only_passing
         )
-        name, instances = service_sni(service, datacenter, trust_domain, subset=subset), draft.instances(need)
+        name, instances = service_sni(service, datacenter, trust_domain, subset=subset), draft.instances(dependency)
         yield _Egress(name, definition, instances.endpoints)
         for port in dict(instances.ports):
-            at_port = draft.instances(msgspec.structs.replace(need, port=port)).endpoints
+            at_port = draft.instances(msgspec.structs.replace(dependency, port=port)).endpoints
             yield _Egress(name, definition, at_port, port=port)
 
 

@@ -103,10 +103,10 @@ def _plain_chains(
     Calls to the service's own ports (`numbers`, with their names) that are redirected here get through. With the
     extension for plain callers, so do calls to the proxy's port, and intentions apply. `secure` has the chains for TLS.
     """
-    is_judged = any(item.name == PLAIN_CALLERS for item in draft.service.proxy.envoy_extensions or ())
+    checks_plain_callers = any(item.name == PLAIN_CALLERS for item in draft.service.proxy.envoy_extensions or ())
 
     def proxy_for(port: str) -> TcpProxy | HttpProxy:
-        if not is_judged:
+        if not checks_plain_callers:
             return TcpProxy((WeightedCluster(_local_cluster_name(port)),))
         proxy = secure[port].proxy
         assert not isinstance(proxy, UdpTunnel)
@@ -115,7 +115,7 @@ def _plain_chains(
 
     for number, name in numbers.items():
         yield FilterChain(proxy_for(name), PERMISSIVE_LISTENER, port=number)
-    if is_judged:
+    if checks_plain_callers:
         yield FilterChain(proxy_for(""), PERMISSIVE_LISTENER, plain_only=True)
 
 

@@ -56,8 +56,8 @@ def _add_listener(
     for link in links:
         name = link.service.name
         service = services_by_name.get(name) or services_by_name.get("*") or IngressService(name=name)
-        need = Chain(name, draft.datacenter, evaluate_in=draft.datacenter, port=service.port.lower())
-        traffic = chain_traffic(draft, need, trust_domain, compose_upstream_options(service, entry.defaults))
+        dependency = Chain(name, draft.datacenter, evaluate_in=draft.datacenter, port=service.port.lower())
+        traffic = chain_traffic(draft, dependency, trust_domain, compose_upstream_options(service, entry.defaults))
         if traffic is not None:
             routed.append((service, link, traffic))
     if not routed:

@@ -182,7 +182,7 @@ class Cluster(Part, frozen=True):
     """TCP keep-alive: probes, idle seconds, seconds between probes; 0 for the system's."""
     last_resort: bool = False
     """Whether ejected endpoints get calls again once all of them are ejected."""
-    patience: float | None = None
+    initial_fetch_timeout: float | None = msgspec.field(default=None, name="patience")
     """Initial fetch timeout for endpoints, in seconds; 0 waits forever, None is the proxy's default."""
     custom: str = ""
     """A custom Envoy cluster as JSON, which replaces this one (`envoy_cluster_json`)."""
@@ -290,7 +290,7 @@ class Listener(Part, frozen=True):
     """Whether connections are balanced over the proxy's threads."""
     upstream: str = ""
     """The called service, for a listener of one upstream."""
-    patience: float | None = None
+    initial_fetch_timeout: float | None = msgspec.field(default=None, name="patience")
     """Initial fetch timeout for route tables, in seconds, as for a cluster's endpoints."""
     custom: str = ""
     """A custom Envoy listener as JSON, which replaces this one (`envoy_listener_json` …)."""

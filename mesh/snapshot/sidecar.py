@@ -150,8 +150,8 @@ class _Outbound:
             return self._query_traffic(upstream, settings)
         if upstream.destination_peer:
             return peer_traffic(self._draft, upstream, self._trust_domain, settings)
-        need = self._with_own_router(self._chain_dependency(upstream, settings))
-        return chain_traffic(self._draft, need, self._trust_domain, parse_upstream_options(settings))
+        dependency = self._with_own_router(self._chain_dependency(upstream, settings))
+        return chain_traffic(self._draft, dependency, self._trust_domain, parse_upstream_options(settings))
 
     def _traffic_chain(
         self, upstream: Upstream, traffic: Traffic, addresses: tuple[str, ...] = (), dialed: int = 0
@@ -166,15 +166,15 @@ class _Outbound:
         self._draft.routes[label] = RouteTable(label, (VirtualHost(label, ("*",), routes),))
         return FilterChain(with_filters(HttpProxy(label, traffic.protocol), routes), stat_prefix, addresses=addresses)
 
-    def _with_own_router(self, need: Chain) -> Chain:
+    def _with_own_router(self, dependency: Chain) -> Chain:
         """Return the chain of the router that this caller has for an upstream, if it has routes for the port."""
         routers = (self._draft.service.proxy.config or {}).get(UPSTREAM_ROUTERS)
-        router = routers.get(need.service) if isinstance(routers, dict) else None
+        router = routers.get(dependency.service) if isinstance(routers, dict) else None
         if not router or not isinstance(router, str):
-            return need
-        own = msgspec.structs.replace(need, service=router)
+            return dependency
+        own = msgspec.structs.replace(dependency, service=router)
         chain = self._draft.require(own)
-        return own if chain is not None and chain.has_router else need
+        return own if chain is not None and chain.has_router else dependency
 
     def _chain_dependency(self, upstream: Upstream, settings: Settings) -> Chain:
         return Chain(
@@ -233,8 +233,8 @@ class _Outbound:
     def add_transparent(self, explicit: Sequence[Upstream]) -> None:
         """Add the listener for connections to other destinations that were redirected here."""
         draft = self._draft
-        need = IntentionUpstreams(draft.service.proxy.destination_service_name, draft.datacenter)
-        permitted = draft.require(need) or AllowedUpstreams()
+        dependency = IntentionUpstreams(draft.service.proxy.destination_service_name, draft.datacenter)
+        permitted = draft.require(dependency) or AllowedUpstreams()
         imported = [_VirtualService(*item) for item in draft.require(ImportedServices(draft.datacenter)) or ()]
         local_upstreams = [item for item in explicit if _may_have_virtual_address(item, draft.datacenter)]
         explicit_by_service = {_virtual_service(item): item for item in local_upstreams if not item.destination_port}
@@ -312,8 +312,8 @@ class _Outbound:
         return callers is None or self._draft.service.proxy.destination_service_name in callers
 
     def _instances(self, service: _VirtualService) -> Instances:
-        need = Endpoints(service.service, self._draft.datacenter, peer=service.peer)
-        instances = self._draft.instances(need)
+        dependency = Endpoints(service.service, self._draft.datacenter, peer=service.peer)
+        instances = self._draft.instances(dependency)
         if not service.peer:
             instances = self._with_routed_ports(service.service, instances)
         if not service.peer and not instances.direct and self._allows_direct_calls(service.service):
@@ -321,7 +321,7 @@ class _Outbound:
             instances = msgspec.structs.replace(instances, direct=tuple(sorted(addresses)))
         if not instances.outside:
             return instances
-        registered = self._draft.instances(msgspec.structs.replace(need, connect=False))
+        registered = self._draft.instances(msgspec.structs.replace(dependency, connect=False))
         return msgspec.structs.replace(instances, ports=tuple(sorted({*instances.ports, *registered.ports})))
 
     def _with_routed_ports(self, service: str, instances: Instances) -> Instances:
@@ -331,8 +331,8 @@ class _Outbound:
         the ports of the one that it leads to.
         """
         draft, ports = self._draft, instances.ports
-        need = Chain(service, draft.datacenter, evaluate_in=draft.datacenter)
-        chain, routed = draft.require(need), draft.require(self._with_own_router(need))
+        dependency = Chain(service, draft.datacenter, evaluate_in=draft.datacenter)
+        chain, routed = draft.require(dependency), draft.require(self._with_own_router(dependency))
         if chain is None or routed is None or not routed.nodes:
             return instances
         if not instances.virtual and chain.manual_virtual_ips:

@@ -150,12 +150,12 @@ def single_cluster_traffic(cluster: str, protocol: AppProtocol) -> Traffic:
     return Traffic(protocol, clusters, (Route(clusters, RequestMatch(path_prefix="/")),))
 
 
-def chain_traffic(draft: Draft, need: Chain, trust_domain: str, options: UpstreamOptions) -> Traffic | None:
+def chain_traffic(draft: Draft, dependency: Chain, trust_domain: str, options: UpstreamOptions) -> Traffic | None:
     """Return the traffic to a service by its chain; None while the chain is unknown or invalid."""
-    chain = draft.require(need)
+    chain = draft.require(dependency)
     if chain is None or not chain.nodes:
         return None
-    return _ChainTranslator(draft, chain, trust_domain, options, need.port.lower()).traffic()
+    return _ChainTranslator(draft, chain, trust_domain, options, dependency.port.lower()).traffic()
 
 
 def compose_mirrors(
@@ -405,9 +405,9 @@ def target_instances(draft: Draft, target: DiscoveryTarget, port: str = "", conn
     subset = target.subset
     is_remote = bool(target.peer) or target.datacenter != datacenter
     if target.peer:
-        need = Endpoints(target.service, datacenter, peer=target.peer, port=port)
+        dependency = Endpoints(target.service, datacenter, peer=target.peer, port=port)
     else:
-        need = Endpoints(
+        dependency = Endpoints(
             target.service,
             target.datacenter,
             connect=connect,
@@ -416,8 +416,8 @@ def target_instances(draft: Draft, target: DiscoveryTarget, port: str = "", conn
             wan=is_remote,
             port=port,
         )
-    instances = draft.instances(need)
-    if port and instances.outside and draft.instances(msgspec.structs.replace(need, connect=False)).endpoints:
+    instances = draft.instances(dependency)
+    if port and instances.outside and draft.instances(msgspec.structs.replace(dependency, connect=False)).endpoints:
         instances = msgspec.structs.replace(instances, endpoints=(*(instances.endpoints or ()), *instances.outside))
     mode = target.mesh_gateway.mode
     if mode not in ("", "none", "local", "remote"):

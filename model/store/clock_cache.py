@@ -9,7 +9,7 @@ from typing import Generic, Protocol, TypeVar
 
 OVERHEAD = 512
 """Approximate overhead of an entry, in bytes."""
-MAX_ONCE = 16384
+MAX_SEEN_ONCE = 16384
 """Maximum number of remembered keys that were seen only once."""
 
 
@@ -43,7 +43,7 @@ class ClockCache(Generic[E]):
         hashed_key = hash(key)
         if hashed_key in self._seen_once:
             return True
-        if len(self._seen_once) >= MAX_ONCE:
+        if len(self._seen_once) >= MAX_SEEN_ONCE:
             self._seen_once.clear()
         self._seen_once.add(hashed_key)
         return False

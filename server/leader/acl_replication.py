@@ -32,7 +32,7 @@ from model.structs.acl import (
     ACLTokenListRequest,
 )
 from model.structs.base import Query
-from rpc.long_poll import Follower, Pace
+from rpc.long_poll import Follower, PollSettings
 from server.query.context import Context, propose
 from server.raft.errors import RaftError
 
@@ -151,7 +151,7 @@ class AclReplication:
         def record_failure(error: Exception) -> None:
             self._update_status(last_error=self._now(), last_error_message=str(error))
 
-        pace = Pace(wait=BLOCKING_WAIT, least=MIN_PAUSE, first_pause=MIN_PAUSE, longest_pause=MAX_PAUSE)
+        pace = PollSettings(wait=BLOCKING_WAIT, least=MIN_PAUSE, first_pause=MIN_PAUSE, longest_pause=MAX_PAUSE)
         description = f"the ACL {kind.rows} of the primary datacenter"
         return Follower(
             context,

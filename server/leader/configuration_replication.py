@@ -15,7 +15,7 @@ from model.structs.config_rpc import (
     IndexedGenericConfigEntries,
     kind_of,
 )
-from rpc.long_poll import Follower, Pace
+from rpc.long_poll import Follower, PollSettings
 from server.compat import own_entries
 from server.endpoints.mesh.entry_changes import copy_entry
 from server.query.context import Context
@@ -24,7 +24,7 @@ from server.state.config_entries import content_hash, entry_name
 
 log = logging.getLogger("lictor.leader")
 
-PACE = Pace(wait=60.0, least=1.0, first_pause=0.5, longest_pause=30.0)
+PACE = PollSettings(wait=60.0, least=1.0, first_pause=0.5, longest_pause=30.0)
 _BASE_KINDS = (EntryKind.PROXY_DEFAULTS, EntryKind.SERVICE_DEFAULTS)
 """Kinds that others depend on: a route, say, needs a service with the protocol HTTP."""
 

@@ -15,7 +15,7 @@ from model.kinds import ServiceKind
 from model.store.tables import Watch
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.config_rpc import FederationState, FederationStateRequest, IndexedFederationStates
-from rpc.long_poll import Follower, Pace
+from rpc.long_poll import Follower, PollSettings
 from server.query.context import Context, propose
 from server.raft.errors import RaftError
 
@@ -23,7 +23,7 @@ log = logging.getLogger("lictor.leader")
 
 PERIOD = 600.0
 RETRY = 5.0
-PACE = Pace(wait=60.0, least=1.0, first_pause=1.0, longest_pause=60.0)
+PACE = PollSettings(wait=60.0, least=1.0, first_pause=1.0, longest_pause=60.0)
 
 
 class FederationStateReplication:

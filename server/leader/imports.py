@@ -7,8 +7,7 @@ from collections.abc import Container, Iterable, Iterator, Sequence
 
 import msgspec
 
-from mesh.services.ports import MAX_PORTS as MOST_PORTS
-from mesh.services.ports import is_port_name
+from mesh.services.ports import MAX_PORTS, is_port_name
 from model.commands import CommandType
 from model.errors import RpcError
 from model.kinds import CONNECT_PROXY
@@ -97,7 +96,7 @@ def _registration(peer: str, name: str, row: CheckServiceNode) -> RegisterReques
     if not all(item.isprintable() and len(item.encode()) <= MAX_SERVER_NAME for item in meta.sni or ()):
         raise InvalidExport(f"the peer says that {name} has a server name that nobody can ask for")
     ports = meta.ports or []
-    if len(ports) > MOST_PORTS or not all(is_port_name(item.name) and 0 < item.port <= MAX_PORT for item in ports):
+    if len(ports) > MAX_PORTS or not all(is_port_name(item.name) and 0 < item.port <= MAX_PORT for item in ports):
         raise InvalidExport(f"the peer says that {name} has named ports that cannot be")
     weights = service.weights
     if weights is not None and not (0 <= weights.passing <= MAX_WEIGHT and 0 <= weights.warning <= MAX_WEIGHT):

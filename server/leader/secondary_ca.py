@@ -8,11 +8,11 @@ from mesh.identity.certificates import CertificateError
 from model.errors import RpcError
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.connect import CASignRequest, IndexedCARoots
-from rpc.long_poll import Follower, Pace
+from rpc.long_poll import Follower, PollSettings
 from server.query.context import Context
 from server.raft.errors import RaftError
 
-PACE = Pace(wait=60.0, first_pause=0.25, longest_pause=5.0)
+PACE = PollSettings(wait=60.0, first_pause=0.25, longest_pause=5.0)
 """Short pauses: until there is a certificate, no proxy of this datacenter can start."""
 
 

@@ -48,7 +48,7 @@ LEADER_WAIT = 4.0
 """Seconds that a server waits for a leader after starting: on a busy machine, finding one takes a while."""
 REPORT_BYTES = 512 << 10
 """Progress is reported to the engine at the latest after this many bytes of applied commands."""
-UNCONFIRMED = 2.0
+MAX_UNCONFIRMED = 2.0
 """Seconds without an echo from a majority, normally reported every second, after which a leader stops serving reads.
 
 This machine may have been paused, and the others may have elected a new leader.
@@ -306,7 +306,7 @@ class RaftNode:
     @property
     def ready_for_reads(self) -> bool:
         """True if this leader has applied all that earlier leaders committed, and recently confirmed leadership."""
-        return self._has_applied_own_term and self._unconfirmed < UNCONFIRMED
+        return self._has_applied_own_term and self._unconfirmed < MAX_UNCONFIRMED
 
     @property
     def _has_applied_own_term(self) -> bool:
@@ -360,7 +360,7 @@ class RaftNode:
         That is more than `last_contact` while this server catches up, as after a pause.
         """
         if self._has_applied_own_term:
-            return self._unconfirmed if self._unconfirmed >= UNCONFIRMED else 0.0
+            return self._unconfirmed if self._unconfirmed >= MAX_UNCONFIRMED else 0.0
         return max(0.0, self._age_of(self._current_at)) if self._current_at else UNKNOWN_AGE
 
     def _age_of(self, moment: float) -> float:

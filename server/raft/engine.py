@@ -47,7 +47,7 @@ log = logging.getLogger("lictor.raft")
 
 SERVER_TIMEOUT: Final = 5.0
 """Seconds without a message from the server after which it counts as hung."""
-PULSE: Final = 1.0
+KEEPALIVE_INTERVAL: Final = 1.0
 """Seconds between the keep-alives that a leader's engine sends to its server."""
 MAX_BYTES_IN_FLIGHT: Final = 4 << 20
 """Maximum bytes of committed entries in flight to the server, which may decode them in one loop iteration."""
@@ -156,7 +156,7 @@ class Engine:
         self.core.commit = max(self.core.commit, snapshot.index)
         # Any commit index that a leader reports from now on is at least this recent, even if it was queued during a
         # pause.
-        self.core.now = self.core.leader_commit.told_at = clock()
+        self.core.now = self.core.leader_commit.reported_at = clock()
         self._transport.find_address = self.find_address
         self._transport.accepts_peer = self.accepts_peer
         self._transport.on_message = self._on_peer_message
@@ -347,7 +347,7 @@ class Engine:
         if self._timer is not None:
             self._timer.cancel()
         # A leader without followers needs no heartbeats.
-        pause = PULSE if self._is_alone else self.config.heartbeat / 2
+        pause = KEEPALIVE_INTERVAL if self._is_alone else self.config.heartbeat / 2
         self._timer = self._loop.call_later(pause, self._tick)
 
     def _tick(self) -> None:
@@ -358,7 +358,7 @@ class Engine:
         core.tick()
         # A follower's server needs the time since the last leader contact.
         if core.now >= self._next_pulse:
-            self._next_pulse = core.now + (0.9 * PULSE if core.is_leader else 0.9 * self.config.heartbeat)
+            self._next_pulse = core.now + (0.9 * KEEPALIVE_INTERVAL if core.is_leader else 0.9 * self.config.heartbeat)
             if core.is_leader:
                 self._leader_contact = max(
                     self._leader_contact, core.now if self._is_alone else core.leadership_confirmed_at
@@ -372,7 +372,7 @@ class Engine:
                     core.log.last_term,
                     flushes,
                     core.leader_commit.index,
-                    core.leader_commit.told_at,
+                    core.leader_commit.reported_at,
                 )
             )
         self.wake()

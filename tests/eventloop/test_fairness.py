@@ -14,7 +14,7 @@ from rpc.grpc.connection import Connection
 from rpc.grpc.server import GrpcServer
 from rpc.tls import Tls, TlsProtocol
 
-PIECE = fairness.TURN * 0.4
+PIECE = fairness.TIME_SLICE * 0.4
 
 
 class Worker:
@@ -138,7 +138,7 @@ async def test_urgent_work_goes_first_without_starving_the_rest(monkeypatch: pyt
 
     tasks = [asyncio.create_task(worker.work(number)) for number in range(200)]
     tasks += [asyncio.create_task(work_urgently(number)) for number in range(-100, 0)]
-    assert await worker.most_at_once(300) <= fairness.URGENT_TURN / PIECE + 3
+    assert await worker.most_at_once(300) <= fairness.URGENT_TIME_SLICE / PIECE + 3
     last_urgent = max(position for position, number in enumerate(worker.done) if number < 0)
     assert 105 < last_urgent < 150
 

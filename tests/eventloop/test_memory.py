@@ -51,7 +51,7 @@ def test_survivors_are_not_scanned_again() -> None:
 def test_survivors_of_a_long_collection_are_frozen_at_once(
     monkeypatch: pytest.MonkeyPatch, long_look: float, is_frozen: bool
 ) -> None:
-    monkeypatch.setattr(memory, "LONG_LOOK", long_look)
+    monkeypatch.setattr(memory, "SLOW_COLLECTION", long_look)
     gc.collect()
     part = Part()
     gc.collect(1)
@@ -88,15 +88,15 @@ async def test_old_garbage_is_collected_once_the_heap_has_doubled(
     monkeypatch.setattr(memory.asyncio, "sleep", grow)
     monkeypatch.setattr(memory.sys, "getallocatedblocks", lambda: size)
     with pytest.raises(EOFError):
-        await memory.keep_collecting()
+        await memory.collect_all_periodically()
     assert (seen() is None) == is_collected
 
 
 async def test_new_objects_are_collected_even_if_as_many_old_ones_are_freed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(memory, "BUSY", 0.0)
+    monkeypatch.setattr(memory, "YOUNG_INTERVAL", 0.0)
     rows = [[number] for number in range(5000)]
     gc.collect()
-    collecting = asyncio.create_task(memory.keep_young_few())
+    collecting = asyncio.create_task(memory.collect_young_periodically())
     for number in range(len(rows)):
         rows[number] = [number]
     assert len(gc.get_objects(0)) >= len(rows)

@@ -96,12 +96,12 @@ async def test_a_child_has_bounded_memory() -> None:
 async def test_long_lists_come_back_whole() -> None:
     def question() -> tuple[IndexedDirEntries, int]:
         charge(BUDGET + 1)
-        rows = [DirEntry(key=str(number)) for number in range(3 * child.PIECE + 1)]
+        rows = [DirEntry(key=str(number)) for number in range(3 * child.ROWS_PER_PIECE + 1)]
         return IndexedDirEntries(entries=rows, index=7), 8
 
     found, number = await run_or_offload(question)
     assert (number, found.index) == (8, 7)
-    assert [row.key for row in found.entries or ()] == list(map(str, range(3 * child.PIECE + 1)))
+    assert [row.key for row in found.entries or ()] == list(map(str, range(3 * child.ROWS_PER_PIECE + 1)))
 
 
 async def test_without_a_child_a_long_read_runs_in_process_up_to_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -5,7 +5,7 @@ from itertools import pairwise
 
 import pytest
 
-from eventloop.task_group import AT_ONCE, StaggeredTaskGroup
+from eventloop.task_group import CANCEL_BATCH, StaggeredTaskGroup
 
 
 async def test_all_tasks_are_cancelled_in_bounded_batches() -> None:
@@ -17,13 +17,13 @@ async def test_all_tasks_are_cancelled_in_bounded_batches() -> None:
         finally:
             ended.append(number)
 
-    tasks = [await crowd.start(member(number)) for number in range(10 * AT_ONCE)]
+    tasks = [await crowd.start(member(number)) for number in range(10 * CANCEL_BATCH)]
     await asyncio.sleep(0)
     ending, counts = asyncio.create_task(crowd.cancel()), [0]
     while not ending.done():
         await asyncio.sleep(0)
         counts.append(len(ended))
-    assert all(after - before <= AT_ONCE for before, after in pairwise(counts))
+    assert all(after - before <= CANCEL_BATCH for before, after in pairwise(counts))
     assert all(task.cancelled() for task in tasks)
 
 
@@ -51,7 +51,7 @@ async def test_a_failure_is_delivered_to_its_waiter() -> None:
 
 async def test_cancelling_without_waiting_still_ends_all_tasks() -> None:
     crowd = StaggeredTaskGroup()
-    tasks = [await crowd.start(asyncio.sleep(3600)) for _ in range(3 * AT_ONCE)]
+    tasks = [await crowd.start(asyncio.sleep(3600)) for _ in range(3 * CANCEL_BATCH)]
     ending = asyncio.create_task(crowd.cancel())
     await asyncio.sleep(0)
     ending.cancel()
@@ -60,4 +60,4 @@ async def test_cancelling_without_waiting_still_ends_all_tasks() -> None:
         while counts[-1] < len(tasks):
             await asyncio.sleep(0)
             counts.append(sum(task.cancelled() for task in tasks))
-    assert all(after - before <= AT_ONCE for before, after in pairwise(counts))
+    assert all(after - before <= CANCEL_BATCH for before, after in pairwise(counts))

@@ -6,13 +6,13 @@ from collections.abc import Iterator
 
 import pytest
 
-from eventloop.watchdog import WATCHDOG, WORK, Held
+from eventloop.watchdog import WATCHDOG, WORK, Stall
 from model.go import durations
 
 
 @pytest.fixture(autouse=True)
-def watched() -> Iterator[list[Held]]:
-    reports: list[Held] = []
+def watched() -> Iterator[list[Stall]]:
+    reports: list[Stall] = []
     WATCHDOG.start()
     WATCHDOG.listeners.append(reports.append)
     yield reports
@@ -30,7 +30,7 @@ def busy(seconds: float) -> int:
     return turns
 
 
-async def test_the_function_that_blocks_the_loop_is_named(watched: list[Held]) -> None:
+async def test_the_function_that_blocks_the_loop_is_named(watched: list[Stall]) -> None:
     WORK.set("GET /v1/kv/")
     busy(0.2)
     deadline = time.monotonic() + 60
@@ -42,7 +42,7 @@ async def test_the_function_that_blocks_the_loop_is_named(watched: list[Held]) -
     assert "test_watchdog.busy" in watched[0].stack
 
 
-async def test_many_short_iterations_are_not_a_stall(watched: list[Held]) -> None:
+async def test_many_short_iterations_are_not_a_stall(watched: list[Stall]) -> None:
     for _ in range(50):
         busy(0.005)
         await asyncio.sleep(0)

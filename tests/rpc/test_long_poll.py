@@ -12,9 +12,9 @@ from model.codec.wire import Wire
 from model.errors import NO_SERVERS, RpcError
 from model.load import USAGE, Usage
 from model.structs.catalog_rpc import DCSpecificRequest, IndexedServices
-from rpc.long_poll import Done, Follower, Pace
+from rpc.long_poll import Done, Follower, PollSettings
 
-QUICK = Pace(least=0.0, first_pause=0.001, longest_pause=0.002)
+QUICK = PollSettings(least=0.0, first_pause=0.001, longest_pause=0.002)
 
 
 class Servers:
@@ -101,7 +101,7 @@ async def test_after_a_failure_it_queries_without_blocking(caplog: pytest.LogCap
 async def test_it_retries_quickly_while_no_server_is_known() -> None:
     """These retries cause no load, and new denials must take effect soon after a server is back."""
     servers = Servers(*[RpcError(NO_SERVERS)] * 30, 8)
-    await until_held(servers, follower(servers, pace=Pace(least=0.0, first_pause=0.001, longest_pause=10**6)))
+    await until_held(servers, follower(servers, pace=PollSettings(least=0.0, first_pause=0.001, longest_pause=10**6)))
 
 
 async def test_a_reply_that_cannot_be_applied_is_fetched_again() -> None:
@@ -134,16 +134,16 @@ async def test_all_waiters_are_notified_of_a_change() -> None:
 
 async def test_a_first_failure_ends_the_wait() -> None:
     servers = Servers(RpcError("Permission denied"))
-    followed = follower(servers, pace=Pace(first_pause=600, longest_pause=600))
+    followed = follower(servers, pace=PollSettings(first_pause=600, longest_pause=600))
     followed.start()
     async with asyncio.timeout(60):
         assert not await followed.wait(0)
     assert str(followed.error) == "Permission denied"
-    followed.ask_again()  # For example after a new token: skip the backoff.
+    followed.refresh_now()  # For example after a new token: skip the backoff.
     async with asyncio.timeout(60):
         await servers.held.wait()
     servers.held.clear()
-    followed.ask_again()
+    followed.refresh_now()
     async with asyncio.timeout(60):
         await servers.held.wait()
     followed.close()
@@ -160,7 +160,7 @@ async def test_it_stops_when_the_failure_callback_raises() -> None:
 
 async def test_nonblocking_endpoints_are_polled() -> None:
     servers = Servers(7, 7, 8)
-    followed = follower(servers, pace=Pace(poll=0.001))
+    followed = follower(servers, pace=PollSettings(poll=0.001))
     await until_held(servers, followed)
     assert [one.min_query_index for one in servers.asked] == [0] * 4
     assert followed.version == 2
@@ -173,7 +173,7 @@ async def test_ask_again_between_queries_makes_the_next_one_nonblocking() -> Non
     async with asyncio.timeout(60):
         await followed.wait(0)
         await asyncio.sleep(0)
-        followed.ask_again()
+        followed.refresh_now()
         await servers.held.wait()
     followed.close()
     assert [one.min_query_index for one in servers.asked] == [0, 0]

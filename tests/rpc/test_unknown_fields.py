@@ -14,21 +14,21 @@ from model.structs.acl import ACLToken
 from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.intentions import SourceIntention
 from rpc import unknown_fields
-from rpc.unknown_fields import judge_unknown_fields
+from rpc.unknown_fields import check_unknown_fields
 from tests.support.tools import VECTORS
 
 
-def judge(method: str, body: Any) -> None:
-    judge_unknown_fields(METHODS[method], body)
+def check(method: str, body: Any) -> None:
+    check_unknown_fields(METHODS[method], body)
 
 
 @pytest.mark.parametrize("empty", ["", 0, False, None, [], {}, {"Name": ""}, ZERO_TIME.to_bytes()])
 def test_an_unknown_permission_field_is_rejected_by_name_unless_empty(empty: Any) -> None:
     body = {"ACLToken": {**to_wire(ACLToken(description="x")), "Powers": empty}, "Token": "t"}
-    judge("ACL.TokenSet", body)
+    check("ACL.TokenSet", body)
     body["ACLToken"]["Powers"] = [{"Of": "everything"}]
     with pytest.raises(WireError, match=r'unknown field "ACLToken\.Powers"'):
-        judge("ACL.TokenSet", body)
+        check("ACL.TokenSet", body)
 
 
 def test_an_unknown_intention_condition_is_rejected() -> None:
@@ -38,10 +38,10 @@ def test_an_unknown_intention_condition_is_rejected() -> None:
     def body() -> bytes:
         return pack_builtins("service-intentions") + pack_builtins({"Entry": entry, "Op": "upsert"})
 
-    judge("ConfigEntry.Apply", body())
+    check("ConfigEntry.Apply", body())
     entry["Sources"][0]["OnlyOnSundays"] = True
     with pytest.raises(WireError, match=r'unknown field "Sources\.OnlyOnSundays"'):
-        judge("ConfigEntry.Apply", body())
+        check("ConfigEntry.Apply", body())
 
 
 def test_unknown_fields_of_a_read_are_reported_once(
@@ -50,12 +50,12 @@ def test_unknown_fields_of_a_read_are_reported_once(
     monkeypatch.setattr(unknown_fields, "_reported", set())
     with caplog.at_level(logging.WARNING, "lictor.rpc"):
         for _ in range(3):
-            judge("Health.ServiceNodes", {"ServiceName": "web", "OnlyThoseIn": "eu", "Other": ""})
+            check("Health.ServiceNodes", {"ServiceName": "web", "OnlyThoseIn": "eu", "Other": ""})
         assert [record.getMessage() for record in caplog.records] == [
             "Ignoring a field that this version does not know: method=Health.ServiceNodes field='OnlyThoseIn'"
         ]
         for number in range(1000):
-            judge("Health.ServiceNodes", {f"Made up {number}": 1})
+            check("Health.ServiceNodes", {f"Made up {number}": 1})
     assert len(caplog.records) <= 64
 
 
@@ -76,5 +76,5 @@ def test_nothing_that_agents_of_consul_1_16_send_is_unknown(caplog: pytest.LogCa
     calls = list(_recorded(json.loads((VECTORS / "rpc.json").read_text())))
     assert len(calls) > 50
     for method, args in calls:
-        judge(method, args)
+        check(method, args)
     assert not caplog.records

@@ -285,7 +285,7 @@ async def test_a_read_is_cancelled_when_its_caller_disconnects() -> None:
 
 async def test_a_call_to_a_hung_server_fails_quickly(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pool_module, "LIVENESS_DELAY", 0.05)
-    monkeypatch.setattr(session_module, "DOUBT_TIMEOUT", 0.05)
+    monkeypatch.setattr(session_module, "LIVENESS_TIMEOUT", 0.05)
     hanging = asyncio.Event()
 
     async def silent(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

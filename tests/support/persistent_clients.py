@@ -15,7 +15,7 @@ from tests.support.netns import Host
 from tests.support.servers import Cluster
 
 CLIENTS = 4
-PATIENCE = 40.0
+TIMEOUT = 40.0
 """Seconds for which a client repeats one operation before it counts as failed."""
 ROUNDS_BETWEEN = 20
 """Operations of every client that must succeed between two steps of a change."""
@@ -45,7 +45,7 @@ class PersistentClients:
         """Stop the threads."""
         self._stopping.set()
         for thread in self._threads:
-            thread.join(2 * PATIENCE)
+            thread.join(2 * TIMEOUT)
 
     def check(self) -> None:
         """Raise any error that a client has recorded."""
@@ -55,7 +55,7 @@ class PersistentClients:
     def wait_for_rounds(self, count: int = ROUNDS_BETWEEN) -> None:
         """Wait until every client has done that many more rounds."""
         wanted = [done + count for done in self.rounds]
-        deadline = time.monotonic() + 4 * PATIENCE
+        deadline = time.monotonic() + 4 * TIMEOUT
         while any(done < aim for done, aim in zip(self.rounds, wanted, strict=True)):
             self.check()
             assert time.monotonic() < deadline, f"the clients do not get on: {self.rounds}, wanted {wanted}"
@@ -110,7 +110,7 @@ class PersistentClients:
                 else:
                     self.longest = max(self.longest, took)
                     return
-            assert took < PATIENCE, f"no success in {took:.0f} s and {tries} requests, last at {address}: {problem}"
+            assert took < TIMEOUT, f"no success in {took:.0f} s and {tries} requests, last at {address}: {problem}"
             time.sleep(0.01)
 
 

@@ -95,9 +95,9 @@ class Agent:
         words = ["agent", *self._words, f"-config-file={self.config}"]
         with self.log.open("ab") as output:
             if self.preloaded and self.program == Agent.program and not more:
-                from tests.support import fork_client as preloaded
+                from tests.support import fork_client
 
-                self.process = preloaded.start(words, [0, output.fileno(), output.fileno()])
+                self.process = fork_client.start(words, [0, output.fileno(), output.fileno()])
                 return
             self.process = subprocess.Popen(
                 [*self.program, *words], stdout=output, stderr=subprocess.STDOUT, start_new_session=True, **more

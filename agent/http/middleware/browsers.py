@@ -38,21 +38,21 @@ def host_of(header: str) -> str:
         return header.strip().lower()
 
 
-class OtherSites:
+class CrossSiteGuard:
     """Detects requests from other sites. `domains` are the agent's own domains, `names` its other allowed names.
 
-    In `names`, one that begins with a dot matches all its subdomains, and `*` matches all names. `welcome` is the
-    `Access-Control-Allow-Origin` of responses: the origins that the operator allows.
+    In `names`, one that begins with a dot matches all its subdomains, and `*` matches all names. `allowed_origins` is
+    the `Access-Control-Allow-Origin` of responses: the origins that the operator allows.
     """
 
-    def __init__(self, domains: Iterable[str], names: Iterable[str] = (), welcome: str = "") -> None:
+    def __init__(self, domains: Iterable[str], names: Iterable[str] = (), allowed_origins: str = "") -> None:
         lowered = [name.lower().rstrip(".") for name in names]
         self._names = {name for name in lowered if not name.startswith(".")}
         self._suffixes = (
             *(".localhost", *(name for name in lowered if name.startswith("."))),
             *(f".{name.strip('.').lower()}" for name in domains if name.strip(".")),
         )
-        self._allowed_origin = welcome.strip()
+        self._allowed_origin = allowed_origins.strip()
 
     def refusal(self, method: str, headers: Mapping[str, str]) -> str:
         """Return why a request is rejected, or "" if it is allowed."""
@@ -99,14 +99,14 @@ class OtherSites:
         return True
 
 
-def other_sites(domains: Iterable[str], names: Iterable[str], response_headers: Mapping[str, str]) -> OtherSites:
+def other_sites(domains: Iterable[str], names: Iterable[str], response_headers: Mapping[str, str]) -> CrossSiteGuard:
     """Return the detector for an agent on this machine."""
     try:
         search_list = search_domains(RESOLVER.read_text(errors="replace"))
     except OSError:
         search_list = []
-    welcome = next((v for k, v in response_headers.items() if k.lower() == "access-control-allow-origin"), "")
-    return OtherSites(domains, [*names, *names_of_host(socket.gethostname(), search_list)], welcome)
+    allowed_origins = next((v for k, v in response_headers.items() if k.lower() == "access-control-allow-origin"), "")
+    return CrossSiteGuard(domains, [*names, *names_of_host(socket.gethostname(), search_list)], allowed_origins)
 
 
 def names_of_host(name: str, searched: Iterable[str]) -> list[str]:

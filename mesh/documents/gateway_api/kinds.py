@@ -8,9 +8,13 @@ from mesh.documents import consul
 from mesh.documents.document import Document, Fields
 from mesh.documents.draft import Draft
 from mesh.documents.gateway_api import listeners
-from mesh.documents.gateway_api import policies as gateway_policies
 from mesh.documents.gateway_api.gateway_rules import RuleReferences, read_gateway_rule
 from mesh.documents.gateway_api.listeners import CORE, entry_name, is_granted
+from mesh.documents.gateway_api.policies import (
+    translate_backend_tls_policy,
+    translate_gateway_policy,
+    translate_route_auth_filter,
+)
 from mesh.documents.gateway_api.service_routes import ServiceParent, add_service_routes, read_service_parent
 from mesh.documents.gateways import host_fields
 from mesh.documents.names import INVALID_KIND, INVALID_TLS, NOT_PERMITTED, WRONG_PROTOCOL, Place, Unresolved
@@ -216,9 +220,9 @@ KINDS = {
     (GROUP, "GatewayClass"): _ignore_gateway_class,
     (GROUP, "Gateway"): listeners.translate_gateway,
     (GROUP, "ListenerSet"): _translate_listener_set,
-    (GROUP, "BackendTLSPolicy"): gateway_policies.translate_backend_tls_policy,
-    (consul.GROUP, "GatewayPolicy"): gateway_policies.translate_gateway_policy,
-    (consul.GROUP, "RouteAuthFilter"): gateway_policies.translate_route_auth_filter,
+    (GROUP, "BackendTLSPolicy"): translate_backend_tls_policy,
+    (consul.GROUP, "GatewayPolicy"): translate_gateway_policy,
+    (consul.GROUP, "RouteAuthFilter"): translate_route_auth_filter,
     (GROUP, "HTTPRoute"): _translate_http_route,
     (GROUP, "GRPCRoute"): _translate_http_route,
     (GROUP, "TCPRoute"): _translate_tcp_route,

@@ -146,7 +146,7 @@ class _RuleBuilder:
             if not (first.provider and second.provider and first.provider != second.provider)
         ]
 
-    def _is_wide(self, condition: Condition) -> bool:
+    def _may_overmatch(self, condition: Condition) -> bool:
         """Return whether it is safe for a condition's values to match too much, rather than too little."""
         return condition.holds != self._allows
 
@@ -159,7 +159,7 @@ class _RuleBuilder:
         if condition.attribute == "path":
             return _translate_paths(self._with_normalized_paths(condition))
         if condition.attribute == "host":
-            port = "(:[0-9]+)?" if self._is_wide(condition) else ""
+            port = "(:[0-9]+)?" if self._may_overmatch(condition) else ""
             hosts = "|".join(f"{_expression(host.lower())}{port}" for host in condition.values)
             header = IntentionHTTPHeaderPermission(
                 name=":authority", regex=f"(?i)({hosts})", invert=not condition.holds
@@ -168,12 +168,12 @@ class _RuleBuilder:
         if condition.attribute == "method" and condition.holds and not methods_problem(condition.values):
             return [_Match(http=(("methods", list(condition.values)),))]
         name = condition.key[0] if condition.key else ":method"
-        headers = tuple(_header_matches(name, condition, self._is_wide(condition)))
+        headers = tuple(_header_matches(name, condition, self._may_overmatch(condition)))
         return [_Match(headers=(header,)) for header in headers] if condition.holds else [_Match(headers=headers)]
 
     def _with_normalized_paths(self, condition: Condition) -> Condition:
         """Return a condition that also has the normalized forms of its paths, where that denies more."""
-        is_wide, values = self._is_wide(condition), list(condition.values)
+        is_wide, values = self._may_overmatch(condition), list(condition.values)
         for value in condition.values:
             if forms := normalized_forms(value):
                 effect = f"{forms[-1]!r} is denied, too" if is_wide else "it matches no request"
@@ -203,12 +203,12 @@ class _RuleBuilder:
         callers = self._document.names.callers(patterns)
         if callers is None or (WILDCARD in callers.possible and not condition.holds):
             raise _Unsupported("has no counterpart: which services these callers are is not known")
-        if not self._is_wide(condition):
+        if not self._may_overmatch(condition):
             self._report_other_namespaces(condition, patterns)
         if uncertain := sorted(set(callers.possible) - set(callers.certain)):
             reason = f"cannot be decided for {', '.join(uncertain[:5])}, which other accounts may be, too"
             self._document.note(condition.field, f"{reason}; in doubt they are denied", DENIES_MORE)
-        return list(callers.possible if self._is_wide(condition) else callers.certain)
+        return list(callers.possible if self._may_overmatch(condition) else callers.certain)
 
     def _report_other_namespaces(self, condition: Condition, patterns: Sequence[str]) -> None:
         """Report callers of other namespaces when services have no namespaces.
@@ -244,7 +244,7 @@ class _RuleBuilder:
         destination = self._destination
         claims = [
             claim
-            for issuer in (destination.issuers if self._is_wide(condition) else destination.trusted)
+            for issuer in (destination.issuers if self._may_overmatch(condition) else destination.trusted)
             if (claim := _claim_of(issuer, condition)).values
         ]
         if not condition.holds:

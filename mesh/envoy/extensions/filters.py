@@ -36,7 +36,7 @@ def position_at(location: str, name: str) -> FindPosition:
     return find_position
 
 
-def ends_tunnels(chain: Message) -> bool:
+def terminates_tunnels(chain: Message) -> bool:
     """Return whether a chain is for datagrams. Though HTTP carries them, filters treat it as one for TCP."""
     return any(name.startswith(TUNNEL_PROTOCOL) for name in chain.filter_chain_match.application_protocols)
 
@@ -60,7 +60,7 @@ def change_proxies(listener: Message, change: Callable[[Message], None]) -> None
 def _change_filters(listener: Message, kind: Any, change: Callable[[Message], None]) -> int:
     count = 0
     for chain in (*listener.filter_chains, listener.default_filter_chain):
-        for network_filter in () if ends_tunnels(chain) else chain.filters:
+        for network_filter in () if terminates_tunnels(chain) else chain.filters:
             config = kind()
             if network_filter.typed_config.Is(kind.DESCRIPTOR) and network_filter.typed_config.Unpack(config):
                 change(config)
@@ -72,7 +72,7 @@ def _change_filters(listener: Message, kind: Any, change: Callable[[Message], No
 def add_network_filter(listener: Message, filter_: dict[str, Any], find_position: FindPosition) -> None:
     """Insert a network filter into every chain that carries no requests."""
     for chain in listener.filter_chains:
-        if ends_tunnels(chain) or not any(
+        if terminates_tunnels(chain) or not any(
             network_filter.typed_config.Is(_HTTP.DESCRIPTOR) for network_filter in chain.filters
         ):
             _insert_filter(chain.filters, filter_, find_position)

@@ -8,7 +8,7 @@ from mesh.snapshot.requests import Normalization
 
 _DOT_SEGMENT = r"/(?:\.|%2e){1,2}(?:/|$)"
 _ESCAPED_UNRESERVED = "%(?:2[de]|3[0-9]|[46][1-9a-f]|[57][0-9a]|5f|7e)"
-_KEEPING_ACTIONS = ("", "IMPLEMENTATION_SPECIFIC_DEFAULT", "KEEP_UNCHANGED")
+_KEEP_ESCAPED_SLASH_ACTIONS = ("", "IMPLEMENTATION_SPECIFIC_DEFAULT", "KEEP_UNCHANGED")
 """The actions that leave escaped slashes in a path."""
 
 
@@ -18,7 +18,10 @@ def set_normalization(manager: Message, normalization: Normalization) -> None:
         manager.normalize_path.value = True
     manager.merge_slashes |= normalization.merge_slashes
     actions = manager.PathWithEscapedSlashesAction
-    if normalization.escaped_slashes and actions.Name(manager.path_with_escaped_slashes_action) in _KEEPING_ACTIONS:
+    if (
+        normalization.escaped_slashes
+        and actions.Name(manager.path_with_escaped_slashes_action) in _KEEP_ESCAPED_SLASH_ACTIONS
+    ):
         manager.path_with_escaped_slashes_action = actions.Value(normalization.escaped_slashes)
     options = manager.common_http_protocol_options
     if normalization.underscores and not options.headers_with_underscores_action:
@@ -33,7 +36,7 @@ def refuse_unnormalized(table: Message, normalization: Normalization) -> None:
     """
     patterns = [_DOT_SEGMENT, _ESCAPED_UNRESERVED, r"\\"] if normalization.paths else []
     patterns += ["//"] if normalization.merge_slashes else []
-    patterns += ["%2f", "%5c"] if normalization.escaped_slashes not in _KEEPING_ACTIONS else []
+    patterns += ["%2f", "%5c"] if normalization.escaped_slashes not in _KEEP_ESCAPED_SLASH_ACTIONS else []
     if not patterns:
         return
     match = {"safe_regex": {"regex": f"(?i).*(?:{'|'.join(patterns)}).*"}}

@@ -19,7 +19,7 @@ from mesh.documents.submissions import (
     DOCUMENTS,
     ENTRIES,
     ParsedSubmission,
-    decode_makers,
+    decode_generating_documents,
     decode_rows,
     document_key,
     encode_document,
@@ -83,7 +83,7 @@ async def apply_documents(context: Context, args: ConfigDocumentsRequest) -> Con
                 outcome, rows = await _compile(context, authz, submitted, len(args.body))
             except Rejected as rejected:
                 for key in rejected.concerned:
-                    with _hiding_name(authz, key):
+                    with _redact_entry_name(authz, key):
                         require_read(authz, *key)
                 return await _reply(submitted, None, rejected.problems)
             _check_rights(context.fsm.store, authz, submitted, outcome)
@@ -114,7 +114,7 @@ def list_documents(context: Context, args: ConfigEntryListAllRequest, watch: Wat
     authz = authorizer(context, args.token)
     rows, index = context.fsm.store.metadata.list_all(watch)
     try:
-        entries_by_document = decode_makers((row.key, row.value) for row in rows)
+        entries_by_document = decode_generating_documents((row.key, row.value) for row in rows)
     except ValueError as error:
         raise RpcError(str(error)) from None
     seen = [
@@ -185,7 +185,7 @@ def _require_any_right(authz: Authorizer, access: str) -> None:
 
 
 @contextlib.contextmanager
-def _hiding_name(authz: Authorizer, key: Key, is_submitted: bool = False) -> Iterator[None]:
+def _redact_entry_name(authz: Authorizer, key: Key, is_submitted: bool = False) -> Iterator[None]:
     """Hide the name in a denial for an entry that the token may not read, unless its own documents generate it."""
     try:
         yield
@@ -203,7 +203,7 @@ def _check_rights(store: Store, authz: Authorizer, submitted: ParsedSubmission, 
     def hiding_name(key: Key) -> contextlib.AbstractContextManager[None]:
         record = outcome.records.get(key)
         is_made = record is not None and not own_documents.isdisjoint(record.documents)
-        return _hiding_name(authz, key, is_made or key in submission.entries or key in submission.removed_entries)
+        return _redact_entry_name(authz, key, is_made or key in submission.entries or key in submission.removed_entries)
 
     if submitted.body.dry_run:
         for key in {*outcome.concerned, *(change.key for change in outcome.changes)}:

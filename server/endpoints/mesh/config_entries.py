@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from mesh.entries import defaults as default_rules
+from mesh.entries.defaults import check_proxy_defaults_name
 from mesh.entries.validation import normalize_entry
 from mesh.extensions.builtin import Patch, PropertyOverride
 from mesh.extensions.rules import decode_arguments
@@ -82,7 +82,7 @@ async def delete(context: Context, args: ConfigEntryRequest) -> ConfigEntryDelet
     if args.entry is None:
         raise RpcError("missing config entry")
     if isinstance(args.entry, ProxyConfigEntry):
-        default_rules.check_proxy_defaults_name(args.entry.name)
+        check_proxy_defaults_name(args.entry.name)
     require_write(authorizer(context, args.token), args.entry)
     op = args.op if args.op in ("delete", "delete-cas") else "delete"
     if op == "delete-cas":

@@ -187,7 +187,7 @@ def intention_upstreams(context: Context, args: ServiceSpecificRequest, watch: W
         resolver = lookup(EntryKind.SERVICE_RESOLVER, name)
         # For a redirect, the intentions of its target apply.
         target = (resolver.redirect.service if resolver is not None and resolver.redirect is not None else "") or name
-        if topology.lets_calls_through(topology.summarize_decision(mesh, args.service_name, target)):
+        if topology.allows_some_calls(topology.summarize_decision(mesh, args.service_name, target)):
             reachable[name] = None
     names = [ServiceName(name=name) for name in reachable if authz.service_read(name)]
     barred = _unreachable_addresses(store, reachable, authz)

@@ -14,12 +14,12 @@ class LeaderCommit:
     def __init__(self) -> None:
         self.index = 0
         """The leader's commit index as of its last message since the start; 0 until there was one."""
-        self.told_at = 0.0
+        self.reported_at = 0.0
         """When the leader last reported its full commit index; 0 if it does not report that."""
         self._heartbeat_at = 0.0
         self._trusted_from = 0.0
         """The time from which heartbeats count as fresh: after a pause, old ones are still queued."""
-        self._untelling_heartbeats = 0
+        self._heartbeats_without_commit = 0
 
     def on_append(self, commit: int) -> None:
         """Record the commit index that came with entries; the leader's may be higher."""
@@ -28,9 +28,9 @@ class LeaderCommit:
     def on_heartbeat(self, message: Heartbeat, now: float) -> None:
         """Record the commit index in a heartbeat."""
         if message.leader_commit is None:
-            self.told_at = 0.0
-            self._untelling_heartbeats += 1
-            if not self.index and self._untelling_heartbeats > _INITIAL_HEARTBEATS:
+            self.reported_at = 0.0
+            self._heartbeats_without_commit += 1
+            if not self.index and self._heartbeats_without_commit > _INITIAL_HEARTBEATS:
                 self.index = message.commit  # Capped by this log, so the first ones may lag.
         elif message.leader_commit:
             self.index = max(self.index, message.leader_commit)
@@ -38,4 +38,4 @@ class LeaderCommit:
                 self._trusted_from = now + _BACKLOG
             self._heartbeat_at = now
             if now >= self._trusted_from:
-                self.told_at = now
+                self.reported_at = now

@@ -158,7 +158,7 @@ def shell_environment(agent: Agent, tmp_path: Path) -> dict[str, str]:
     command = folder / "lictor"
     program = folder / "program.py"
     imports = ("import sys", "from agent.cli import completion, main")
-    program.write_text("\n".join((*imports, "completion.PATIENCE = 60", "sys.exit(main.main())")))
+    program.write_text("\n".join((*imports, "completion.REQUEST_TIMEOUT = 60", "sys.exit(main.main())")))
     command.write_text(f'#!/bin/sh\nexec "{sys.executable}" "{program}" "$@"\n')
     command.chmod(0o755)
     return {

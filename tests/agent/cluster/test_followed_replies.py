@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from agent.cluster import cache as module
-from agent.cluster.cache import KEEP_FOLLOWED, OFTEN, SETTLE, WAIT, Cache, FollowedReply
+from agent.cluster.cache import KEEP_FOLLOWED, MIN_READS, WAIT, WRITE_SETTLE_TIME, Cache, FollowedReply
 from model.errors import RpcError
 from model.structs.catalog import NodeService
 from model.structs.catalog_rpc import ServiceSpecificRequest
@@ -50,7 +50,7 @@ class World:
 
     async def follow(self, name: str = "web") -> FollowedReply:
         """Repeat the request until its reply is watched."""
-        for _ in range(OFTEN - 1):
+        for _ in range(MIN_READS - 1):
             assert await self.read(name) is None
         reply = await self.read(name)
         assert reply is not None and reply.is_valid
@@ -78,7 +78,7 @@ async def test_frequent_requests_are_watched_and_reflect_changes(world: World) -
 
 async def test_made_up_names_start_no_blocking_query(world: World) -> None:
     for number in range(300):
-        for _ in range(OFTEN + 1):
+        for _ in range(MIN_READS + 1):
             reply = await world.read(f"x{number}")
             assert reply is None or not reply.is_valid
     assert not len(world.cache) and world.server.store.watches.waiting_reads == 0
@@ -88,7 +88,7 @@ async def test_existing_watches_stay_when_the_limit_is_reached(world: World, mon
     monkeypatch.setattr(module, "MAX_FOLLOWED", 1)
     reply = await world.follow()
     await world.register("n1", "db")
-    for _ in range(OFTEN + 1):
+    for _ in range(MIN_READS + 1):
         other = await world.read("db")
         assert other is None or not other.is_valid
     assert await world.read() is reply
@@ -98,7 +98,7 @@ async def test_a_write_through_this_agent_briefly_bypasses_the_cache(world: Worl
     assert world.cache.is_current(math.inf)
     world.written = world.now
     assert not world.cache.is_current(math.inf)
-    world.now += SETTLE + 1
+    world.now += WRITE_SETTLE_TIME + 1
     assert world.cache.is_current(math.inf)
 
 
@@ -109,7 +109,7 @@ async def test_reads_that_allow_too_little_staleness_bypass_the_cache(world: Wor
 async def test_nothing_counts_as_fresh_while_servers_are_unreachable(world: World) -> None:
     reply = await world.follow()
     world.problem = RpcError("No cluster leader")
-    world.cache.ask_again()
+    world.cache.refresh_now()
     assert not reply.is_valid and await world.read() is None
     world.problem = None
     while await world.read() is None:

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from agent.cluster import coordinates
-from agent.cluster.join import Plan, has_servers, join_pool, pauses_between, stay_joined
+from agent.cluster.join import Plan, has_servers, join_pool, retry_delays, stay_joined
 from gossip.consul import client_tags, server_tags
 from gossip.core import Member, Status
 from gossip.driver import JoinError
@@ -51,13 +51,13 @@ async def test_joining_stops_after_the_last_attempt(caplog: pytest.LogCaptureFix
 
 def test_early_attempts_do_not_count_towards_retry_max() -> None:
     """`retry_max` 5 with an interval of 30 s lasts 150 s, however many attempts fall in the first 30 s."""
-    found = list(islice(pauses_between(30.0), 20))
+    found = list(islice(retry_delays(30.0), 20))
     ends = [at for at, (_, is_over) in enumerate(found) if is_over]
     assert ends[0] >= 3 and found[0][0] < 2
     assert sum(pause for pause, _ in found[: ends[0] + 1]) == pytest.approx(30)
     assert found[ends[0] + 1 :] == [(30.0, True)] * (19 - ends[0])
-    assert found != list(islice(pauses_between(30.0), 20))  # Agents that start together retry at different times.
-    assert list(islice(pauses_between(0.001), 2)) == [(0.001, True)] * 2
+    assert found != list(islice(retry_delays(30.0), 20))  # Agents that start together retry at different times.
+    assert list(islice(retry_delays(0.001), 2)) == [(0.001, True)] * 2
 
 
 @pytest.mark.parametrize("key", ["retry_join", "start_join"])

@@ -44,7 +44,7 @@ def holding(value: bytes, index: int = 7) -> IndexedDirEntries:
 
 @pytest.fixture(autouse=True)
 def _impatient(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(stale_reads, "PATIENCE", 0.01)
+    monkeypatch.setattr(stale_reads, "HEDGE_DELAY", 0.01)
     monkeypatch.setattr(stale_reads, "PAUSE", 0.01)
 
 
@@ -148,7 +148,7 @@ async def test_the_memory_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(stale_reads, "MAX_BYTES", 100_000)
     reads = StaleReads(Servers().router, Servers().ask, 0.0)
     for number in range(100):
-        reads.hear("KVS.Get", KeyRequest(key=f"{number}"), holding(b"x" * 1000))
+        reads.record_reply("KVS.Get", KeyRequest(key=f"{number}"), holding(b"x" * 1000))
     assert reads.last is not None and 10 < len(reads.last.entries) < 100 and reads.last.bytes <= 100_000
 
 

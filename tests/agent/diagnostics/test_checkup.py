@@ -4,8 +4,17 @@ from typing import Any
 
 import pytest
 
-from agent.diagnostics.checkup import DAY, Certificate, Facts, Result, describe_offset, hide_members, is_well, judge
-from agent.diagnostics.preinstall import HostFacts, KubernetesFacts, judge_host, judge_kubernetes
+from agent.diagnostics.checkup import (
+    DAY,
+    Certificate,
+    Facts,
+    Result,
+    describe_offset,
+    diagnose,
+    hide_members,
+    is_healthy,
+)
+from agent.diagnostics.preinstall import HostFacts, KubernetesFacts, diagnose_host, diagnose_kubernetes
 from agent.diagnostics.snapshot_agents import ALIVE_CHECK, SAVING_CHECK, read_snapshot_agents
 from gossip.core import Status
 from model.structs.catalog import CheckServiceNode, HealthCheck
@@ -32,7 +41,7 @@ WELL: dict[str, Any] = {
 
 
 def test_a_healthy_cluster_has_one_good_line_for_each_subject() -> None:
-    findings = judge(Facts(**WELL))
+    findings = diagnose(Facts(**WELL))
     assert {finding.result for finding in findings} == {Result.OK}
     assert not any(finding.advice for finding in findings)
     subjects = ["agent", "leader", "servers", "clocks", "ports", "DNS", "disk", "certificates"]
@@ -84,10 +93,10 @@ def test_a_healthy_cluster_has_one_good_line_for_each_subject() -> None:
     ],
 )
 def test_each_problem_is_reported_with_advice(facts: dict[str, Any], result: str, text: str, advice: str) -> None:
-    findings = judge(Facts(**{**WELL, **facts}))
+    findings = diagnose(Facts(**{**WELL, **facts}))
     problem = next(finding for finding in findings if text in finding.text)
     assert problem.result == result and advice in problem.advice
-    assert is_well(findings) is (result == "warning")
+    assert is_healthy(findings) is (result == "warning")
 
 
 def test_clock_offsets_are_human_readable() -> None:
@@ -103,7 +112,7 @@ def test_host_preinstall_findings_have_a_severity_and_advice() -> None:
     good = HostFacts(
         "web1", "10.0.0.1", free_disk=50 << 30, disk="/var/lib", free_memory=1 << 30, reachable=["10.0.0.2"]
     )
-    assert {finding.result for finding in judge_host(good)} == {Result.OK}
+    assert {finding.result for finding in diagnose_host(good)} == {Result.OK}
     bad = HostFacts(
         "localhost",
         "",
@@ -114,14 +123,14 @@ def test_host_preinstall_findings_have_a_severity_and_advice() -> None:
         1 << 20,
         {"10.0.0.3": "no route to host"},
     )
-    findings = list(judge_host(bad))
+    findings = list(diagnose_host(bad))
     assert [finding.result for finding in findings] == ["fault", "fault", "fault", "warning", "warning", "fault"]
     assert all(finding.advice for finding in findings)
 
 
 def test_kubernetes_preinstall_checks_version_nodes_and_permissions() -> None:
-    assert {finding.result for finding in judge_kubernetes(KubernetesFacts((1, 30), (1, 28), 3))} == {Result.OK}
-    findings = list(judge_kubernetes(KubernetesFacts((1, 9), (1, 28), 1, ["Namespace"])))
+    assert {finding.result for finding in diagnose_kubernetes(KubernetesFacts((1, 30), (1, 28), 3))} == {Result.OK}
+    findings = list(diagnose_kubernetes(KubernetesFacts((1, 9), (1, 28), 1, ["Namespace"])))
     assert [finding.result for finding in findings] == ["fault", "warning", "fault"]
     assert "1.28 or newer" in findings[0].text and "Namespace" in findings[2].text
 
@@ -145,14 +154,16 @@ def _snapshot_agent(node: str, saving: str = "", alive: str = "passing", gossip:
     ],
 )
 def test_snapshots_need_one_agent_that_saves_them(instances: list[CheckServiceNode], result: str, text: str) -> None:
-    findings = judge(Facts(**WELL, snapshot_agents=read_snapshot_agents(instances)))
+    findings = diagnose(Facts(**WELL, snapshot_agents=read_snapshot_agents(instances)))
     (finding,) = [finding for finding in findings if finding.subject == "snapshots"]
     assert finding.result == result and text in finding.text
 
 
 def test_an_unexpected_service_with_the_checks_of_a_snapshot_agent_only_warns() -> None:
     agents = [agent._replace(is_expected=False) for agent in read_snapshot_agents([_snapshot_agent("b", "critical")])]
-    [finding] = [finding for finding in judge(Facts(**WELL, snapshot_agents=agents)) if finding.subject == "snapshots"]
+    [finding] = [
+        finding for finding in diagnose(Facts(**WELL, snapshot_agents=agents)) if finding.subject == "snapshots"
+    ]
     assert finding.result is Result.WARNING and "-snapshot-service" in finding.advice
 
 
@@ -164,6 +175,6 @@ def test_hidden_members_are_checked_without_their_names() -> None:
         "releases": {"s1": "0.2.0", "s2": "0.1.0"},
     }
     facts = Facts(**WELL | trouble)
-    shown, hidden = judge(facts), judge(hide_members(facts, lambda name: False))
+    shown, hidden = diagnose(facts), diagnose(hide_members(facts, lambda name: False))
     assert [finding[:2] for finding in hidden] == [finding[:2] for finding in shown]
     assert all(word in str(shown) and word not in str(hidden) for word in ("s2", "s3", "10.0.0.2"))

@@ -2,56 +2,56 @@
 
 import pytest
 
-from agent.diagnostics.unavailability import Outlook, explain_unavailability
+from agent.diagnostics.unavailability import ClusterView, explain_unavailability
 from gossip.core import Status
 from tests.agent.diagnostics.members import CLIENT, server
 
 
 @pytest.mark.parametrize(
-    ("outlook", "text"),
+    ("view", "text"),
     [
         (
-            Outlook([server(1), CLIENT]),
+            ClusterView([server(1), CLIENT]),
             "waiting for 2 more servers: 1 of 3 is here (s1). Start the others with -retry-join=10.0.0.1",
         ),
         (
-            Outlook([server(1, port=9000), server(2)], join_failure="10.0.0.3:8301: no route to host"),
+            ClusterView([server(1, port=9000), server(2)], join_failure="10.0.0.3:8301: no route to host"),
             "waiting for 1 more server: 2 of 3 are here (s1, s2). Start the other with -retry-join=10.0.0.1:9000. "
             "It cannot join 10.0.0.3:8301: no route to host",
         ),
         (
-            Outlook([server(1), server(2, status=Status.FAILED), server(3, status=Status.FAILED)], may_name=False),
+            ClusterView([server(1), server(2, status=Status.FAILED), server(3, status=Status.FAILED)], may_name=False),
             "2 of 3 servers do not respond (10.0.0.2:8300, 10.0.0.3:8300): start them again with their data",
         ),
         (
-            Outlook([server(1), server(2), server(3, 5), server(4), server(5)]),
+            ClusterView([server(1), server(2), server(3, 5), server(4), server(5)]),
             "the servers do not agree on bootstrap_expect (s1: 3, s2: 3, s3: 5, s4: 3, s5: 3): give all of them "
             "the same number",
         ),
         (
-            Outlook([server(1, 0)]),
+            ClusterView([server(1, 0)]),
             "no server may begin a cluster: start the first one with -bootstrap-expect=1, or join an existing cluster",
         ),
         (
-            Outlook([server(1)], namesake="10.0.0.2:8301"),
+            ClusterView([server(1)], name_conflict="10.0.0.2:8301"),
             "another agent has this one's name (10.0.0.2:8301): give each a name of its own, with -node=NAME",
         ),
         (
-            Outlook([CLIENT], True, "10.0.0.1:8301: connection refused"),
+            ClusterView([CLIENT], True, "10.0.0.1:8301: connection refused"),
             "this agent cannot join the cluster: 10.0.0.1:8301: connection refused",
         ),
-        (Outlook([CLIENT], True), "this agent is still joining the cluster"),
-        (Outlook([CLIENT, server(1, status=Status.FAILED)]), "no server responds any more (s1)"),
+        (ClusterView([CLIENT], True), "this agent is still joining the cluster"),
+        (ClusterView([CLIENT, server(1, status=Status.FAILED)]), "no server responds any more (s1)"),
         (
-            Outlook([CLIENT]),
+            ClusterView([CLIENT]),
             "this agent is a client and knows no server: name one with -retry-join=ADDRESS, or make this one a server",
         ),
     ],
 )
-def test_every_reason_comes_with_advice(outlook: Outlook, text: str) -> None:
-    assert explain_unavailability(outlook) == text
+def test_every_reason_comes_with_advice(view: ClusterView, text: str) -> None:
+    assert explain_unavailability(view) == text
 
 
 def test_an_election_is_expected_when_all_servers_are_present() -> None:
-    text = explain_unavailability(Outlook([server(1), server(2), server(3)]))
+    text = explain_unavailability(ClusterView([server(1), server(2), server(3)]))
     assert text.startswith("the servers are about to elect a leader")

@@ -41,7 +41,7 @@ class Node:
         self.kept = {name: ProxySnapshotHandle() for name in ("shop", "web")}
         self.services: dict[str, None] = dict.fromkeys(self.kept)
         self.changes = 0
-        keeper: Any = SimpleNamespace(
+        snapshots: Any = SimpleNamespace(
             track=lambda key: contextlib.nullcontext(self.kept.setdefault(key, ProxySnapshotHandle()))
         )
         catalogued: Any = SimpleNamespace(
@@ -49,7 +49,7 @@ class Node:
             services=self.services,
             has_synced=lambda node: True,
         )
-        self.proxies = PodSnapshotSource(keeper, catalogued, self.changed)
+        self.proxies = PodSnapshotSource(snapshots, catalogued, self.changed)
 
     def changed(self) -> None:
         self.changes += 1
@@ -132,7 +132,7 @@ async def test_changes_to_many_pods_are_batched(monkeypatch: pytest.MonkeyPatch)
     monkeypatch.setattr(module, "DEBOUNCE", 0.0)
     served: list[PodProxiesStream] = []
     node: Any = SimpleNamespace(
-        keeper=None,
+        snapshots=None,
         catalogued=None,
         tokens=Tokens(),
         schedule=served.append,

@@ -39,7 +39,7 @@ class Agent(World):
         self.calls: list[str] = []
         self.broken: dict[str, Exception] = {}
         self.server.limits = self.server.limits._replace(hold_timeout=0.01)
-        self.keeper = ProxySnapshots(
+        self.snapshots = ProxySnapshots(
             self, self, LeafCertificates(self, "dc1"), ClusterSettings("dc1", "10.0.0.9", True)
         )
 
@@ -71,7 +71,7 @@ async def test_a_snapshot_follows_the_cluster() -> None:
     agent = Agent()
     await agent.put("web", "10.0.0.2")
     await agent.put("client", "10.0.0.1", Upstreams=[{"DestinationName": "web", "LocalBindPort": 80}])
-    with agent.keeper.track("client-sidecar-proxy") as kept:
+    with agent.snapshots.track("client-sidecar-proxy") as kept:
         assert await kept.wait(0, 60) and kept.snapshot is not None
         assert kept.snapshot.endpoints == {f"web.{TAIL}": (Endpoint("10.0.0.2", 21000),)}
         before = kept.snapshot
@@ -83,8 +83,8 @@ async def test_a_snapshot_follows_the_cluster() -> None:
         del agent.services["client-sidecar-proxy"]
         agent.on_change[0]("client-sidecar-proxy")
         await until_async(lambda: kept.snapshot is None)
-    assert not agent.keeper._followers, "nobody needs anything any longer"
-    agent.keeper.close()
+    assert not agent.snapshots._followers, "nobody needs anything any longer"
+    agent.snapshots.close()
 
 
 async def test_thousands_of_watches_of_one_proxy_are_cancelled_in_batches(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -93,10 +93,10 @@ async def test_thousands_of_watches_of_one_proxy_are_cancelled_in_batches(monkey
     await agent.put("client", "10.0.0.1", Upstreams=upstreams)
     close = Follower.close
     monkeypatch.setattr(Follower, "close", lambda one: (ended.append(one.what), close(one)))
-    with agent.keeper.track("client-sidecar-proxy") as kept:
+    with agent.snapshots.track("client-sidecar-proxy") as kept:
         assert await kept.wait(0, 60)
-        followed = len(agent.keeper._followers)
-        monkeypatch.setattr(fairness, "AT_ONCE", 3)
+        followed = len(agent.snapshots._followers)
+        monkeypatch.setattr(fairness, "BATCH_SIZE", 3)
         del agent.services["client-sidecar-proxy"]
         agent.on_change[0]("client-sidecar-proxy")
         most = 0
@@ -106,7 +106,7 @@ async def test_thousands_of_watches_of_one_proxy_are_cancelled_in_batches(monkey
                 await asyncio.sleep(0)
                 most = max(most, len(ended) - before)
     assert followed > 20 and most <= 3
-    agent.keeper.close()
+    agent.snapshots.close()
 
 
 async def test_ended_watches_leave_no_garbage() -> None:
@@ -114,9 +114,9 @@ async def test_ended_watches_leave_no_garbage() -> None:
     agent = Agent()
     await agent.put("web", "10.0.0.2")
     await agent.put("client", "10.0.0.1", Upstreams=[{"DestinationName": "web", "LocalBindPort": 80}])
-    with agent.keeper.track("client-sidecar-proxy") as kept:
+    with agent.snapshots.track("client-sidecar-proxy") as kept:
         assert await kept.wait(0, 60)
-        followers = [weakref.ref(shared.follower) for shared in agent.keeper._followers.values()]
+        followers = [weakref.ref(shared.follower) for shared in agent.snapshots._followers.values()]
         gc.collect()
         gc.disable()
         try:
@@ -128,21 +128,21 @@ async def test_ended_watches_leave_no_garbage() -> None:
         finally:
             gc.enable()
     assert len(followers) > 3
-    agent.keeper.close()
+    agent.snapshots.close()
 
 
 async def test_proxies_keep_their_snapshots_when_the_agent_leaves() -> None:
     agent = Agent()
     await agent.put("client", "10.0.0.1")
-    with agent.keeper.track("client-sidecar-proxy") as kept:
+    with agent.snapshots.track("client-sidecar-proxy") as kept:
         assert await kept.wait(0, 60)
-    agent.keeper.freeze()
+    agent.snapshots.freeze()
     del agent.services["client-sidecar-proxy"]
     agent.on_change[0]("client-sidecar-proxy")
     await asyncio.sleep(0.05)
-    with agent.keeper.track("client-sidecar-proxy") as again:
+    with agent.snapshots.track("client-sidecar-proxy") as again:
         assert again.snapshot is not None and again.snapshot is kept.snapshot
-    agent.keeper.close()
+    agent.snapshots.close()
 
 
 async def test_proxies_share_what_they_need() -> None:
@@ -152,18 +152,20 @@ async def test_proxies_share_what_they_need() -> None:
     for name in names:
         await agent.put(name, "10.0.0.1", Upstreams=[{"DestinationName": "web", "LocalBindPort": 80}])
     for name in names:
-        with agent.keeper.track(f"{name}-sidecar-proxy") as kept:
+        with agent.snapshots.track(f"{name}-sidecar-proxy") as kept:
             assert await kept.wait(0, 60)
-    followed = [need for need, _ in agent.keeper._followers if need.method == "Health.ServiceNodes"]
+    followed = [
+        dependency for dependency, _ in agent.snapshots._followers if dependency.method == "Health.ServiceNodes"
+    ]
     assert len(followed) == 1
-    agent.keeper.close()
+    agent.snapshots.close()
 
 
 async def test_a_peers_exports_are_not_refetched_on_every_change(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ImportedServices, "min_interval", 600.0)
     agent = Agent()
     await agent.put("client", "10.0.0.1", Mode="transparent")
-    with agent.keeper.track("client-sidecar-proxy") as kept:
+    with agent.snapshots.track("client-sidecar-proxy") as kept:
         assert await kept.wait(0, 60)
         for name in ("a", "b", "c"):
             served = ConnectProxyConfig(destination_service_name=name)
@@ -172,7 +174,7 @@ async def test_a_peers_exports_are_not_refetched_on_every_change(monkeypatch: py
             await agent.server.raft.propose(encode_command(CommandType.REGISTER, row))
             await asyncio.sleep(0.1)
     assert agent.calls.count("Internal.PeeredUpstreams") == 1
-    agent.keeper.close()
+    agent.snapshots.close()
 
 
 async def test_nothing_is_lost_while_servers_are_unreachable(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -180,14 +182,14 @@ async def test_nothing_is_lost_while_servers_are_unreachable(monkeypatch: pytest
     agent = Agent()
     await agent.put("client", "10.0.0.1", Upstreams=[{"DestinationName": "web", "LocalBindPort": 80}])
     agent.broken["DiscoveryChain.Get"] = RpcError(NO_LEADER)
-    with agent.keeper.track("client-sidecar-proxy") as kept:
+    with agent.snapshots.track("client-sidecar-proxy") as kept:
         assert not await kept.wait(0, 0.5), "a proxy that runs already would lose its upstream"
         agent.broken["DiscoveryChain.Get"] = RpcError('discovery chain "web" uses inconsistent protocols')
         assert await kept.wait(0, 60) and kept.snapshot is not None
         assert "inconsistent protocols" in kept.snapshot.problems[0]
         del agent.broken["DiscoveryChain.Get"]
         await until_async(lambda: not kept.snapshot.problems)  # type: ignore[union-attr]
-    agent.keeper.close()
+    agent.snapshots.close()
 
 
 async def test_the_event_loop_goes_on_while_a_gateway_is_composed(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -201,12 +203,12 @@ async def test_the_event_loop_goes_on_while_a_gateway_is_composed(monkeypatch: p
     monkeypatch.setattr(module, "compose", compose)
     gateway = await agent.register("edge", "10.0.0.1", Service="edge", Kind="mesh-gateway", Port=443)
     agent.services[gateway.id] = gateway
-    with agent.keeper.track(gateway.id) as kept:
+    with agent.snapshots.track(gateway.id) as kept:
         kept.thread_callbacks += [lambda snapshot: 1 // 0, made.append]
         asyncio.get_running_loop().call_later(0.01, goes_on.set)
         assert await kept.wait(0, 120)
         assert made[-1] is kept.snapshot, "what has to be made of it is made by the thread, too"
-    agent.keeper.close()
+    agent.snapshots.close()
 
 
 async def test_a_sidecar_that_takes_long_is_composed_by_a_thread(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -221,33 +223,33 @@ async def test_a_sidecar_that_takes_long_is_composed_by_a_thread(monkeypatch: py
     monkeypatch.setattr(module, "compose", compose)
     await agent.put("web", "10.0.0.2")
     await agent.put("client", "10.0.0.1", Upstreams=[{"DestinationName": "web", "LocalBindPort": 80}])
-    with agent.keeper.track("client-sidecar-proxy") as kept:
+    with agent.snapshots.track("client-sidecar-proxy") as kept:
         assert await kept.wait(0, 60) and kept.snapshot is not None
     assert len(broken_off) == 1, "it takes as long each time"
-    agent.keeper.close()
+    agent.snapshots.close()
 
 
 async def test_not_every_reply_triggers_a_composition(monkeypatch: pytest.MonkeyPatch) -> None:
     agent, real, composed = Agent(), module.compose, list[None]()
     monkeypatch.setattr(module, "compose", lambda *args: composed.append(None) or real(*args))
     monkeypatch.setattr(module, "DEBOUNCE", 60.0)
-    monkeypatch.setattr(fairness, "TURN", 0.0)  # Answers come one after the other.
+    monkeypatch.setattr(fairness, "TIME_SLICE", 0.0)  # Answers come one after the other.
     upstreams = [{"DestinationName": f"web{number}", "LocalBindPort": 9000 + number} for number in range(40)]
     await agent.put("client", "10.0.0.1", Upstreams=upstreams)
-    with agent.keeper.track("client-sidecar-proxy") as kept:
+    with agent.snapshots.track("client-sidecar-proxy") as kept:
         assert await kept.wait(0, 60)
     assert len(composed) < 10
-    agent.keeper.close()
+    agent.snapshots.close()
 
 
 async def test_unused_snapshots_are_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "SNAPSHOT_TTL", 0.05)
     agent = Agent()
     await agent.put("client", "10.0.0.1")
-    with agent.keeper.track("client-sidecar-proxy") as kept:
+    with agent.snapshots.track("client-sidecar-proxy") as kept:
         assert await kept.wait(0, 60)
-    await until_async(lambda: not agent.keeper._followers)
-    assert agent.keeper.is_registered("client-sidecar-proxy") and not agent.keeper.is_registered("client")
+    await until_async(lambda: not agent.snapshots._followers)
+    assert agent.snapshots.is_registered("client-sidecar-proxy") and not agent.snapshots.is_registered("client")
 
 
 async def test_servers_of_the_first_release_have_no_peers_and_keep_no_proxy_waiting() -> None:
@@ -255,7 +257,7 @@ async def test_servers_of_the_first_release_have_no_peers_and_keep_no_proxy_wait
     for method in ("Peering.TrustBundles", "Peering.List", "Internal.PeeredUpstreams"):
         agent.broken[method] = RpcError(f"rpc error making call: rpc: can't find service {method}")
     await agent.put("web", "10.0.0.2")
-    with agent.keeper.track("web-sidecar-proxy", reads_http=False) as kept:
+    with agent.snapshots.track("web-sidecar-proxy", reads_http=False) as kept:
         assert await kept.wait(0, 60) and kept.snapshot is not None
         assert kept.snapshot.problems == ()
-    agent.keeper.close()
+    agent.snapshots.close()

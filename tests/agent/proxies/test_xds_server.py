@@ -267,10 +267,10 @@ async def test_other_callers_cannot_get_an_agentless_proxys_configuration(agent:
 
 
 def test_requests_are_not_read_from_a_host_without_an_envoy() -> None:
-    envoys: Any = SimpleNamespace(streams=[SimpleNamespace(proxy_id="web", host="10.0.0.1")])
+    xds_server: Any = SimpleNamespace(streams=[SimpleNamespace(proxy_id="web", host="10.0.0.1")])
     call: Any = SimpleNamespace(client="10.0.0.2:4711")
     with pytest.raises(CallError) as refused:
-        AccessLogStream(envoys, call).on_message(b"\xff")
+        AccessLogStream(xds_server, call).on_message(b"\xff")
     assert refused.value.code is Code.PERMISSION_DENIED
 
 
@@ -281,12 +281,12 @@ async def test_many_proxies_in_one_envoy_are_translated_one_after_the_other(monk
     for name, one in kept.items():
         one.update(await world.compose(await world.sidecar(name)))
     registered: Any = SimpleNamespace(services=dict.fromkeys(kept, SimpleNamespace(kind="connect-proxy")), on_change=[])
-    keeper: Any = SimpleNamespace(track=lambda name: contextlib.nullcontext(kept[name]))
+    snapshots: Any = SimpleNamespace(track=lambda name: contextlib.nullcontext(kept[name]))
     call: Any = SimpleNamespace(client="10.0.0.1:4711", metadata={})
     nobody: Any = None
-    stream = XdsServer(keeper, nobody, nobody, registered).open_stream(call)
+    stream = XdsServer(snapshots, nobody, nobody, registered).open_stream(call)
     stream._translator, stream._authorizer = Translator(lambda: None, is_shared=True), ALLOW_ALL
-    stream._source = HostSidecarsSource(keeper, registered, nobody)
+    stream._source = HostSidecarsSource(snapshots, registered, nobody)
     turns = 0
     while not stream.snapshots:
         turns += 1
@@ -347,7 +347,7 @@ async def test_the_first_streams_are_opened_over_several_loop_iterations(monkeyp
         return ALLOW_ALL
 
     def choose(*_: object) -> SimpleNamespace:
-        now[0] += fairness.TURN * 0.4
+        now[0] += fairness.TIME_SLICE * 0.4
         opened[0] += 1
         return SimpleNamespace(close=lambda: None, version=0)
 
@@ -359,9 +359,9 @@ async def test_the_first_streams_are_opened_over_several_loop_iterations(monkeyp
     monkeypatch.setattr(DeltaXdsStream, "_choose_source", choose)
     monkeypatch.setattr(DeltaXdsStream, "_decode", lambda *_: SimpleNamespace(node=node))
     monkeypatch.setattr(DeltaXdsStream, "_handle_request", lambda *_: None)
-    envoys: Any = SimpleNamespace(tokens=SimpleNamespace(authorizer=authorizer))
+    xds_server: Any = SimpleNamespace(tokens=SimpleNamespace(authorizer=authorizer))
     call: Any = SimpleNamespace(metadata={}, client="127.0.0.1:1")
-    streams = [DeltaXdsStream(envoys, call) for _ in range(100)]
+    streams = [DeltaXdsStream(xds_server, call) for _ in range(100)]
     for stream in streams:
         stream.on_message(b"")
     await asyncio.sleep(0)
@@ -384,15 +384,15 @@ def test_server_with_more_streams_than_its_share_sheds_some_and_takes_no_more() 
             self.codes.append(code)
 
     share = [math.inf]
-    envoys: Any = XdsServer(None, None, None, None, lambda: share[0])  # type: ignore[arg-type]
+    xds_server: Any = XdsServer(None, None, None, None, lambda: share[0])  # type: ignore[arg-type]
     calls = [Finished() for _ in range(100)]
     for call in calls:
-        envoys.add_remote(DeltaXdsStream(envoys, call))  # type: ignore[arg-type]
+        xds_server.add_remote(DeltaXdsStream(xds_server, call))  # type: ignore[arg-type]
     share[0] = 60.0
-    envoys.shed()
+    xds_server.shed()
     assert [call.codes for call in calls].count([Code.RESOURCE_EXHAUSTED]) == 4
     with pytest.raises(CallError):
-        envoys.add_remote(DeltaXdsStream(envoys, Finished()))  # type: ignore[arg-type]
+        xds_server.add_remote(DeltaXdsStream(xds_server, Finished()))  # type: ignore[arg-type]
     share[0] = 200.0
-    envoys.shed()
-    envoys.add_remote(DeltaXdsStream(envoys, Finished()))  # type: ignore[arg-type]
+    xds_server.shed()
+    xds_server.add_remote(DeltaXdsStream(xds_server, Finished()))  # type: ignore[arg-type]

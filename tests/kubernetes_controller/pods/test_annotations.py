@@ -118,9 +118,9 @@ def test_arbitrary_annotation_text_never_raises(notes: dict[str, str]) -> None:
 
 def test_each_of_several_services_needs_a_name() -> None:
     found = wanted(connect_service="web,web-admin", connect_service_port="8080,9090")
-    assert (found.service, found.beside) == ("web", {"web-admin": 9090})
+    assert (found.service, found.additional_services) == ("web", {"web-admin": 9090})
     found = wanted(connect_service="w.b,web-admin", connect_service_port="8080,9090")
-    assert (found.service, found.beside) == ("", {}) and found.problems
+    assert (found.service, found.additional_services) == ("", {}) and found.problems
 
 
 @pytest.mark.parametrize(

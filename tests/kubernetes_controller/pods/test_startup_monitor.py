@@ -12,7 +12,7 @@ from kubernetes_controller.client.events import EventRecorder
 from kubernetes_controller.client.informer import Informer
 from kubernetes_controller.client.objects import Metadata, Pod
 from kubernetes_controller.pods.injection import JOIN, WAIT
-from kubernetes_controller.pods.startup_monitor import PATIENCE, StartupMonitor, waiting_container
+from kubernetes_controller.pods.startup_monitor import WARNING_DELAY, StartupMonitor, waiting_container
 
 RUNNING, ENDED = {"running": {"startedAt": "now"}}, {"terminated": {"exitCode": 0}}
 
@@ -54,9 +54,9 @@ def test_a_pod_that_waits_for_longer_than_usual_gets_an_event_with_the_reason() 
     async def run() -> None:
         await monitor.check(100)
         pods.append(pod("new", lictor_wait=RUNNING))
-        await monitor.check(99 + PATIENCE)
+        await monitor.check(99 + WARNING_DELAY)
         assert not events
-        await monitor.check(100 + PATIENCE)
+        await monitor.check(100 + WARNING_DELAY)
 
     asyncio.run(run())
     assert events.keys() == {"refused", "slow"}

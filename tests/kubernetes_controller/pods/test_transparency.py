@@ -10,7 +10,12 @@ import pytest
 from kubernetes_controller.client.objects import Metadata, Pod
 from kubernetes_controller.pods.annotations import STATUS, TRANSPARENT_STATUS, Defaults
 from kubernetes_controller.pods.injection import REDIRECTION, inject
-from kubernetes_controller.pods.transparency import BY_DEFAULT, TRANSPARENT, describe_exception, suits_installation
+from kubernetes_controller.pods.transparency import (
+    BY_DEFAULT,
+    TRANSPARENT,
+    can_default_to_transparent,
+    describe_exception,
+)
 from tests.kubernetes_controller.pods.samples import INJECTION, pod
 
 NEW = msgspec.structs.replace(INJECTION, prefers_transparent=True)
@@ -65,4 +70,4 @@ PLAIN, REDIRECTED = {STATUS: "injected"}, {STATUS: "injected", TRANSPARENT_STATU
     ],
 )
 def test_reinstalling_changes_nothing_for_existing_pods(present: list[dict[str, str]], expected: bool) -> None:
-    assert suits_installation(Pod(Metadata(annotations=annotations)) for annotations in present) == expected
+    assert can_default_to_transparent(Pod(Metadata(annotations=annotations)) for annotations in present) == expected

@@ -219,10 +219,10 @@ async def test_a_mesh_gateway_forwards_by_server_name(world: World) -> None:
     await world.register("node-plain", "10.0.0.3", Service="plain", Port=1)
     original = world.answer
 
-    async def answer(need: Dependency[object]) -> object:
-        if isinstance(need, Datacenters):
+    async def answer(dependency: Dependency[object]) -> object:
+        if isinstance(dependency, Datacenters):
             return ("dc1", "dc2")
-        return (Endpoint("192.0.2.1", 443),) if isinstance(need, Gateways) else await original(need)
+        return (Endpoint("192.0.2.1", 443),) if isinstance(dependency, Gateways) else await original(dependency)
 
     world.answer = answer  # type: ignore[method-assign]
     tagged = {"lan": {"Address": "10.0.0.1", "Port": 8443}, "wan": {"Address": "192.0.2.9", "Port": 443}}
@@ -254,7 +254,7 @@ async def test_a_mesh_gateway_can_route_to_the_servers_of_all_datacenters(world:
         far.append(CheckServiceNode(node=Node(node=f"far{number}", address=f"192.0.2.{number}"), service=service))
     await world.server.call("FederationState.Apply", state=FederationState(datacenter="dc2", mesh_gateways=far))
     found = await world.compose(await gateway(world, "mesh-gateway", Meta={"consul-wan-federation": "1"}))
-    assert not any(isinstance(need, Datacenters | Gateways) for need in world.asked)
+    assert not any(isinstance(dependency, Datacenters | Gateways) for dependency in world.asked)
     s1, s2, exposing, other = (
         Endpoint(*place) for place in (("10.0.0.7", 8300), ("10.0.0.8", 8300), ("192.0.2.1", 443), ("192.0.2.2", 443))
     )

@@ -184,12 +184,14 @@ async def test_a_broken_chain_affects_only_its_upstream(world: World) -> None:
     client = await world.sidecar("client", Upstreams=upstreams)
     original = world.answer
 
-    async def answer(need):  # type: ignore[no-untyped-def]
+    async def answer(dependency):  # type: ignore[no-untyped-def]
         from mesh.snapshot.dependencies import Chain
         from mesh.snapshot.draft import Unavailable
 
         return (
-            Unavailable("web is broken") if isinstance(need, Chain) and need.service == "web" else await original(need)
+            Unavailable("web is broken")
+            if isinstance(dependency, Chain) and dependency.service == "web"
+            else await original(dependency)
         )
 
     world.answer = answer  # type: ignore[method-assign]
@@ -270,7 +272,11 @@ async def test_proxy_settings_reach_the_snapshot(world: World) -> None:
     upstreams = [{"DestinationName": "db", "LocalBindPort": 1}]
     found = await world.compose(await world.sidecar("web", Config=config, Upstreams=upstreams))
     assert cluster(found, "local_app").endpoints == (Endpoint("::1", 9),)
-    assert cluster(found, f"db.{TAIL}").patience == listener(found, "public_listener").patience == 30
+    assert (
+        cluster(found, f"db.{TAIL}").initial_fetch_timeout
+        == listener(found, "public_listener").initial_fetch_timeout
+        == 30
+    )
     tls = listener(found, "public_listener").chains[0].tls
     assert tls is not None and tls.handshake_timeout == 2 and not found.problems
 

@@ -84,15 +84,15 @@ class World:
             Proxy={"DestinationServiceName": name, "LocalServicePort": 8080, **proxy},
         )
 
-    async def answer(self, need: Dependency[Any]) -> Any:
+    async def answer(self, dependency: Dependency[Any]) -> Any:
         """The response that the agent would receive."""
-        self.asked.append(need)
-        if isinstance(need, Identity):
-            return Leaf(f"certificate of {need.service} for {need.dns_names}", "key", 1e10)
-        if isinstance(need, Roots):
+        self.asked.append(dependency)
+        if isinstance(dependency, Identity):
+            return Leaf(f"certificate of {dependency.service} for {dependency.dns_names}", "key", 1e10)
+        if isinstance(dependency, Roots):
             return TrustBundle(TRUST, ("root",))
         try:
-            return need.extract(await dispatch(self.server, need.method, need.request()))
+            return dependency.extract(await dispatch(self.server, dependency.method, dependency.request()))
         except RpcError as error:
             return Unavailable(error.text)
 
@@ -114,8 +114,8 @@ class World:
             found: Composition = compose(registration, self.answers)
             if found.snapshot is not None:
                 return found.snapshot
-            for need in found.needs - self.answers.keys():
-                self.answers[need] = await self.answer(need)
+            for dependency in found.dependencies - self.answers.keys():
+                self.answers[dependency] = await self.answer(dependency)
         raise AssertionError("needs without end")
 
 

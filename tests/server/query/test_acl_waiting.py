@@ -108,7 +108,7 @@ class Kept:
     def __init__(self, world: World) -> None:
         self.now = 0.0
         self.world = world
-        self.cache = Cache(self._call, lambda: self.now, rights_last=1.0)
+        self.cache = Cache(self._call, lambda: self.now, acl_ttl=1.0)
         self.calls = 0
 
     async def _call(self, method: str, args: Any) -> Any:

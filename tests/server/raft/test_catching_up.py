@@ -101,7 +101,7 @@ def test_heartbeats_queued_during_a_short_pause_do_not_count_as_fresh() -> None:
     follower = core("c", term=1, entries=5)
     for number, follower.now in enumerate((10.0, 10.125, 10.625, 10.625)):
         follower.step(m.Heartbeat("c", "a", 1, 5, number, 5))
-    assert follower.leader_commit.told_at == 10.125
+    assert follower.leader_commit.reported_at == 10.125
 
 
 async def test_the_first_heartbeat_is_only_known_to_be_newer_than_the_start(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -37,7 +37,10 @@ async def test_a_regression_counts_only_if_further_runs_confirm_it(ours: list[fl
 
 def test_a_regression_fails_the_run(monkeypatch: pytest.MonkeyPatch) -> None:
     async def run(full: bool) -> list[Figure]:
-        return [quick.judge("kept", 105, 100, "us", "0.1.0"), quick.judge("writes", 120, 100, "us", "0.1.0")]
+        return [
+            quick.compare_figures("kept", 105, 100, "us", "0.1.0"),
+            quick.compare_figures("writes", 120, 100, "us", "0.1.0"),
+        ]
 
     monkeypatch.setattr(quick, "run", run)
     monkeypatch.setattr(__main__.signal, "signal", lambda *_: None)

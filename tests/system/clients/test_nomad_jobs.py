@@ -27,7 +27,7 @@ from tests.support.waiting import until
 ROOT = "11111111-2222-3333-4444-555555555555"
 HOST = "10.9.0.1"
 PLUGINS = ("/usr/lib/cni", "/opt/cni/bin")
-PATIENCE = 120
+TIMEOUT = 120
 CLOUDS = "env_aws,env_azure,env_digitalocean,env_gce"
 """The fingerprinters that would query a cloud's metadata service."""
 
@@ -133,7 +133,7 @@ class Host:
             cwd=self.folder,
             capture_output=True,
             text=True,
-            timeout=PATIENCE,
+            timeout=TIMEOUT,
         )
         assert not check or not done.returncode, done.stdout + done.stderr
         return done.stdout
@@ -150,7 +150,7 @@ class Host:
 
     def until(self, true: Any, what: str) -> Any:
         return until(
-            true, PATIENCE, what=what, logs=lambda: self.run("job", "status", "shop", check=False), interval=0.5
+            true, TIMEOUT, what=what, logs=lambda: self.run("job", "status", "shop", check=False), interval=0.5
         )
 
     def said(self) -> str:

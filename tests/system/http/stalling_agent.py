@@ -5,13 +5,13 @@ import time
 
 from agent.cli.main import main
 from agent.http.routing import ApiRequest, route
-from eventloop.watchdog import WATCHDOG, Held
+from eventloop.watchdog import WATCHDOG, Stall
 
 STALL, REPORTS = "/v1/test/stall", "/v1/test/stalls"
 
 
 def add_routes() -> None:
-    reports: list[Held] = []
+    reports: list[Stall] = []
     WATCHDOG.listeners.append(reports.append)
 
     @route("PUT", STALL)

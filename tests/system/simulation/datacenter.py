@@ -19,7 +19,7 @@ from tests.system.simulation.virtual_time import VirtualLoop
 
 M = TypeVar("M", bound=Machine)
 
-PATIENCE = 45.0
+TIMEOUT = 45.0
 """Seconds within which a datacenter without faults must settle.
 
 Longer than a leader waits for a lost snapshot chunk, shorter than an agent's cache waits for a change.
@@ -145,7 +145,7 @@ class Datacenter:
 
     async def until(self, condition: Callable[[], object], what: str, period: float = 0.1) -> None:
         """Wait for a condition. Raises Wrong."""
-        deadline = self.loop.now + PATIENCE
+        deadline = self.loop.now + TIMEOUT
         while not condition():
             if self.loop.now > deadline:
                 raise Wrong("recovery", f"no end of waiting for {what}")

@@ -89,7 +89,7 @@ class Machine:
 
     def _on_gossip(self, event: MemberEvent) -> None:
         if parse_server(event.member):
-            self.interfaces.cache.ask_again()
+            self.interfaces.cache.refresh_now()
 
     def lose_power(self) -> None:
         """Switch the machine off at once."""

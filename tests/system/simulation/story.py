@@ -18,10 +18,10 @@ from server.raft.node_config import RaftConfig
 from server.server_config import raft_timing
 from tests.system.simulation import reads, writes
 from tests.system.simulation.clients import MAX_STALE, Clients, Holder
-from tests.system.simulation.datacenter import PATIENCE, Datacenter, Wrong
+from tests.system.simulation.datacenter import TIMEOUT, Datacenter, Wrong
 from tests.system.simulation.faults import LONE_WEIGHTS, WEIGHTS, Faults
 from tests.system.simulation.history import Observation
-from tests.system.simulation.judge import Judge
+from tests.system.simulation.history_checker import HistoryChecker
 from tests.system.simulation.model import Key
 from tests.system.simulation.reads import Read
 from tests.system.simulation.virtual_time import EPOCH, VirtualLoop, virtual_clocks
@@ -99,7 +99,7 @@ class Story:
                 await self._play_sequence()
         except Wrong as error:
             overdue = error  # An earlier wrong response would explain more.
-        Judge(self.history, floor, self.datacenter.raft.heartbeat + 0.3, self._faults.skew).check_all()
+        HistoryChecker(self.history, floor, self.datacenter.raft.heartbeat + 0.3, self._faults.skew).check_all()
         if overdue is not None:
             raise overdue
 
@@ -197,7 +197,7 @@ class Story:
         """Wait until every server and every client knows the last state; sometimes also until nothing is overdue."""
         datacenter, dice = self.datacenter, self.dice
         await datacenter.until(datacenter.is_whole, f"a whole cluster after {fault}", 0.05)
-        deadline = self.loop.now + PATIENCE
+        deadline = self.loop.now + TIMEOUT
         while self._holders and self._sequences == SEQUENCES:
             self._holders.pop().cancel()
         checks_expiry = not self._holders and (self._sequences == SEQUENCES or dice.random() < 0.15)

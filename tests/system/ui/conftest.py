@@ -74,10 +74,10 @@ def opened(browser):  # type: ignore[no-untyped-def]
 
 
 @pytest.fixture(scope="session")
-def judges(tmp_path_factory: pytest.TempPathFactory) -> Path:
+def node_modules(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The folder with the packages of `npm/package-lock.json`: tools that check the UI and are not part of it."""
     npm = need_program("npm")
-    folder = tmp_path_factory.mktemp("judges")
+    folder = tmp_path_factory.mktemp("npm")
     for name in ("package.json", "package-lock.json"):
         shutil.copy(Path(__file__).with_name("npm") / name, folder)
     fetch((npm, "ci", "--no-audit", "--no-fund", "--ignore-scripts"), folder)

@@ -15,13 +15,13 @@ JUDGE = """async (rules) => {
 }"""
 
 
-def test_no_page_has_a_violation(opened, judges: Path, tmp_path: Path) -> None:  # type: ignore[no-untyped-def]
+def test_no_page_has_a_violation(opened, node_modules: Path, tmp_path: Path) -> None:  # type: ignore[no-untyped-def]
     with shop(tmp_path) as (agent, pages):
         page = opened(agent, color_scheme="light", reduced_motion="reduce", viewport={"width": 1280, "height": 900})
         page.evaluate(f"localStorage.setItem('lictor-token', '{ROOT}')")
         page.reload()
         expect(page.locator("#live")).to_have_text("live", timeout=60_000)
-        page.evaluate((judges / "axe-core/axe.min.js").read_text())
+        page.evaluate((node_modules / "axe-core/axe.min.js").read_text())
         found = {}
         for name, path in pages.items():
             page.evaluate(GO, f"dc1/{path}")

@@ -6,7 +6,7 @@ from tests.support.tools import ROOT, need_program
 from tests.system.clients.fetch import run
 
 
-def test_the_ui_passes_type_checking(judges: Path, tmp_path: Path) -> None:
+def test_the_ui_passes_type_checking(node_modules: Path, tmp_path: Path) -> None:
     node = need_program("node", "nodejs")
-    done = run((node, judges / "typescript/bin/tsc", "-p", ROOT / "ui/jsconfig.json"), tmp_path, {}, 240)
+    done = run((node, node_modules / "typescript/bin/tsc", "-p", ROOT / "ui/jsconfig.json"), tmp_path, {}, 240)
     assert done.returncode == 0, done.stdout[-6000:]

@@ -21,7 +21,7 @@ from agent.cli.commands.acl.output import (
     format_rule,
     format_rules,
 )
-from agent.cli.commands.acl.templates import variables_of
+from agent.cli.commands.acl.templates import parse_variables
 from agent.cli.flags import Flags
 from model.go.durations import format_duration
 
@@ -139,7 +139,7 @@ def delete_method(flags: Flags) -> int:
 
 def _bind_vars(flags: Flags) -> Row:
     """Return a templated policy's variables as a field of the rule, if there are any. Raises Problem."""
-    variables = variables_of(flags["bind-vars"], "bind-vars")
+    variables = parse_variables(flags["bind-vars"], "bind-vars")
     return {"BindVars": variables} if variables else {}
 
 

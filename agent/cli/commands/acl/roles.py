@@ -17,7 +17,7 @@ from agent.cli.commands.acl.common import (
     resolve_object_id,
 )
 from agent.cli.commands.acl.output import ROLE, Row, format_role, format_roles
-from agent.cli.commands.acl.templates import check_variables_are_used, templated_policies, with_templated
+from agent.cli.commands.acl.templates import check_variables_are_used, merge_templated_policies, templated_policies
 from agent.cli.flags import Flags
 
 _TEMPLATED = ("templated-policy", "templated-policy-file")
@@ -73,7 +73,7 @@ def update(flags: Flags) -> int:
     role_id = resolve_id(api, "roles", flags["id"])
     policies = resolve_links(flags, api, "policies")
     existing: Row = {} if flags["no-merge"] else _fetch_role(api, role_id)
-    templated = with_templated(existing.get("TemplatedPolicies"), added)
+    templated = merge_templated_policies(existing.get("TemplatedPolicies"), added)
     body = {
         "ID": role_id,
         "Name": flags["name"] or existing.get("Name", ""),

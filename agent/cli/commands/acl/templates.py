@@ -23,7 +23,7 @@ def templated_policies(flags: Flags, begin: str = "") -> list[Row]:
     names, files = flags[f"{begin}templated-policy"], flags[f"{begin}templated-policy-file"]
     if not names:
         return _from_files(files)
-    variables = variables_of(flags["var"])
+    variables = parse_variables(flags["var"])
     if variables and len(names) > 1:
         raise CommandError(
             "-var is for a single templated policy: write several into a file for -templated-policy-file"
@@ -37,7 +37,7 @@ def check_variables_are_used(flags: Flags, *names: str) -> None:
         raise CommandError(f"-var needs -{names[0]}")
 
 
-def with_templated(there: list[Row] | None, added: list[Row]) -> list[Row]:
+def merge_templated_policies(there: list[Row] | None, added: list[Row]) -> list[Row]:
     """Merge templated policies, skipping added ones that are already present."""
     merged = list(there or ())
     known = [(row["TemplateName"], row.get("TemplateVariables")) for row in merged]
@@ -48,7 +48,7 @@ def _row(name: str, variables: Row) -> Row:
     return {"TemplateName": name, **({"TemplateVariables": variables} if variables else {})}
 
 
-def variables_of(given: list[str], flag: str = "var") -> Row:
+def parse_variables(given: list[str], flag: str = "var") -> Row:
     """Parse a flag's variables, each given as NAME:VALUE. Raises Problem."""
     found: Row = {}
     for text in given:
@@ -121,7 +121,7 @@ def preview(flags: Flags) -> int:
     if bool(names) == bool(flags["file"]):
         raise CommandError("Must specify either the -name or the -file parameter")
     check_variables_are_used(flags, "name")
-    rows = [_row(names[0], variables_of(flags["var"]))] if names else _from_file(flags["file"])
+    rows = [_row(names[0], parse_variables(flags["var"]))] if names else _from_file(flags["file"])
     api = ApiClient(flags)
     for row in rows:
         path = f"/v1/acl/templated-policy/preview/{row['TemplateName']}"

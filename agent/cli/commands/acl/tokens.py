@@ -16,7 +16,7 @@ from agent.cli.commands.acl.common import (
     resolve_links,
 )
 from agent.cli.commands.acl.output import EXPANDED, TOKEN, TOKEN_IN_LIST, Row, format_token, format_tokens
-from agent.cli.commands.acl.templates import check_variables_are_used, templated_policies, with_templated
+from agent.cli.commands.acl.templates import check_variables_are_used, merge_templated_policies, templated_policies
 from agent.cli.commands.acl.token_details import format_expanded_token
 from agent.cli.flags import Flags, check_format
 from model.go.durations import format_duration
@@ -144,7 +144,7 @@ def update(flags: Flags) -> int:
         "NodeIdentities": merge_grants("NodeIdentities", nodes, "merge-node-identities", merge_node_identities),
     }
     if any(templated):
-        body["TemplatedPolicies"] = merge_grants("TemplatedPolicies", templated, "", with_templated)
+        body["TemplatedPolicies"] = merge_grants("TemplatedPolicies", templated, "", merge_templated_policies)
     return print_object(flags, api.put(f"/v1/acl/token/{accessor}", body), TOKEN, format_token)
 
 

@@ -12,9 +12,9 @@ def dashboard(flags: Flags) -> int:
     """Print a Grafana dashboard."""
     import json
 
-    from agent.telemetry.dashboard import compose_dashboard as made
+    from agent.telemetry.dashboard import compose_dashboard
 
-    return _write_document(flags, json.dumps(made(), indent=2, ensure_ascii=False).encode() + b"\n")
+    return _write_document(flags, json.dumps(compose_dashboard(), indent=2, ensure_ascii=False).encode() + b"\n")
 
 
 def openapi(flags: Flags) -> int:

@@ -63,9 +63,9 @@ def _check_agent(flags: Flags) -> list[dict[str, str]]:
     except ApiError as error:
         _, is_audit_failure, reason = str(error).partition(AUDIT_UNAVAILABLE)
         if is_audit_failure:  # An audit failure blocks this request, too.
-            from agent.diagnostics.checkup import judge_audit_failure
+            from agent.diagnostics.checkup import diagnose_audit_failure
 
-            return [judge_audit_failure(f"all requests are refused{reason.removesuffix(')')}").document()]
+            return [diagnose_audit_failure(f"all requests are refused{reason.removesuffix(')')}").document()]
         if error.status:
             raise
         reason, _, advice = str(error).partition("\n")
@@ -84,7 +84,7 @@ def _check_host(others: list[str]) -> list[dict[str, str]]:
 
     from agent.config.addresses import find_advertise_address
     from agent.config.settings import ConfigError, Ports
-    from agent.diagnostics.preinstall import HostFacts, judge_host
+    from agent.diagnostics.preinstall import HostFacts, diagnose_host
 
     address = address_problem = ""
     try:
@@ -106,7 +106,7 @@ def _check_host(others: list[str]) -> list[dict[str, str]]:
         unreachable={host: reason for host, reason in failures.items() if reason},
         reachable=[host for host, reason in failures.items() if not reason],
     )
-    return _to_documents(judge_host(facts))
+    return _to_documents(diagnose_host(facts))
 
 
 def _is_free(port: int) -> bool:
@@ -149,7 +149,7 @@ def _check_kubernetes(kubeconfig: str) -> list[dict[str, str]]:
     """Check the cluster that `kubectl` points to. Raises Problem if it cannot be queried."""
     import asyncio
 
-    from agent.diagnostics.preinstall import judge_kubernetes
+    from agent.diagnostics.preinstall import diagnose_kubernetes
     from kubernetes_controller.client.api import KubernetesError
     from kubernetes_controller.client.kubeconfig import AccessError
 
@@ -157,7 +157,7 @@ def _check_kubernetes(kubeconfig: str) -> list[dict[str, str]]:
         facts = asyncio.run(_inspect_kubernetes(kubeconfig))
     except (AccessError, KubernetesError) as error:
         raise CommandError(f"Error asking Kubernetes: {error}") from None
-    return _to_documents(judge_kubernetes(facts))
+    return _to_documents(diagnose_kubernetes(facts))
 
 
 async def _inspect_kubernetes(kubeconfig: str) -> KubernetesFacts:

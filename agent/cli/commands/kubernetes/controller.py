@@ -136,7 +136,7 @@ def controller(flags: Flags) -> int:
     settings = Settings(
         injection=_create_injection(flags, ca),
         options=Options(sync=flags["sync"], tag=flags["sync-tag"], prefix=flags["sync-prefix"]),
-        decides_transparency=flags["transparent"] is None,
+        auto_transparency=flags["transparent"] is None,
         listen=("", flags["port"]),
         reviewer=token_reviewer,
         show_in=flags["show-in"],

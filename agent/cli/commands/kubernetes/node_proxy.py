@@ -20,8 +20,7 @@ from agent.cli.errors import ApiError, CommandError
 from agent.cli.flags import Flags, fail
 from kubernetes_controller.nodes.netns_listeners import SOCKET_NAME
 from kubernetes_controller.nodes.pod_registry import JoinRequest, PodRegistry, ProxyIdentity
-from kubernetes_controller.nodes.proxy import ACCEPTED, DRAIN_TIME, EnvoyAdmin, NodeProxy
-from kubernetes_controller.nodes.proxy import READY as RUNS
+from kubernetes_controller.nodes.proxy import ACCEPTED, DRAIN_TIME, READY, EnvoyAdmin, NodeProxy
 from kubernetes_controller.nodes.relay import XdsRelay
 from kubernetes_controller.pods.injection import USER
 from mesh.envoy.bootstrap.config import Address, Bootstrap, compose_bootstrap
@@ -160,7 +159,7 @@ def join(flags: Flags) -> int:
                 connection.connect(SOCKET_NAME)
                 connection.sendall(json.dumps(visitor).encode() + b"\n")
                 replies = connection.makefile("rb")
-                if replies.readline() == ACCEPTED and replies.readline() == RUNS:
+                if replies.readline() == ACCEPTED and replies.readline() == READY:
                     return 0
                 text = "the proxy of this node went away"
         except TimeoutError:

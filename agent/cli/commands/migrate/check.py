@@ -13,9 +13,22 @@ from typing import Any, BinaryIO, cast
 import msgpack
 
 from agent.cli.client import ApiClient
-from agent.cli.commands.migrate import findings as migration_findings
 from agent.cli.commands.migrate import return_findings
-from agent.cli.commands.migrate.findings import DIFFERS, MUST, UNKNOWN, Finding
+from agent.cli.commands.migrate.findings import (
+    DIFFERS,
+    ENTERPRISE_ADVICE,
+    MUST,
+    UNKNOWN,
+    Finding,
+    check_agent,
+    check_auth_methods,
+    check_ca,
+    check_entry,
+    check_health_checks,
+    check_members,
+    check_policy,
+    exit_code,
+)
 from agent.cli.commands.operator.snapshot import download
 from agent.cli.errors import ApiError
 from agent.cli.flags import Flags, fail
@@ -60,7 +73,7 @@ def check(flags: Flags) -> int:
     findings += _check_files(flags.arguments, flags["config-format"])
     if flags["data-dir"]:
         findings += _check_data(Path(flags["data-dir"]), consul_info)
-    code = migration_findings.exit_code(findings)
+    code = exit_code(findings)
     losses = _find_losses(flags) if "Program" in consul_info else []
     if flags["format"] == "json":
         report = {"Ready": code == 0, "Consul": consul_info, "Findings": _to_rows(findings)}
@@ -81,7 +94,7 @@ def _check_return(flags: Flags) -> int:
     if flags.arguments or flags["data-dir"] or (flags["offline"] and not flags["snapshot"]):
         return fail("-back checks a running cluster or a -snapshot, and no other files")
     losses = _find_losses(flags)
-    code = migration_findings.exit_code(losses)
+    code = exit_code(losses)
     if flags["format"] == "json":
         print(json.dumps({"Ready": code == 0, "Findings": _to_rows(losses)}, indent=4))
     else:
@@ -130,24 +143,24 @@ def _check_cluster(api: ApiClient, consul_info: dict[str, Any]) -> list[Finding]
     consul_info["Version"], consul_info["Datacenter"] = config.get("Version", ""), config.get("Datacenter", "")
     if release := agent_info.get("Stats", {}).get("build", {}).get("lictor"):
         consul_info["Program"] = f"lictor {release}: this agent has moved already"
-    findings = list(migration_findings.check_agent(agent_info))
+    findings = list(check_agent(agent_info))
 
     def check_path(
-        path: str, judge: Callable[[Any], Iterable[Finding]], ignored_statuses: tuple[int, ...] = ()
+        path: str, check: Callable[[Any], Iterable[Finding]], ignored_statuses: tuple[int, ...] = ()
     ) -> None:
         try:
-            findings.extend(judge(api.get(path) or []))
+            findings.extend(check(api.get(path) or []))
         except ApiError as error:
             if error.status not in ignored_statuses:
                 findings.append(Finding(UNKNOWN, path, str(error), "Use a token that may read everything."))
 
     members = api.get("/v1/agent/members")
     consul_info["Servers"] = sum((member.get("Tags") or {}).get("role") == "consul" for member in members)
-    findings += migration_findings.check_members(members)
-    check_path("/v1/connect/ca/configuration", migration_findings.check_ca, _UNSUPPORTED_STATUSES)
+    findings += check_members(members)
+    check_path("/v1/connect/ca/configuration", check_ca, _UNSUPPORTED_STATUSES)
     for kind in (*CONFIG_ENTRY_KINDS, EntryKind.SAMENESS_GROUP):
-        check_path(f"/v1/config/{kind}", _for_each(migration_findings.check_entry), (400, *_UNSUPPORTED_STATUSES))
-    check_path("/v1/acl/auth-methods", migration_findings.check_auth_methods, (401,))
+        check_path(f"/v1/config/{kind}", _for_each(check_entry), (400, *_UNSUPPORTED_STATUSES))
+    check_path("/v1/acl/auth-methods", check_auth_methods, (401,))
     policy_rows: list[dict[str, Any]] = []
 
     def collect_policies(policies: list[dict[str, Any]]) -> tuple[Finding, ...]:
@@ -156,10 +169,8 @@ def _check_cluster(api: ApiClient, consul_info: dict[str, Any]) -> list[Finding]
 
     check_path("/v1/acl/policies", collect_policies, (401,))  # 401: ACLs are disabled.
     for policy in policy_rows:
-        check_path(f"/v1/acl/policy/{policy['ID']}", migration_findings.check_policy)
-    check_path(
-        "/v1/agent/checks", lambda checks: migration_findings.check_health_checks(checks.values() if checks else ())
-    )
+        check_path(f"/v1/acl/policy/{policy['ID']}", check_policy)
+    check_path("/v1/agent/checks", lambda checks: check_health_checks(checks.values() if checks else ()))
     return findings
 
 
@@ -181,15 +192,15 @@ def _check_files(names: list[str], config_format: str) -> list[Finding]:
         return [Finding(MUST, "configuration files", str(error))]
     return [
         *(Finding(MUST, "configuration files", start_error) for start_error in start_errors),
-        *(_judge_warning(warning) for warning in warnings),
+        *(_classify_warning(warning) for warning in warnings),
     ]
 
 
-def _judge_warning(warning: str) -> Finding:
+def _classify_warning(warning: str) -> Finding:
     """Return the finding for an agent's warning; Enterprise settings that partition a cluster must be removed."""
     match = re.match(r"configuration key (segments?|partition) ", warning)
     if match is not None:
-        return Finding(MUST, match[1], "is set in the configuration files", migration_findings.ENTERPRISE_ADVICE)
+        return Finding(MUST, match[1], "is set in the configuration files", ENTERPRISE_ADVICE)
     return Finding(DIFFERS, "configuration files", warning)
 
 

@@ -24,7 +24,7 @@ RELOAD_SYNC_TIMEOUT = 2.0
 
 
 @route("GET", "/v1/agent/self", Operation(answer=dict[str, Any]))
-async def myself(request: ApiRequest) -> Any:
+async def describe_self(request: ApiRequest) -> Any:
     """This agent's identity and configuration."""
     await request.require("agent", "read", request.agent.config.node_name)
     return describe(request.agent)

@@ -6,7 +6,7 @@ from agent.http.descriptions import Operation, Param, Raw
 from agent.http.routing import TEXT, ApiRequest, ApiResponse, HttpError, route
 from agent.telemetry.logs import LEVELS, subscribe_logs
 
-LOOK = 5.0
+CLIENT_CHECK_INTERVAL = 5.0
 """Seconds without a log line after which the client's connection is checked."""
 MONITORS = 64
 """Maximum number of concurrent monitors."""
@@ -36,7 +36,7 @@ async def monitor(request: ApiRequest) -> ApiResponse:
         try:
             with subscribe_logs(level, as_json) as subscription:
                 while True:
-                    lines = await subscription.read_lines(LOOK)
+                    lines = await subscription.read_lines(CLIENT_CHECK_INTERVAL)
                     await write("".join(f"{line}\n" for line in lines).encode("utf-8", "replace"))
         finally:
             _open -= 1

@@ -6,7 +6,7 @@ import msgspec
 
 from agent.http.api.discovery.catalog import source
 from agent.http.descriptions import ASK, CACHED, NEAR, READ, WRITE, Operation, Param
-from agent.http.numbers import parse_signed, truth
+from agent.http.numbers import parse_bool, parse_signed
 from agent.http.routing import JSON, ROUTES, TEXT, ApiRequest, ApiResponse, meta_fields, meta_headers, route
 from model.codec.bare_json import to_bare_json
 from model.errors import QUERY_NOT_FOUND, RpcError
@@ -78,7 +78,7 @@ def _execute_request(request: ApiRequest, name: str) -> PreparedQueryExecuteRequ
         limit=limit,
         source=_distance_source(request),
         agent=agent,
-        connect=truth(request.param("connect"), prefix="Error parsing 'connect' value: "),
+        connect=parse_bool(request.param("connect"), prefix="Error parsing 'connect' value: "),
         **options,
     )
 

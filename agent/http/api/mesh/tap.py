@@ -11,7 +11,7 @@ from model.go.durations import SECOND, DurationError, parse_duration
 from model.go.json import encode_json
 from model.kinds import GATEWAY_KINDS
 
-LOOK = 2.0
+CLIENT_CHECK_INTERVAL = 2.0
 """Seconds without a request after which the client's connection and permissions are rechecked."""
 
 
@@ -34,7 +34,7 @@ LOOK = 2.0
 )
 async def tap(request: ApiRequest) -> ApiResponse:
     """Stream the requests to a service until the client disconnects, or may no longer write the service."""
-    service, envoys = request.rest, request.agent.envoys
+    service, xds_server = request.rest, request.agent.xds_server
     await request.require("service", "write", service)
     try:
         min_duration = parse_duration(request.param("slower-than") or "0s") / SECOND
@@ -43,7 +43,7 @@ async def tap(request: ApiRequest) -> ApiResponse:
         )
     except (TapError, DurationError) as error:
         raise HttpError(400, str(error)) from None
-    streams = envoys.streams_of_service(service)
+    streams = xds_server.streams_of_service(service)
     if not streams:
         raise HttpError(404, f'no Envoy of service "{service}" is connected to this agent')
     proxies = [snapshot for item in streams for snapshot in item.snapshots.values() if snapshot.service == service]
@@ -56,10 +56,10 @@ async def tap(request: ApiRequest) -> ApiResponse:
 
     async def send(write: Callable[[bytes], Awaitable[None]]) -> None:
         try:
-            with envoys.taps.open(service, tap_filter) as subscription:
+            with xds_server.taps.open(service, tap_filter) as subscription:
                 await write(b"")
                 while True:
-                    records, dropped = await subscription.next(LOOK)
+                    records, dropped = await subscription.next(CLIENT_CHECK_INTERVAL)
                     await request.require("service", "write", service)
                     lines = [encode_json(item) for item in records]
                     if dropped:

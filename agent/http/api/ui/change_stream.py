@@ -16,34 +16,34 @@ from agent.http.routing import TEXT, ApiRequest, ApiResponse, HttpError, route
 from agent.http.transport.client_limits import Bodies, accepts_gzip
 from eventloop.backoff import Backoff
 
-MOST = 100
+MAX_READS = 100
 """Maximum reads in one stream."""
-MOST_OF_ONE, MOST_OPEN = 1000, 4000
+MAX_READS_PER_CLIENT, MAX_TOTAL_READS = 1000, 4000
 """Maximum reads followed at once, per client address and in total."""
 READ = re.compile(r"/v1/[!-~]*")
 """A path as it appears in the request line."""
 INDEX = re.compile(r"index=([0-9]{1,20})")
 WAIT = "5m"
-REST, MOST_REST = 0.1, 2.0
+MIN_INTERVAL, MAX_INTERVAL = 0.1, 2.0
 """Seconds between two updates of a read: initially, and while it changes constantly. Users cannot read faster."""
 QUIET = 2.0
 """Seconds without a change after which the next change is sent immediately again."""
-AGAIN = 10.0
+POLL_INTERVAL = 10.0
 """Polling interval in seconds for a read whose response has no index to block on."""
-SOON, LATE = 0.5, 8.0
+MIN_RETRY, MAX_RETRY = 0.5, 8.0
 """Initial and maximum seconds before a failed read is retried."""
-ALIVE = 20.0
+KEEP_ALIVE_INTERVAL = 20.0
 """Seconds between keep-alive (empty) lines."""
 IN_THREAD = 64 << 10
 """Size in bytes from which compression would block the event loop."""
 
 Ask = Callable[[str], Awaitable[tuple[int, bytes, int]]]
 """Reads a path of the agent's API; returns the status, the body and the index (0 for none)."""
-Tell = Callable[[int, int, bytes], Awaitable[None]]
+SendUpdate = Callable[[int, int, bytes], Awaitable[None]]
 """Receives a response's status, index and body."""
 _open = Counter[str]()
 """The number of followed reads, by client address."""
-_untaken = Bodies()
+_queued_responses = Bodies()
 """Responses queued until their client has read the earlier ones."""
 
 
@@ -76,12 +76,12 @@ async def follow(request: ApiRequest) -> ApiResponse:
     reads = request.params.get("read", [])
     if not reads:
         raise HttpError(400, "Missing query parameter: read")
-    if len(reads) > MOST:
-        raise HttpError(400, f"read: more than {MOST}")
+    if len(reads) > MAX_READS:
+        raise HttpError(400, f"read: more than {MAX_READS}")
     if not all(READ.fullmatch(read) for read in reads):
         raise HttpError(400, "read: must begin with /v1/, and be encoded as in a URL")
     client = request.remote
-    if _open[client] + len(reads) > MOST_OF_ONE or _open.total() + len(reads) > MOST_OPEN:
+    if _open[client] + len(reads) > MAX_READS_PER_CLIENT or _open.total() + len(reads) > MAX_TOTAL_READS:
         raise HttpError(429, "too many reads are followed already")
     agent, token = request.agent, request.own_token
     response = ApiResponse(b"", 200, TEXT, {"X-Accel-Buffering": "no"})  # Else nginx would buffer the lines.
@@ -93,7 +93,7 @@ async def follow(request: ApiRequest) -> ApiResponse:
         _open[client] += len(reads)
         try:
             fetch, send = (lambda read: agent.ask(read, token)), (Packer(write).write if use_gzip else write)
-            await tell_all(reads, fetch, send, client)
+            await stream_reads(reads, fetch, send, client)
         finally:
             _open[client] -= len(reads)
             if not _open[client]:
@@ -118,25 +118,25 @@ class Packer:
         return self._gzip.compress(data) + self._gzip.flush(zlib.Z_SYNC_FLUSH)
 
 
-async def tell_all(reads: list[str], ask: Ask, write: Callable[[bytes], Awaitable[None]], client: str = "") -> None:
+async def stream_reads(reads: list[str], ask: Ask, write: Callable[[bytes], Awaitable[None]], client: str = "") -> None:
     """Write the lines for the given reads until the client is gone, or too many unsent bytes are queued for it."""
     lock = asyncio.Lock()
 
     async def send(data: bytes) -> None:
-        if not _untaken.take(client, len(data)):
+        if not _queued_responses.take(client, len(data)):
             raise ConnectionResetError("the client takes its answers too slowly")
         try:
             async with lock:
                 await write(data)
         finally:
-            _untaken.give_back(client, len(data))
+            _queued_responses.give_back(client, len(data))
 
     async def follow_read(number: int, read: str) -> None:
         async def send_response(status: int, index: int, body: bytes) -> None:
             # In JSON a line break is only white space, and the text of an error does not need it.
             await send(b"%d %d %d %b\n" % (number, status, index, body.replace(b"\n", b" ").replace(b"\r", b" ")))
 
-        await keep_telling(read, ask, send_response)
+        await stream_changes(read, ask, send_response)
 
     try:
         async with asyncio.TaskGroup() as group:
@@ -144,12 +144,12 @@ async def tell_all(reads: list[str], ask: Ask, write: Callable[[bytes], Awaitabl
                 group.create_task(follow_read(number, read))
             while True:
                 await send(b"\n")
-                await asyncio.sleep(ALIVE)
+                await asyncio.sleep(KEEP_ALIVE_INTERVAL)
     except* OSError:
         pass  # The client is gone, or reads nothing.
 
 
-async def keep_telling(read: str, ask: Ask, tell: Tell) -> None:
+async def stream_changes(read: str, ask: Ask, send_update: SendUpdate) -> None:
     """Send a read's response, and again whenever it changes. An index in the read is treated as already seen."""
     path, _, query = read.partition("?")
     parts = [part for part in query.split("&") if part]
@@ -157,7 +157,7 @@ async def keep_telling(read: str, ask: Ask, tell: Tell) -> None:
     last_index = int(index_match[1]) if index_match else 0
     base_query = "&".join(part for part in parts if not part.startswith(("index=", "wait=")))
     last_sent: tuple[int, int] | None = None
-    retries, rests = Backoff(SOON, LATE), Backoff(REST, MOST_REST)
+    retries, rests = Backoff(MIN_RETRY, MAX_RETRY), Backoff(MIN_INTERVAL, MAX_INTERVAL)
     rests.next_delay()  # The first response counts as a change.
     while True:
         started = time.monotonic()
@@ -171,7 +171,7 @@ async def keep_telling(read: str, ask: Ask, tell: Tell) -> None:
             response == last_sent if last_sent else not failed and index and index == last_index and elapsed <= QUIET
         )
         if not is_unchanged:
-            await tell(status, 0 if failed else index, body)
+            await send_update(status, 0 if failed else index, body)
         last_sent = response
         if failed:
             last_index = 0
@@ -184,4 +184,4 @@ async def keep_telling(read: str, ask: Ask, tell: Tell) -> None:
         # Not every read that returns an index blocks until the next one.
         is_blocking = index != last_index or elapsed > QUIET
         last_index = index
-        await asyncio.sleep(interval if index and is_blocking else AGAIN)
+        await asyncio.sleep(interval if index and is_blocking else POLL_INTERVAL)

@@ -15,7 +15,7 @@ from cryptography import x509
 
 from agent.config.settings import Config
 from agent.config.version import VERSION
-from agent.diagnostics.checkup import Certificate, Facts, hide_members, is_well, judge
+from agent.diagnostics.checkup import Certificate, Facts, diagnose, hide_members, is_healthy
 from agent.diagnostics.snapshot_agents import ALIVE_CHECK, DEFAULT_SERVICE, SnapshotAgent, read_snapshot_agents
 from agent.diagnostics.unavailability import is_unavailability
 from agent.http.context import AgentContext
@@ -76,8 +76,8 @@ async def check(request: ApiRequest) -> dict[str, object]:
         sees_snapshot_agents=sees_nodes and all(map(authz.service_read, services)),
         restricts_proxy_code=restricts_proxy_code,
     )
-    findings = judge(facts)
-    return {"Healthy": is_well(findings), "Findings": [finding.document() for finding in findings]}
+    findings = diagnose(facts)
+    return {"Healthy": is_healthy(findings), "Findings": [finding.document() for finding in findings]}
 
 
 async def collect_facts(

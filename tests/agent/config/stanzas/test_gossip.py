@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from agent.cluster.join import plans_of
+from agent.cluster.join import create_join_plans
 from agent.config.load import load_config
 from agent.config.settings import Config, ConfigError
 from gossip.core import LAN, LOCAL, WAN
@@ -115,10 +115,10 @@ def test_secondary_servers_get_the_primarys_gateway_addresses(tmp_path: Path) ->
     text = 'primary_datacenter = "dc1" datacenter = "dc2" primary_gateways = ["10.0.0.1:443"] retry_max_wan = 3'
     config = load(f"-data-dir={tmp_path}", "-server", "-primary-gateway=10.0.0.2", "-hcl", f"{GATEWAYS} {text}")
     assert config.gossip.by_gateways and config.gossip.primary_gateways == ["10.0.0.1:443", "10.0.0.2"]
-    lan, wan = plans_of(config)
+    lan, wan = create_join_plans(config)
     assert (lan.addresses, wan.addresses, wan.attempts) == ([], ["*.dc1/192.0.2.2"], 0)
     primary = load(f"-data-dir={tmp_path}", "-server", "-hcl", GATEWAYS)
-    assert primary.gossip.by_gateways and plans_of(primary)[1].addresses == []
+    assert primary.gossip.by_gateways and create_join_plans(primary)[1].addresses == []
 
 
 @pytest.mark.parametrize(

@@ -2,10 +2,10 @@
 
 import pytest
 
-from agent.http.middleware.browsers import OtherSites, host_of, names_of_host, search_domains
+from agent.http.middleware.browsers import CrossSiteGuard, host_of, names_of_host, search_domains
 
 CHROMIUM = {"Accept-Language": "en", "Accept": "*/*", "User-Agent": "Mozilla/5.0"}
-SITES = OtherSites(["consul.", "corp.example"], ["node1.example", ".apps.example"])
+SITES = CrossSiteGuard(["consul.", "corp.example"], ["node1.example", ".apps.example"])
 
 
 def refused(method: str = "GET", **headers: str) -> bool:
@@ -50,15 +50,15 @@ def test_origin_is_used_without_sec_fetch_headers() -> None:
 
 def test_the_operator_may_allow_other_origins() -> None:
     headers = {"Sec-Fetch-Site": "cross-site", "Sec-Fetch-Mode": "cors", "Origin": "https://a.test"}
-    assert not OtherSites([], welcome="*").refusal("GET", headers)
-    assert not OtherSites([], welcome="https://a.test").refusal("GET", headers)
-    assert OtherSites([], welcome="https://b.test").refusal("GET", headers)
+    assert not CrossSiteGuard([], allowed_origins="*").refusal("GET", headers)
+    assert not CrossSiteGuard([], allowed_origins="https://a.test").refusal("GET", headers)
+    assert CrossSiteGuard([], allowed_origins="https://b.test").refusal("GET", headers)
 
 
 def test_the_host_name_is_accepted_only_in_its_own_network_domains() -> None:
     names = names_of_host("node7.local", ["corp.example"])
     assert names == ["node7.local", "node7.corp.example"]
-    sites = OtherSites(["consul"], names)
+    sites = CrossSiteGuard(["consul"], names)
     assert not sites.refusal("GET", {"Host": "node7.corp.example:8500", "Accept-Language": "en"})
     assert sites.refusal("GET", {"Host": "homepage.corp.example:8500", "Accept-Language": "en"})
 

@@ -158,9 +158,9 @@ def test_an_up_to_date_follower_learns_the_commit_index_from_heartbeats() -> Non
 
 def test_a_leader_of_an_earlier_release_leaves_the_states_age_unknown() -> None:
     node = core("c", term=1, entries=5)
-    told_at = []
+    reported_at = []
     for number, commit in enumerate((5, 5, None)):
         node.now = 10.0 + number / 8
         node.step(m.Heartbeat("c", "a", 1, 5, number, commit))
-        told_at.append(node.leader_commit.told_at)
-    assert told_at == [0.0, 10.125, 0.0]
+        reported_at.append(node.leader_commit.reported_at)
+    assert reported_at == [0.0, 10.125, 0.0]

@@ -12,7 +12,7 @@ from model.errors import PERMISSION_DENIED, RpcError
 
 
 async def test_the_stream_reports_a_revoked_permission(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "LOOK", 0.01)
+    monkeypatch.setattr(module, "CLIENT_CHECK_INTERVAL", 0.01)
     rights = [True, True, False]
 
     async def require(*_: str) -> None:
@@ -27,9 +27,9 @@ async def test_the_stream_reports_a_revoked_permission(monkeypatch: pytest.Monke
     known = SimpleNamespace(service="web", routes=[SimpleNamespace(authorization=True)])
     stream = SimpleNamespace(snapshots={"web-sidecar-proxy": known})
     taps = Taps(lambda service: None)
-    envoys = SimpleNamespace(streams_of_service=lambda service: [stream], taps=taps)
+    xds_server = SimpleNamespace(streams_of_service=lambda service: [stream], taps=taps)
     request: Any = SimpleNamespace(
-        rest="web", agent=SimpleNamespace(envoys=envoys), require=require, param=lambda name: ""
+        rest="web", agent=SimpleNamespace(xds_server=xds_server), require=require, param=lambda name: ""
     )
     answer = await module.tap(request)
     assert answer.stream is not None
@@ -43,9 +43,9 @@ async def test_a_gateway_is_not_mistaken_for_a_tcp_proxy() -> None:
         pass
 
     known = SimpleNamespace(service="edge", kind="api-gateway", routes=[SimpleNamespace(authorization=None)])
-    envoys = SimpleNamespace(streams_of_service=lambda service: [SimpleNamespace(snapshots={"edge": known})])
+    xds_server = SimpleNamespace(streams_of_service=lambda service: [SimpleNamespace(snapshots={"edge": known})])
     request: Any = SimpleNamespace(
-        rest="edge", agent=SimpleNamespace(envoys=envoys), require=require, param=lambda name: ""
+        rest="edge", agent=SimpleNamespace(xds_server=xds_server), require=require, param=lambda name: ""
     )
     with pytest.raises(HttpError, match="is a gateway"):
         await module.tap(request)

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from agent.http.api.ui import change_stream
-from agent.http.api.ui.change_stream import keep_telling
+from agent.http.api.ui.change_stream import stream_changes
 from agent.http.routing import HttpError
 from agent.http.transport.client_limits import Bodies
 from tests.support.process import Agent, dev_agent
@@ -124,7 +124,7 @@ async def told(read: str, *answers: Answer) -> tuple[list[str], list[tuple[int, 
     async def tell(status: int, index: int, body: bytes) -> None:
         said.append((status, index, body))
 
-    task = asyncio.create_task(keep_telling(read, ask, tell))
+    task = asyncio.create_task(stream_changes(read, ask, tell))
     await asyncio.wait_for(ended.wait(), 60)
     task.cancel()
     return asked, said
@@ -132,7 +132,7 @@ async def told(read: str, *answers: Answer) -> tuple[list[str], list[tuple[int, 
 
 @pytest.fixture(autouse=True)
 def at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in ("REST", "MOST_REST", "AGAIN", "SOON"):
+    for name in ("MIN_INTERVAL", "MAX_INTERVAL", "POLL_INTERVAL", "MIN_RETRY"):
         monkeypatch.setattr(change_stream, name, 0.0)
 
 
@@ -191,7 +191,7 @@ async def test_one_client_leaves_room_for_others(monkeypatch: pytest.MonkeyPatch
 
 async def test_little_is_buffered_for_a_slow_client(monkeypatch: pytest.MonkeyPatch) -> None:
     waiting = Bodies(one=100)
-    monkeypatch.setattr(change_stream, "_untaken", waiting)
+    monkeypatch.setattr(change_stream, "_queued_responses", waiting)
 
     async def ask(path: str) -> Answer:
         return 200, b"x" * 60, 7
@@ -199,5 +199,5 @@ async def test_little_is_buffered_for_a_slow_client(monkeypatch: pytest.MonkeyPa
     async def write(data: bytes) -> None:
         await asyncio.Event().wait()
 
-    await asyncio.wait_for(change_stream.tell_all(["/v1/a", "/v1/b"], ask, write, "10.0.0.1"), 60)
+    await asyncio.wait_for(change_stream.stream_reads(["/v1/a", "/v1/b"], ask, write, "10.0.0.1"), 60)
     assert waiting.total == 0

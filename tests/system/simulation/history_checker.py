@@ -10,7 +10,7 @@ TAKEOVER = 3.0
 """Seconds by which a server's response may be older than it says, while it does not know of a new leader."""
 
 
-class Judge:
+class HistoryChecker:
     """Checks a history. No response may be from before the position `floor`, which all servers had reached.
 
     `slack`: seconds by which a follower may mistake its age. `skew`: the most seconds that any wall clock was ahead.
