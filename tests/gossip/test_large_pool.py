@@ -10,7 +10,6 @@ from gossip.consul import client_tags, server_tags
 from gossip.core import Core, EventKind, MemberEvent, Settings, Status, encode_tags
 from gossip.members import AliveClaim
 from gossip.streams import StreamReader
-from tests.gossip.large_pool import play
 from tests.gossip.network import Network
 
 
@@ -29,15 +28,6 @@ def member_of(size: int) -> Core:
 
 def leave(core: Core, number: int) -> None:
     core.table.on_dead({"Node": f"n{number}", "From": f"n{number}", "Incarnation": 1})
-
-
-@pytest.mark.system
-def test_a_pool_survives_churn_and_the_loss_of_all_servers() -> None:
-    figures = play(150, 60, churn=0.002)
-    assert figures["replaced"] >= 18
-    faults = ("living members called dead", "changes that a member missed", "members without a server")
-    assert [figures[name] for name in faults] == [0, 0, 0]
-    assert figures["seconds until all have a server again"] <= 10  # Of virtual time.
 
 
 def test_a_newcomer_does_not_rebroadcast_the_members_it_learned() -> None:

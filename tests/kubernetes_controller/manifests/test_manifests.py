@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -13,7 +12,6 @@ from hypothesis import strategies as st
 from kubernetes_controller.manifests import manifests
 from kubernetes_controller.manifests.values import InvalidValue, Values
 from kubernetes_controller.manifests.yaml_text import Commented, document
-from tests.support.process import Agent
 
 VALUES = st.recursive(
     st.text(max_size=40) | st.integers() | st.booleans() | st.none(),
@@ -104,22 +102,3 @@ def test_cluster_scoped_objects_exist_whatever_the_options() -> None:
 def test_invalid_values_are_reported(values: dict[str, Any], reason: str) -> None:
     with pytest.raises(InvalidValue, match=reason):
         manifests(Values(**values))
-
-
-@pytest.mark.parametrize(("expected", "ready"), [(1, True), (2, False)])
-@pytest.mark.system
-def test_a_server_is_ready_once_there_is_a_leader(tmp_path: Path, expected: int, ready: bool) -> None:
-    (container,) = objects()["StatefulSet", "lictor-server"]["spec"]["template"]["spec"]["containers"]
-    path = container["readinessProbe"]["httpGet"]["path"]
-    access = {"enabled": True, "default_policy": "deny"}
-    words = ["-server", f"-bootstrap-expect={expected}", f"-data-dir={tmp_path / 'data'}"]
-    agent = Agent(tmp_path / "agent", words, {"acl": access})
-    agent.start()
-    try:
-        agent.until(lambda: agent.request("GET", "/v1/status/peers")[0] == 200)
-        if ready:
-            agent.until(lambda: agent.request("GET", path)[0] == 200)
-        else:
-            assert agent.request("GET", path) == (500, b"No cluster leader")
-    finally:
-        agent.stop()

@@ -37,7 +37,6 @@ async def deny_admin(stand: Stand, *more: dict[str, Any]) -> None:
     await stand.write(Kind="service-intentions", Name="web", Sources=[{"Name": "client", "Permissions": permissions}])
 
 
-@pytest.mark.system
 async def test_the_first_path_rule_holds_before_the_listener_normalizes(stand: Stand) -> None:
     port, name = await start_pair(stand), "web-sidecar-proxy"
     await deny_admin(stand)
@@ -48,7 +47,6 @@ async def test_the_first_path_rule_holds_before_the_listener_normalizes(stand: S
     assert ask(port, "/.well-known/a..b%20c?next=//x/../y").status == 200
 
 
-@pytest.mark.system
 async def test_no_normalized_path_is_refused(stand: Stand) -> None:
     await deny_admin(stand)
     port = await start_pair(stand)
@@ -58,7 +56,6 @@ async def test_no_normalized_path_is_refused(stand: Stand) -> None:
 
 
 @pytest.mark.parametrize("place", ["filter_chains", "default_filter_chain"])
-@pytest.mark.system
 async def test_a_custom_listener_gets_normalization_and_tokens_with_its_rules(stand: Stand, place: str) -> None:
     route = {"match": {"prefix": "/"}, "route": {"cluster": "local_app"}}
     manager = {

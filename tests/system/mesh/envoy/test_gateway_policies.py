@@ -45,7 +45,6 @@ def tokens(provider: str, **claims: str) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("envoy_version", ["", "1.26.6"])
-@pytest.mark.system
 async def test_listeners_and_routes_require_tokens(stand: Stand, envoy_version: str) -> None:
     stand.envoy_version = envoy_version
     (okta, sign), (other, sign_other), (_, forge) = issuer("okta"), issuer("other"), issuer("okta")
@@ -92,7 +91,6 @@ async def test_listeners_and_routes_require_tokens(stand: Stand, envoy_version: 
     assert not stand.plane.refused
 
 
-@pytest.mark.system
 async def test_a_connection_from_before_a_policy_needs_a_token_too(stand: Stand) -> None:
     okta, sign = issuer("okta")
     await stand.write(**okta)
@@ -140,7 +138,6 @@ def ask_securely(port: int, context: ssl.SSLContext, server_name: str, host: str
         return 0, b""
 
 
-@pytest.mark.system
 async def test_listeners_ask_for_certificates_and_serve_their_own_hosts_only(stand: Stand) -> None:
     port, public = free_ports(2)
     validations = {
@@ -171,7 +168,6 @@ async def test_listeners_ask_for_certificates_and_serve_their_own_hosts_only(sta
     assert not stand.plane.refused
 
 
-@pytest.mark.system
 async def test_external_services_are_called_with_tls(stand: Stand) -> None:
     port, public = free_ports(2)
     app = await add_outside(stand, "web", tls=await certified(stand, ssl.PROTOCOL_TLS_SERVER, "web.example"))
@@ -212,7 +208,6 @@ def cookies_from(port: int, path: str) -> tuple[str, list[str]]:
         connection.close()
 
 
-@pytest.mark.system
 async def test_rules_keep_sessions_have_faults_and_may_be_ordered(stand: Stand) -> None:
     port, public = free_ports(2)
     await stand.write(Kind="api-gateway", Name="edge", Listeners=[{"Name": "web", "Port": port, "Protocol": "http"}])
@@ -271,7 +266,6 @@ def send_datagram(port: int, size: int = 1, seconds: float = 20) -> str:
             return ""
 
 
-@pytest.mark.system
 async def test_datagrams_are_divided_by_weight_beside_tcp_at_the_same_port(stand: Stand) -> None:
     port, public = free_ports(2)
     listeners = [{"Name": "web", "Port": port, "Protocol": "http"}, {"Name": "dns", "Port": port, "Protocol": "udp"}]
@@ -291,7 +285,6 @@ async def test_datagrams_are_divided_by_weight_beside_tcp_at_the_same_port(stand
     assert not stand.plane.refused
 
 
-@pytest.mark.system
 async def test_cors_without_origins_allows_no_site(stand: Stand) -> None:
     port, public = free_ports(2)
     await stand.write(Kind="api-gateway", Name="edge", Listeners=[{"Name": "open", "Port": port, "Protocol": "http"}])

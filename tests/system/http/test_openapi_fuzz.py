@@ -4,7 +4,7 @@ Consul answers many bad requests with 500, so a status is not a fault by itself;
 an answer of another form, an exception that nothing in the agent expects, an answer that does not come, and memory,
 tasks or descriptors that leak.
 
-    LICTOR_FUZZ_REQUESTS=10000 LICTOR_FUZZ_SEED=7 .venv/bin/python -m pytest tests/agent/http/test_openapi_fuzz.py
+    LICTOR_FUZZ_REQUESTS=10000 LICTOR_FUZZ_SEED=7 .venv/bin/python -m pytest tests/system/http/test_openapi_fuzz.py
 """
 
 from __future__ import annotations
@@ -143,7 +143,6 @@ def _clean(agent: Agent) -> None:
     agent.json("DELETE", "/v1/kv/?recurse")
 
 
-@pytest.mark.system
 @pytest.mark.timeout(max(600, REQUESTS // 5))
 def test_responses_match_the_openapi_document(agent: Agent, tmp_path: Path) -> None:
     load_all_checks()

@@ -1,6 +1,6 @@
 """Garbage at a server's other ports: DNS, RPC and gossip. Mutations of valid messages, and worse.
 
-LICTOR_FUZZ_REQUESTS=20000 LICTOR_FUZZ_SEED=7 .venv/bin/python -m pytest tests/agent/test_hostile_ports.py
+LICTOR_FUZZ_REQUESTS=20000 LICTOR_FUZZ_SEED=7 .venv/bin/python -m pytest tests/system/agent/test_hostile_ports.py
 """
 
 from __future__ import annotations
@@ -86,7 +86,6 @@ def questions() -> list[bytes]:
     return found
 
 
-@pytest.mark.system
 @pytest.mark.timeout(max(300, PACKETS // 20))
 def test_the_dns_port_survives_garbage(agent: Agent, before: Usage) -> None:
     chance = random.Random(SEED)
@@ -145,7 +144,6 @@ def in_a_session(request: bytes) -> bytes:
     return bytes(machine.out)
 
 
-@pytest.mark.system
 @pytest.mark.timeout(max(300, PACKETS // 20))
 def test_the_rpc_port_survives_garbage(agent: Agent, before: Usage) -> None:
     chance = random.Random(SEED)
@@ -220,7 +218,6 @@ def packets(agent: Agent) -> list[bytes]:
     return found + [wire.with_crc(packet) for packet in found]
 
 
-@pytest.mark.system
 @pytest.mark.timeout(max(300, PACKETS // 20))
 def test_the_gossip_port_survives_garbage(agent: Agent, before: Usage) -> None:
     chance = random.Random(SEED)

@@ -1,0 +1,114 @@
+"""A host's connections are redirected through its proxy, and the redirection can be removed."""
+
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+
+import pytest
+
+from mesh.redirection import REMOVE_TABLE, Redirection, compose_script
+from tests.support.netns import Island
+from tests.support.tools import need_program
+
+WANTED = Redirection("4242", 20000, 15001, frozenset((22,)), frozenset((5432,)), frozenset(("10.1.0.0/16",)))
+
+
+@pytest.fixture
+def island() -> Iterator[Island]:
+    with Island() as made:
+        yield made
+
+
+def answers(address: str, port: int, listening: dict[int, socket.socket]) -> int:
+    """The port at which a connection arrives; 0 when nowhere."""
+    try:
+        with socket.create_connection((address, port), 10):
+            for number, server in listening.items():
+                server.settimeout(0)
+                try:
+                    server.accept()[0].close()
+                except BlockingIOError:
+                    continue
+                return number
+    except OSError:
+        return 0
+    return 0
+
+
+def test_only_the_intended_traffic_is_redirected(island: Island) -> None:
+    nft = need_program("nft")
+
+    def apply(text: str) -> None:
+        subprocess.run([nft, "-f", "-"], input=text, text=True, check=True, timeout=30)
+
+    with island.inside():
+        for words in ("address add 10.1.0.1/32 dev lo", "address add 10.2.0.1/32 dev lo"):
+            subprocess.run(["ip", *words.split()], check=True, timeout=30)
+        listening = {port: socket.create_server(("0.0.0.0", port)) for port in (15001, 80, 5432)}
+        apply(compose_script(WANTED))
+        apply(compose_script(WANTED))  # Applying it again changes nothing.
+        assert answers("10.2.0.1", 80, listening) == 15001
+        assert answers("10.2.0.1", 5432, listening) == 5432, "the port is excluded"
+        assert answers("10.1.0.1", 80, listening) == 80, "the network is excluded"
+        assert answers("127.0.0.1", 80, listening) == 80
+        apply(compose_script(WANTED._replace(proxy_user="0")))
+        assert answers("10.2.0.1", 80, listening) == 80, "the proxy's own calls go where they are meant to"
+        apply(compose_script(WANTED))
+        apply(REMOVE_TABLE)
+        apply(REMOVE_TABLE)
+        assert answers("10.2.0.1", 80, listening) == 80
+        for server in listening.values():
+            server.close()
+
+
+def test_ipv6_is_redirected_too(island: Island) -> None:
+    nft = need_program("nft")
+    with island.inside():
+        subprocess.run(["ip", "-6", "address", "add", "fd00::1/128", "dev", "lo", "nodad"], check=True, timeout=30)
+        subprocess.run(["ip", "-6", "address", "add", "fd01::1/128", "dev", "lo", "nodad"], check=True, timeout=30)
+        listening = {port: socket.create_server(("::", port), family=socket.AF_INET6) for port in (15001, 80)}
+        text = compose_script(WANTED._replace(skip_networks=frozenset(("fd01::/16",))))
+        subprocess.run([nft, "-f", "-"], input=text, text=True, check=True, timeout=30)
+        assert answers("fd00::1", 80, listening) == 15001
+        assert answers("fd01::1", 80, listening) == 80, "the network is excluded"
+        assert answers("::1", 80, listening) == 80
+        for server in listening.values():
+            server.close()
+
+
+CONSULS = """
+-N CONSUL_PROXY_OUTPUT
+-N CONSUL_PROXY_REDIRECT
+-A CONSUL_PROXY_REDIRECT -p tcp -j REDIRECT --to-port 15009
+-A CONSUL_PROXY_OUTPUT -j CONSUL_PROXY_REDIRECT
+-A OUTPUT -p tcp -j CONSUL_PROXY_OUTPUT
+-A OUTPUT -p tcp --dport 99 -j ACCEPT
+"""
+"""The iptables rules that Consul's command creates, and one unrelated rule."""
+
+
+@pytest.mark.parametrize("kind", ["nft", "legacy"])
+def test_rules_of_consul_are_replaced_however_the_command_ends(island: Island, kind: str) -> None:
+    iptables = need_program(f"iptables-{kind}")
+    command = [sys.executable, "-m", "agent.cli.main", "connect", "redirect-traffic"]
+    with island.inside():
+        subprocess.run(["ip", "address", "add", "10.2.0.1/32", "dev", "lo"], check=True, timeout=30)
+        listening = {port: socket.create_server(("0.0.0.0", port)) for port in (15001, 15009, 80)}
+        for line in CONSULS.strip().splitlines():
+            subprocess.run([iptables, "-t", "nat", *line.split()], check=True, timeout=30)
+        assert answers("10.2.0.1", 80, listening) == 15009
+        for number in range(8):
+            with subprocess.Popen([*command, "-proxy-inbound-port=20000", "-proxy-uid=4242"]) as process:
+                time.sleep(0.08 * number)
+                process.kill()
+            assert answers("10.2.0.1", 80, listening) in (15001, 15009), "by the old rules or by the new ones"
+        subprocess.run([*command, "-proxy-inbound-port=20000", "-proxy-uid=4242"], check=True, timeout=60)
+        assert answers("10.2.0.1", 80, listening) == 15001
+        subprocess.run([*command, "-undo"], check=True, timeout=60)
+        assert answers("10.2.0.1", 80, listening) == 80
+        left = subprocess.run([f"{iptables}-save"], capture_output=True, text=True, check=True, timeout=30).stdout
+        assert "CONSUL" not in left and "--dport 99" in left
+        for server in listening.values():
+            server.close()
