@@ -37,6 +37,7 @@ from rpc.grpc.server import GrpcServer
 from rpc.listener import MAX_REQUEST, Listener
 from rpc.messages import NOT_FORWARDED, ForwardingInfo
 from rpc.pool import Pool
+from server.acl.agent_offers import AutoConfigOffer, AutoEncryptOffer
 from server.acl.remote import RemoteTokens
 from server.acl.resolver import MANAGEMENT_SECRET_KEY, Resolver
 from server.autopilot.health import Autopilot
@@ -44,16 +45,17 @@ from server.bootstrap import Bootstrap
 from server.certificate_authority.authority import CertificateAuthority
 from server.endpoints.grpc.peering import peering_calls
 from server.endpoints.grpc.subscribe import MAX_CALLS, subscription_methods
+from server.endpoints.loader import load_endpoints
 from server.endpoints.operator import snapshot
 from server.endpoints.operator.rate_limits import EntryWatch
 from server.endpoints.operator.recovery import log_outages
 from server.endpoints.peering.peer_port import serve_peers
-from server.endpoints.registry import load_endpoints
 from server.failed_commands import FailedCommands
 from server.fsm import Fsm
 from server.leader.loop import LeaderLoop
+from server.peering_port import PeerPort
 from server.pools import GossipPools
-from server.query.context import AutoConfigOffer, AutoEncryptOffer, PeerPort, ServerMember
+from server.query.context import ServerMember
 from server.query.dispatch import MAX_DATACENTERS, dispatch
 from server.query.state_cache import StateCache
 from server.raft.driver import RaftNode

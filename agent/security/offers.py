@@ -15,8 +15,8 @@ from model.structs.auto_config import (
     AutoConfigSettings,
     AutoConfigTls,
 )
+from server.acl.agent_offers import AutoConfigOffer, AutoEncryptOffer
 from server.acl.login.jwt_settings import JWT
-from server.query.context import AutoConfigOffer, AutoEncryptOffer
 
 AUTH_METHOD_NAME = "auto_config authorization"
 """The name of the JWT settings in logs; no auth method can have this name."""

@@ -7,7 +7,8 @@ once that server had led or sent its snapshot. `model.compat.log_formats` lists 
 from typing import Any
 
 from model.compat.log_formats import find_requirement
-from server.query.context import Context, require_current_servers
+from server.compat.older_servers import require_current_servers
+from server.query.context import Context
 
 
 def require_known_fields(context: Context, value: Any) -> None:

@@ -13,7 +13,8 @@ from typing import Any
 from model.commands import CommandType
 from model.structs.config_rpc import kind_of
 from model.structs.operator import SystemMetadataEntry, SystemMetadataRequest
-from server.query.context import Context, propose
+from server.query.context import Context
+from server.query.writes import propose
 from server.state.config_entries import content_hash, entry_name
 
 MARKER = "own-config-entries"

@@ -20,7 +20,8 @@ from model.structs.acl import (
 )
 from model.structs.operator import SystemMetadataEntry, SystemMetadataRequest
 from server.acl.resolver import MANAGEMENT_SECRET_KEY
-from server.query.context import Context, propose
+from server.query.context import Context
+from server.query.writes import propose
 
 log = logging.getLogger("lictor.leader")
 

@@ -33,7 +33,8 @@ from model.structs.acl import (
 )
 from model.structs.base import Query
 from rpc.long_poll import Follower, PollSettings
-from server.query.context import Context, propose
+from server.query.context import Context
+from server.query.writes import propose
 from server.raft.errors import RaftError
 
 log = logging.getLogger("lictor.leader")

@@ -16,7 +16,8 @@ from model.store.tables import Watch
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.config_rpc import FederationState, FederationStateRequest, IndexedFederationStates
 from rpc.long_poll import Follower, PollSettings
-from server.query.context import Context, propose
+from server.query.context import Context
+from server.query.writes import propose
 from server.raft.errors import RaftError
 
 log = logging.getLogger("lictor.leader")

@@ -15,11 +15,13 @@ from model.go.time import GoTime
 from model.metrics import METRICS
 from model.structs.kv import ExpireKeysRequest, TombstoneRequest
 from model.structs.operator import AutopilotSetConfigRequest, SystemMetadataEntry, SystemMetadataRequest
+from server.compat.older_servers import require_current_servers
 from server.endpoints.kv.sessions import expire
 from server.endpoints.operator.feature_gates import set_new_defaults
 from server.endpoints.operator.rate_limits import remove_expired_limits
 from server.leader.access import remove_expired_tokens
-from server.query.context import Context, propose, require_current_servers
+from server.query.context import Context
+from server.query.writes import propose
 from server.raft.errors import RaftError
 
 log = logging.getLogger("lictor.leader")

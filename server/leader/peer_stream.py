@@ -61,7 +61,8 @@ from server.leader.imports import (
     remove_all_but,
     remove_empty_nodes,
 )
-from server.query.context import Context, propose
+from server.query.context import Context
+from server.query.writes import propose
 from server.raft.errors import RaftError
 
 W = TypeVar("W", bound=Wire)

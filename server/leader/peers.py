@@ -33,7 +33,9 @@ from rpc.grpc.status import CallError, Code
 from server.endpoints.peering.peers import dialling_context, mesh_gateway_addresses
 from server.leader.imports import remove_all_but, remove_empty_nodes
 from server.leader.peer_stream import PeerStream, Terminated, apply_changes, change_peering
-from server.query.context import STREAM, Context, propose
+from server.peering_port import STREAM
+from server.query.context import Context
+from server.query.writes import propose
 from server.raft.errors import RaftError
 from server.state.peerings import Peerings
 

@@ -17,7 +17,8 @@ from model.structs.catalog_rpc import DeregisterRequest
 from model.structs.operator import Retention
 from server.compat.releases import SERVERS
 from server.leader.reconcile import SERF_CHECK_ID
-from server.query.context import Context, propose
+from server.query.context import Context
+from server.query.writes import propose
 from server.raft.errors import RaftError
 from server.state.catalog import Catalog
 

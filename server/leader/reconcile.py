@@ -23,7 +23,8 @@ from model.structs.base import Empty
 from model.structs.catalog import HealthCheck, NodeService, Weights
 from model.structs.catalog_rpc import DeregisterRequest, RegisterRequest
 from model.structs.operator import RaftStats
-from server.query.context import Context, propose
+from server.query.context import Context
+from server.query.writes import propose
 from server.raft.driver import RaftNode
 from server.raft.errors import ConfigurationError
 from server.raft.node_config import Server

@@ -24,7 +24,8 @@ from model.structs.config_rpc import ConfigEntryRequest, kind_of
 from model.structs.operator import SystemMetadataEntry, SystemMetadataRequest
 from server.compat.newer_fields import require_known_fields
 from server.endpoints.mesh.entry_changes import copy_entry
-from server.query.context import Context, propose
+from server.query.context import Context
+from server.query.writes import propose
 from server.raft.errors import RaftError
 from server.state import stash
 from server.state.config_entries import entry_name

@@ -1,41 +1,22 @@
-"""The interface of the server to its endpoints, and the tables in which they are registered.
-
-Three kinds of endpoints:
-
-- a *read*: a plain function `(context, args, watch) -> reply` whose reply carries its `index`;
-- a *write*: a coroutine `(context, args) -> reply`, run on the leader, which validates and then proposes a command;
-- a *local* call: a coroutine `(context, args) -> reply` that any server handles.
-
-The query path (`reads.py`) adds consistency, blocking and metadata to reads. One that lists rows returns a `Selection`
-instead, of which the reply is built in one order for all: rights before everything else.
-"""
+"""`Context`: the interface through which endpoints and the query path use their server."""
 
 import asyncio
-import functools
-import ssl
-from collections.abc import Awaitable, Callable, Collection, Iterable, MutableMapping, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeVar, cast
+from collections.abc import Awaitable, Collection, Iterable, MutableMapping, Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from gossip.consul import LOG_FORMAT
 from gossip.serf.key_queries import KeyReport
 from kv.session_ttl import SessionTimers
-from model.codec.wire import Wire, WireError
-from model.commands import CommandType, encode_command
-from model.errors import NO_LEADER, RpcError
-from model.store.tables import Watch
-from model.structs.acl import ACLAuthMethod
-from model.structs.auto_config import AutoConfigSettings
+from model.codec.wire import Wire
 from model.structs.coordinate import Coordinate, CoordinateVector
 from model.structs.peering import StreamStatus
-from rpc.grpc.server import Call, Handler, Method
-from rpc.grpc.status import CallError, Code
 from rpc.messages import NOT_FORWARDED, ForwardingInfo
+from server.acl.agent_offers import AutoConfigOffer, AutoEncryptOffer
 from server.acl.resolver import Resolver
 from server.autopilot.health import Autopilot
 from server.certificate_authority.authority import CertificateAuthority
 from server.fsm import Fsm
-from server.query.selection import Selection
-from server.raft.errors import LeadershipLost, ProposalTimeout
+from server.peering_port import PeerPort
 from server.raft.node_config import Server
 from server.request_limits import RequestLimits
 
@@ -74,57 +55,6 @@ class ServerMember(NamedTuple):
     """The newest format of the log that it supports; see `gossip.consul`."""
     release: str = ""
     """Its version of lictor; "" for Consul."""
-
-
-EXCHANGE = "/hashicorp.consul.internal.peerstream.PeerStreamService/ExchangeSecret"
-STREAM = "/hashicorp.consul.internal.peerstream.PeerStreamService/StreamResources"
-"""The calls that peers make."""
-
-
-class PeerPort:
-    """The methods and the certificate of the gRPC port for other clusters.
-
-    Clients that request `server_name` get the certificate of `tls`. Only the leader accepts streams.
-    """
-
-    def __init__(self) -> None:
-        self.server_name = ""
-        self.tls: ssl.SSLContext | None = None
-        self.methods: dict[str, Method] = {}
-
-    @property
-    def handlers(self) -> dict[str, Method]:
-        """The methods of the port; each is forwarded to its current handler."""
-        return {name: self._handler(name) for name in (EXCHANGE, STREAM)}
-
-    def _handler(self, name: str) -> Method:
-        def method(call: Call) -> Handler:
-            handler_method = self.methods.get(name)
-            if handler_method is None:
-                # This code tells clients to try another server at once.
-                raise CallError(Code.FAILED_PRECONDITION, "this server does not lead its cluster")
-            return handler_method(call)
-
-        return method
-
-
-class AutoEncryptOffer(NamedTuple):
-    """The data that client agents receive with a certificate: trusted roots (PEM), and whether to verify hostnames."""
-
-    roots: tuple[str, ...] = ()
-    verify_server_hostname: bool = False
-
-
-class AutoConfigOffer(NamedTuple):
-    """The configuration offered to client agents for a JWT: how it is verified, its required claims, and the settings.
-
-    `roots` (PEM) sign for servers. `settings` returns the settings that are the same for all agents.
-    """
-
-    method: ACLAuthMethod
-    assertions: tuple[str, ...]
-    roots: tuple[str, ...]
-    settings: Callable[[], AutoConfigSettings]
 
 
 class Raft(Protocol):
@@ -367,110 +297,3 @@ class Context(Protocol):
 
     async def fire_event(self, name: str, payload: bytes) -> None:
         """Broadcast a user event (`payload` as Internal.EventFire carries it) to the gossip pool."""
-
-
-async def propose(context: Context, kind: CommandType, request: Wire) -> Any:
-    """Replicate a command and return the result of applying it. Raises RpcError."""
-    try:
-        encoded = encode_command(kind, request)
-    except WireError as error:  # Such as a number of more than 64 bits.
-        raise RpcError(f"failed to encode request: {error}") from None
-    return await context.raft.propose(encoded)
-
-
-async def confirm_leadership(context: Context) -> None:
-    """Wait until the state includes everything that was committed. Raises NotLeader, RpcError.
-
-    A write needs this if it answers from the state without proposing anything: there may be a new leader already.
-    """
-    try:
-        await context.raft.read_barrier(context.limits.hold_timeout)
-    except (LeadershipLost, ProposalTimeout):
-        raise RpcError(NO_LEADER) from None
-
-
-C = TypeVar("C", bound=Callable[..., Awaitable[Any]])
-
-
-def find_older_servers(context: Context, log_format: int) -> list[str]:
-    """Return the names of the servers that do not support `log_format`."""
-    return [
-        member.name
-        for member in context.server_members()
-        if member.status in ("alive", "failed") and member.log_format < log_format
-    ]
-
-
-def require_current_servers(context: Context, what: str, log_format: int) -> None:
-    """Raise RpcError while a server lacks `log_format`: it would drop `what` from the log, or stop at it."""
-    if older := find_older_servers(context, log_format):
-        raise RpcError(f"{what} need newer servers: upgrade {', '.join(sorted(older))} first")
-
-
-def one_at_a_time(function: C) -> C:
-    """Serialize a write whose validation depends on rows that must not change before it is applied.
-
-    For commands that cannot check this themselves. It keeps a row that was just deleted from coming back.
-    """
-
-    @functools.wraps(function)
-    async def run_serially(context: Context, args: Any) -> Any:
-        async with context.edits:
-            await confirm_leadership(context)
-            return await function(context, args)
-
-    return cast(C, run_serially)
-
-
-ReadFunction = Callable[[Context, Any, Watch | None], Any]
-CallFunction = Callable[[Context, Any], Awaitable[Any]]
-READS: dict[str, ReadFunction] = {}
-WRITES: dict[str, CallFunction] = {}
-LOCAL: dict[str, CallFunction] = {}
-FOLLOW_UPS: dict[str, Callable[[Context, Any, Any], Awaitable[Any]]] = {}
-"""Steps after a read, before its reply is sent: `(context, args, reply) -> reply`."""
-
-R = TypeVar("R", bound=Callable[..., Any])
-
-
-def _register_in(
-    table: dict[str, Any], method: str, tables: Sequence[dict[str, Any]] = (READS, WRITES, LOCAL)
-) -> Callable[[R], R]:
-    def register(function: R) -> R:
-        if any(method in registered for registered in tables):
-            raise ValueError(f"{method} is registered twice")
-        table[method] = function
-        return function
-
-    return register
-
-
-def read(method: str) -> Callable[[R], R]:
-    """Register a read: `(context, args, watch) -> reply`, or a Selection, from which the reply is built here."""
-
-    def register(function: R) -> R:
-        def run(context: Context, args: Any, watch: Watch | None) -> Any:
-            result = function(context, args, watch)
-            return result.build_reply(context.fsm.store) if isinstance(result, Selection) else result
-
-        _register_in(READS, method)(run)
-        return function
-
-    return register
-
-
-def follow_up(method: str) -> Callable[[R], R]:
-    """Register a step after a read: `async (context, args, reply) -> reply`, because a read itself makes no
-    calls.
-    """
-    return _register_in(FOLLOW_UPS, method, (FOLLOW_UPS,))
-
-
-def write(method: str) -> Callable[[R], R]:
-    """Register a call that only the leader handles: `async (context, args) -> reply`."""
-    return _register_in(WRITES, method)
-
-
-def local(method: str) -> Callable[[R], R]:
-    """Register a call that any server handles: `async (context, args) -> reply`."""
-    return _register_in(LOCAL, method)

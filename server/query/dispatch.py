@@ -17,8 +17,9 @@ from model.structs.base import Query
 from model.targets import describe_target
 from rpc.caller import Finish
 from rpc.messages import NOT_FORWARDED, ForwardingInfo
-from server.query.context import FOLLOW_UPS, LOCAL, READS, WRITES, Context
+from server.query.context import Context
 from server.query.reads import Deposed, Finished, can_serve_reads, run_read
+from server.query.registry import FOLLOW_UPS, LOCAL, READS, WRITES
 from server.raft.errors import LeadershipTransferInProgress, NotLeader, RaftError
 
 _WRITE_TIMES = {

@@ -23,9 +23,11 @@ from model.structs.base import Query
 from model.structs.operator import AppliedIndex
 from rpc.caller import Finish
 from rpc.replies import QUERIES, CachedQuery, Encoder, T, Waiter
+from server.compat.older_servers import find_older_servers
 from server.query.barrier import SharedReadBarrier
-from server.query.context import FOLLOW_UPS, Context, find_older_servers
+from server.query.context import Context
 from server.query.reads import can_serve_reads, make_reply, was_restored_lately
+from server.query.registry import FOLLOW_UPS
 from server.query.waiters import ReadWaiter
 from server.raft.errors import RaftError
 

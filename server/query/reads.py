@@ -20,7 +20,9 @@ from model.metrics import METRICS
 from model.structs.base import Meta, Query
 from rpc.caller import Finish
 from rpc.replies import QUERIES, WouldBlock
-from server.query.context import READS, Context, confirm_leadership
+from server.query.context import Context
+from server.query.registry import READS
+from server.query.writes import confirm_leadership
 
 if TYPE_CHECKING:
     from server.query.state_cache import StateReply

@@ -30,7 +30,7 @@ from model.store.tables import ChangesDuringRead, IndexRead, Topic, Watch
 from model.structs.base import Meta, Query, index_of
 from rpc.replies import QUERIES, Encoder, T, WouldBlock, bare_query, key_of, size_of
 from server.query.barrier import SharedReadBarrier
-from server.query.context import FOLLOW_UPS, READS, Context
+from server.query.context import Context
 from server.query.follower_reads import FollowerReads
 from server.query.reads import (
     Unanswered,
@@ -43,6 +43,7 @@ from server.query.reads import (
     was_restored_lately,
     with_meta,
 )
+from server.query.registry import FOLLOW_UPS, READS
 from server.query.waiters import Deadlines, ReadWaiter
 from server.raft.errors import RaftError
 

@@ -37,7 +37,9 @@ from server.compat.newer_fields import require_known_fields
 from server.endpoints.acl.tokens import HIDDEN_SECRET
 from server.endpoints.acl.validation import check_logins_enabled, generate_id, is_uuid
 from server.query.authorizer import authorizer
-from server.query.context import Context, one_at_a_time, propose, read, write
+from server.query.context import Context
+from server.query.registry import read, write
+from server.query.writes import one_at_a_time, propose
 from server.state.acl import check_uuid
 
 _METHOD_NAME = re.compile(r"[A-Za-z0-9\-_]{1,128}", re.ASCII)

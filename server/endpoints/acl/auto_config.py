@@ -16,7 +16,8 @@ from server.certificate_authority.authority import LeafIdentity
 from server.endpoints.acl.tokens import create_token
 from server.endpoints.acl.validation import normalize_node_identities
 from server.endpoints.mesh import connect_ca
-from server.query.context import Context, write
+from server.query.context import Context
+from server.query.registry import write
 from server.state.acl import is_expired
 
 log = logging.getLogger("lictor.auto_config")

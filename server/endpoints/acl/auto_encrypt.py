@@ -7,7 +7,8 @@ from model.structs.connect import CASignRequest, SignedResponse
 from server.certificate_authority.authority import LeafIdentity
 from server.endpoints.mesh import connect_ca
 from server.query.authorizer import authorizer
-from server.query.context import Context, write
+from server.query.context import Context
+from server.query.registry import write
 
 NOT_ALLOWED = "AutoEncrypt.AllowTLS must be enabled in order to use this endpoint"
 

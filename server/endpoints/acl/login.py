@@ -38,7 +38,9 @@ from server.acl.login.oidc import LoginAttempt
 from server.acl.login.oidc_settings import OIDC
 from server.endpoints.acl.tokens import create_token
 from server.endpoints.acl.validation import check_logins_enabled
-from server.query.context import Context, propose, read, write
+from server.query.context import Context
+from server.query.registry import read, write
+from server.query.writes import propose
 from server.state.acl import Acl
 
 log = logging.getLogger("lictor.acl")

@@ -31,7 +31,9 @@ from model.structs.acl import (
 )
 from server.endpoints.acl.validation import check_enabled, check_policy_name, generate_id, is_uuid
 from server.query.authorizer import authorizer
-from server.query.context import Context, local, one_at_a_time, propose, read, write
+from server.query.context import Context
+from server.query.registry import local, read, write
+from server.query.writes import one_at_a_time, propose
 from server.state.acl import check_uuid
 
 _STUB_FIELDS = ACLPolicyListStub.__struct_fields__

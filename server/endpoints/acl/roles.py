@@ -32,7 +32,9 @@ from server.endpoints.acl.validation import (
     normalize_service_identities,
 )
 from server.query.authorizer import authorizer
-from server.query.context import Context, one_at_a_time, propose, read, write
+from server.query.context import Context
+from server.query.registry import read, write
+from server.query.writes import one_at_a_time, propose
 from server.state.acl import check_uuid
 
 

@@ -45,7 +45,9 @@ from server.endpoints.acl.validation import (
     normalize_service_identities,
 )
 from server.query.authorizer import Authorizer, authorizer
-from server.query.context import Context, confirm_leadership, propose, read, write
+from server.query.context import Context
+from server.query.registry import read, write
+from server.query.writes import confirm_leadership, propose
 from server.state.acl import check_uuid, is_expired
 
 log = logging.getLogger("lictor.acl")

@@ -42,8 +42,9 @@ from server.endpoints.discovery.registration import check_metadata, modifies_nod
 from server.endpoints.kv.session_checks import require_known_check
 from server.endpoints.mesh.gateways import connect_instances, services_behind
 from server.query.authorizer import Authorizer, authorizer
-from server.query.context import Context, local, propose, read, write
+from server.query.context import Context
 from server.query.reads import Unanswered
+from server.query.registry import local, read, write
 from server.query.selection import (
     Selection,
     instance_read_check,
@@ -54,6 +55,7 @@ from server.query.selection import (
     rows_with_central_defaults,
     with_central_defaults,
 )
+from server.query.writes import propose
 from server.state.catalog_tables import Instance, flatten, tags_by_name
 from server.state.store import Store
 

@@ -12,7 +12,8 @@ from model.structs.coordinate import (
 )
 from server.endpoints.discovery.catalog_rights import stored_node_name
 from server.query.authorizer import Authorizer, authorizer
-from server.query.context import Context, local, read, write
+from server.query.context import Context
+from server.query.registry import local, read, write
 from server.state.small_tables import is_valid
 
 DIMENSIONS = 8

@@ -17,8 +17,9 @@ from model.structs.catalog_rpc import (
 from server.endpoints.discovery.health_filter import filter_by_health
 from server.endpoints.mesh.gateways import api_gateway_instances, connect_instances, ingress_instances
 from server.query.authorizer import Authorizer, authorizer
-from server.query.context import Context, read
+from server.query.context import Context
 from server.query.reads import Unanswered
+from server.query.registry import read
 from server.query.selection import (
     Selection,
     instance_read_check,

@@ -24,7 +24,8 @@ from model.structs.catalog_rpc import (
 )
 from server.endpoints.mesh.gateways import services_behind
 from server.query.authorizer import Authorizer, authorizer
-from server.query.context import Context, local, read
+from server.query.context import Context
+from server.query.registry import local, read
 from server.query.selection import Selection, instance_read_check
 from server.state.catalog_tables import CatalogTables, Instance
 

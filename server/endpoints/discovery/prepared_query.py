@@ -28,8 +28,10 @@ from server.endpoints.discovery.failover import execute_failover
 from server.endpoints.discovery.health import filter_visible
 from server.endpoints.mesh.gateways import connect_instances
 from server.query.authorizer import Authorizer, authorizer
-from server.query.context import Context, follow_up, one_at_a_time, propose, read, write
+from server.query.context import Context
+from server.query.registry import follow_up, read, write
 from server.query.selection import matches_meta, sort_by_distance
+from server.query.writes import one_at_a_time, propose
 from server.state.store import Store
 
 REDACTED = "<hidden>"

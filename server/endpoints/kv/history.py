@@ -9,7 +9,8 @@ from model.store.tables import Watch
 from model.structs.kv import Author, DirEntry, IndexedDirEntries, IndexedKeyChanges, KeyChange, KeyHistoryRequest
 from server.endpoints.kv.keys import check_list_policy
 from server.query.authorizer import Authorizer, authorizer
-from server.query.context import Context, read
+from server.query.context import Context
+from server.query.registry import read
 
 
 def _open_history(context: Context, args: KeyHistoryRequest, watch: Watch | None) -> tuple[KvHistory, Authorizer]:

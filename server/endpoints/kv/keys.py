@@ -11,8 +11,11 @@ from model.go.time import GoTime
 from model.load import USAGE
 from model.store.tables import Watch
 from model.structs.kv import Author, DirEntry, IndexedDirEntries, IndexedKeyList, KeyListRequest, KeyRequest, KVSRequest
+from server.compat.older_servers import find_older_servers, require_current_servers
 from server.query.authorizer import Authorizer, authorizer
-from server.query.context import Context, find_older_servers, propose, read, require_current_servers, write
+from server.query.context import Context
+from server.query.registry import read, write
+from server.query.writes import propose
 from server.state.store import Store
 
 LOCK_ATTEMPTS = 5

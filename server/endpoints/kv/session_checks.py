@@ -12,7 +12,8 @@ from model.structs.catalog import HealthCheck
 from model.structs.session import Session
 from model.structs.txn import TxnCheckOp, TxnOp, TxnRequest
 from server.compat.newer_fields import require_known_fields
-from server.query.context import Context, propose
+from server.query.context import Context
+from server.query.writes import propose
 
 TYPE = "session"
 

@@ -12,7 +12,9 @@ from model.structs.session import IndexedSessions, Session, SessionRequest, Sess
 from server.endpoints.discovery.catalog_rights import stored_node_name
 from server.endpoints.kv.session_checks import prepare_checks, restore_checks
 from server.query.authorizer import Authorizer, authorizer
-from server.query.context import Context, confirm_leadership, propose, read, write
+from server.query.context import Context
+from server.query.registry import read, write
+from server.query.writes import confirm_leadership, propose
 
 
 @write("Session.Apply")

@@ -29,8 +29,10 @@ from server.endpoints.discovery.registration import (
 from server.endpoints.kv.keys import LOCK_ATTEMPTS, find_author, judged_at
 from server.endpoints.kv.session_checks import require_known_check
 from server.query.authorizer import Authorizer, authorizer
-from server.query.context import Context, propose, read, write
+from server.query.context import Context
 from server.query.reads import Unanswered
+from server.query.registry import read, write
+from server.query.writes import propose
 from server.state import txn
 from server.state.store import Store
 

@@ -43,10 +43,13 @@ from model.structs.config_rpc import (
     kind_of,
 )
 from model.structs.operator import SystemMetadataEntry, SystemMetadataRequest
+from server.compat.older_servers import require_current_servers
 from server.endpoints.mesh.config_entries import check_overrides
 from server.endpoints.mesh.entry_rights import authorize_entry, can_read, require_read, require_write
 from server.query.authorizer import Authorizer, authorizer
-from server.query.context import WRITES, Context, propose, read, require_current_servers, write
+from server.query.context import Context
+from server.query.registry import WRITES, read, write
+from server.query.writes import propose
 from server.state.store import Store
 
 MAX_ATTEMPTS = 10

@@ -35,8 +35,10 @@ from server.endpoints.mesh.entry_changes import write_entry
 from server.endpoints.mesh.entry_rights import authorize_entry, can_read, require_read, require_write
 from server.endpoints.operator.rate_limits import check_limit
 from server.query.authorizer import Authorizer, authorizer
-from server.query.context import Context, confirm_leadership, read, write
+from server.query.context import Context
+from server.query.registry import read, write
 from server.query.selection import Selection
+from server.query.writes import confirm_leadership
 from server.state.config_entries import entry_name, with_hash
 
 

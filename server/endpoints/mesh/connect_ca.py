@@ -10,7 +10,8 @@ from model.structs.connect import CAConfiguration, CARequest, CASignRequest, Ind
 from server.certificate_authority.authority import LeafIdentity
 from server.certificate_authority.providers import redact_config
 from server.query.authorizer import authorizer
-from server.query.context import Context, read, write
+from server.query.context import Context
+from server.query.registry import read, write
 
 
 @read("ConnectCA.Roots")

@@ -7,7 +7,8 @@ from model.errors import CONNECT_NOT_ENABLED, RpcError
 from model.store.tables import Watch
 from model.structs.discovery_chain import DiscoveryChainRequest, DiscoveryChainResponse
 from server.query.authorizer import authorizer
-from server.query.context import Context, read
+from server.query.context import Context
+from server.query.registry import read
 
 
 @read("DiscoveryChain.Get")

@@ -23,7 +23,8 @@ from model.structs.config_rpc import ConfigEntryRequest, kind_of
 from model.structs.intentions import IntentionRequest
 from server.compat import earlier_rules
 from server.compat.releases import Release
-from server.query.context import Context, propose
+from server.query.context import Context
+from server.query.writes import propose
 from server.state.config_entries import ConfigEntries, entry_name
 
 MAX_ATTEMPTS = 10

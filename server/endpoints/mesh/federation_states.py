@@ -16,7 +16,9 @@ from model.structs.config_rpc import (
 )
 from server.endpoints.discovery.health import filter_visible
 from server.query.authorizer import authorizer
-from server.query.context import Context, propose, read, write
+from server.query.context import Context
+from server.query.registry import read, write
+from server.query.writes import propose
 
 
 @write("FederationState.Apply")

@@ -26,7 +26,8 @@ from server.compat.newer_fields import require_known_fields
 from server.endpoints.mesh.entry_changes import change_intention
 from server.endpoints.mesh.entry_rights import require_destination
 from server.query.authorizer import Authorizer, authorizer
-from server.query.context import Context, read, write
+from server.query.context import Context
+from server.query.registry import read, write
 from server.query.selection import Selection
 from server.state.store import Store
 

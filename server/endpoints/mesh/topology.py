@@ -32,7 +32,8 @@ from server.endpoints.discovery.health import filter_visible
 from server.endpoints.mesh.gateways import services_behind
 from server.endpoints.mesh.intentions import all_intentions
 from server.query.authorizer import Authorizer, authorizer
-from server.query.context import Context, read
+from server.query.context import Context
+from server.query.registry import read
 from server.state.store import Store
 
 _SERVER_SERVICE = "consul"

@@ -6,7 +6,9 @@ from model.commands import CommandType
 from model.errors import RpcError
 from model.structs.operator import AssignVirtualIPsRequest, AssignVirtualIPsResponse
 from server.query.authorizer import authorizer
-from server.query.context import Context, propose, write
+from server.query.context import Context
+from server.query.registry import write
+from server.query.writes import propose
 
 MAX_ADDRESSES = 8
 

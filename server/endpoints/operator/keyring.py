@@ -11,7 +11,8 @@ from gossip.wire import GossipError
 from model.errors import RpcError
 from model.structs.operator import KeyringRequest, KeyringResponse, KeyringResponses
 from server.query.authorizer import authorizer
-from server.query.context import Context, local
+from server.query.context import Context
+from server.query.registry import local
 
 ACCESS = {"list": "read", "install": "write", "use": "write", "remove": "write"}
 QUERIES = {

@@ -4,7 +4,8 @@ from model.load import ANY, KEPT_ROWS, LOAD, Key, Row, merge_small
 from model.structs.operator import LoadReport, LoadRequest, LoadRow
 from model.targets import ELLIPSIS
 from server.query.authorizer import Authorizer, authorizer
-from server.query.context import Context, local
+from server.query.context import Context
+from server.query.registry import local
 
 UNKNOWN_TOKEN = "unknown token"
 HIDDEN = "(hidden)"

@@ -11,8 +11,9 @@ from server.autopilot.health import collect_stats
 from server.endpoints.operator.status import local_raft_stats
 from server.outage import LiveServer, VoterStatus, assess_voters, find_most_recent, has_quorum, summarize
 from server.query.authorizer import authorizer
-from server.query.context import Context, local
+from server.query.context import Context
 from server.query.reads import can_serve_reads
+from server.query.registry import local
 from server.raft.errors import ConfigurationError
 from server.raft.node_config import Server
 

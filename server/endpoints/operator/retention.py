@@ -15,8 +15,11 @@ from model.structs.operator import (
     SystemMetadataEntry,
     SystemMetadataRequest,
 )
+from server.compat.older_servers import require_current_servers
 from server.query.authorizer import authorizer
-from server.query.context import Context, one_at_a_time, propose, read, require_current_servers, write
+from server.query.context import Context
+from server.query.registry import read, write
+from server.query.writes import one_at_a_time, propose
 from server.state.small_tables import RETENTION
 
 MAX_HISTORY_BYTES = 64 << 20

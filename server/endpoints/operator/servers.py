@@ -24,7 +24,9 @@ from model.structs.operator import (
 )
 from server.compat.releases import SERVERS
 from server.query.authorizer import authorizer
-from server.query.context import Context, propose, read, write
+from server.query.context import Context
+from server.query.registry import read, write
+from server.query.writes import propose
 from server.raft.errors import NotLeader, RaftError
 
 

@@ -15,9 +15,10 @@ from model.errors import RpcError
 from model.go.errors import go_text
 from model.structs.operator import SnapshotRequest, SnapshotResponse
 from rpc.snapshot_stream import RESTORE, SAVE, spool
+from server.compat.older_servers import find_older_servers
 from server.fsm import Fsm, restore_command
 from server.query.authorizer import authorizer
-from server.query.context import Context, find_older_servers
+from server.query.context import Context
 from server.raft.errors import RaftError
 from server.snapshot_archive import ArchiveError, ArchiveMeta, ArchiveServer, read_archive, write_archive
 from server.state import stash

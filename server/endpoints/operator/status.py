@@ -9,8 +9,10 @@ from model.go.durations import SECOND
 from model.structs.base import Empty
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.operator import AppliedIndex, RaftStats
-from server.query.context import Context, confirm_leadership, local
+from server.query.context import Context
 from server.query.reads import can_serve_reads
+from server.query.registry import local
+from server.query.writes import confirm_leadership
 from server.raft.errors import RaftError
 
 

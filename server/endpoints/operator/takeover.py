@@ -16,7 +16,8 @@ from server.autopilot.health import collect_stats
 from server.endpoints.operator.servers import NOT_A_MEMBER
 from server.endpoints.operator.status import local_raft_stats
 from server.query.authorizer import authorizer
-from server.query.context import Context, local
+from server.query.context import Context
+from server.query.registry import local
 from server.raft.errors import ConfigurationError
 from server.takeover import Member, MemberKind, describe_members, find_candidates, find_obstacles
 

@@ -21,7 +21,8 @@ from model.structs.peering import (
     ServiceConsumers,
 )
 from server.query.authorizer import Authorizer, authorizer
-from server.query.context import Context, read
+from server.query.context import Context
+from server.query.registry import read
 from server.query.selection import Selection
 
 PROXY_SUFFIX = "-sidecar-proxy"

@@ -22,7 +22,8 @@ from rpc.grpc.server import Call, coroutine
 from rpc.grpc.status import CallError, Code
 from server.acl.resolver import MANAGEMENT_SECRET_KEY
 from server.endpoints.peering.peers import WRONG_SECRET
-from server.query.context import EXCHANGE, Context
+from server.peering_port import EXCHANGE
+from server.query.context import Context
 
 log = logging.getLogger("lictor.peering")
 

@@ -48,8 +48,11 @@ from model.structs.peering import (
 from rpc.contexts import trusting_context
 from rpc.grpc import client
 from rpc.grpc.status import CallError
+from server.peering_port import EXCHANGE
 from server.query.authorizer import authorizer
-from server.query.context import EXCHANGE, Context, one_at_a_time, propose, read, write
+from server.query.context import Context
+from server.query.registry import read, write
+from server.query.writes import one_at_a_time, propose
 
 MAX_TOKEN = 256 << 10
 MAX_ADDRESSES = 64

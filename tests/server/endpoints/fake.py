@@ -17,9 +17,10 @@ from server.acl.login.verifier import Verifier
 from server.acl.resolver import Resolver
 from server.acl.settings import AclSettings
 from server.autopilot.health import Autopilot
-from server.endpoints.registry import load_endpoints
+from server.endpoints.loader import load_endpoints
 from server.fsm import Fsm
-from server.query.context import Limits, PeerPort, ServerMember
+from server.peering_port import PeerPort
+from server.query.context import Limits, ServerMember
 from server.query.dispatch import dispatch
 from server.query.state_cache import StateCache
 from server.raft.errors import ConfigurationError, NotLeader

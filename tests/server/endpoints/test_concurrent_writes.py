@@ -23,7 +23,7 @@ from model.structs.txn import TxnKVOp, TxnOp
 from rpc.snapshot_stream import RESTORE
 from server.certificate_authority.authority import CertificateAuthority
 from server.endpoints.operator.snapshot import handle_snapshot
-from server.query.context import WRITES
+from server.query.registry import WRITES
 from server.snapshot_archive import ArchiveMeta, write_archive
 from tests.server.endpoints.acl_server import ROOT, AclServer, acl_server
 from tests.server.endpoints.fake import FakeServer

@@ -49,7 +49,7 @@ from model.structs.txn import TxnCheckOp, TxnKVOp, TxnNodeOp, TxnOp, TxnServiceO
 from rpc.pool import Pool
 from rpc.snapshot_stream import RESTORE, SAVE, send_request
 from server.query import dispatch  # noqa: F401  (registers all methods)
-from server.query.context import LOCAL, READS, WRITES
+from server.query.registry import LOCAL, READS, WRITES
 from tests.server.acl.login.tokens import pem, rsa_key
 from tests.support.certificates import Authority
 from tests.support.veiled import NODE, OTHER, ROOT, SHOWN, UNKNOWN, Veiled, veiled_agent

@@ -18,7 +18,7 @@ from model.structs.routing import ServiceRouterConfigEntry
 from server.compat import own_entries
 from server.leader.configuration_replication import ConfigurationReplication, diff_entries
 from server.leader.gateway_controller import GatewayController
-from server.query.context import propose
+from server.query.writes import propose
 from tests.server.endpoints.fake import FakeServer
 from tests.server.leader.config_secondary import Secondary
 

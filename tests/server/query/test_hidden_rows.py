@@ -20,7 +20,7 @@ from model.structs.intentions import SourceIntention
 from model.structs.kv import DirEntry
 from model.structs.queries import PreparedQuery, ServiceQuery
 from model.structs.txn import TxnCheckOp, TxnKVOp, TxnNodeOp, TxnOp, TxnServiceOp
-from server.query.context import READS
+from server.query.registry import READS
 from tests.server.endpoints.acl_server import ROOT, AclServer, acl_server, refusal
 
 RULES = """

@@ -13,7 +13,7 @@ from model.structs.kv import DirEntry
 from model.structs.session import Session
 from model.structs.txn import TxnNodeOp, TxnOp, TxnServiceOp
 from server.leader.housekeeping import Housekeeping
-from server.query.context import LOCAL, READS, WRITES
+from server.query.registry import LOCAL, READS, WRITES
 from server.raft.errors import NotLeader
 from server.raft.node_config import Server
 from tests.server.endpoints.fake import FakeServer

@@ -36,7 +36,8 @@ from server.endpoints.mesh.entry_changes import copy_entry
 from server.endpoints.operator.snapshot import handle_snapshot
 from server.fsm import read_records
 from server.leader.stash_recovery import StashRecovery
-from server.query.context import ServerMember, propose
+from server.query.context import ServerMember
+from server.query.writes import propose
 from server.snapshot_archive import ArchiveMeta, read_archive, write_archive
 from server.state.stash import PREFIX, list_stashed
 from server.state.store import Store

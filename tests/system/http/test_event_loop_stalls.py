@@ -21,7 +21,7 @@ from model.errors import RpcError
 from model.methods import METHODS
 from model.structs.base import Query
 from rpc.pool import Pool
-from server.query.context import READS
+from server.query.registry import READS
 from tests.support.large_state import archive
 from tests.support.process import Agent
 from tests.system.http.stalling_agent import REPORTS, STALL

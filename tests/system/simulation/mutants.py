@@ -19,7 +19,7 @@ from rpc.router import is_retryable
 from server.endpoints.kv import sessions
 from server.fsm import Fsm
 from server.leader.housekeeping import Housekeeping
-from server.query import context, dispatch, reads
+from server.query import dispatch, reads, writes
 from server.query.follower_reads import FollowerReads
 from server.query.state_cache import StateCache
 from server.raft.applier import Applier
@@ -69,7 +69,7 @@ MUTANTS = {
     # Outcomes of writes
     "answer-without-leading": Mutant(
         "acknowledged write",
-        context.confirm_leadership,
+        writes.confirm_leadership,
         "await context.raft.read_barrier(context.limits.hold_timeout)",
         "pass",
         "settings",

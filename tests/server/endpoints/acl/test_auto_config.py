@@ -7,8 +7,8 @@ from mesh.identity.spiffe import AgentIdentity
 from model.errors import RpcError
 from model.structs.acl import ACLAuthMethod
 from model.structs.auto_config import AutoConfigAcl, AutoConfigSettings
+from server.acl.agent_offers import AutoConfigOffer
 from server.acl.login.jwt_settings import JWT
-from server.query.context import AutoConfigOffer
 from tests.server.acl.login.tokens import pem, rsa_key, sign, usual
 from tests.server.certificate_authority.mesh_server import MeshServer
 

@@ -11,7 +11,8 @@ from mesh.documents.submissions import MAX_DOCUMENT
 from model.commands import CommandType
 from model.errors import RpcError
 from model.structs.config_entries import ServiceConfigEntry
-from server.query.context import WRITES, ServerMember
+from server.query.context import ServerMember
+from server.query.registry import WRITES
 from tests.server.endpoints.acl_server import ROOT, AclServer, acl_server, refusal
 from tests.server.endpoints.fake import FakeServer
 

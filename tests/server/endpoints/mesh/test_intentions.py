@@ -19,7 +19,7 @@ from model.structs.intentions import (
     SourceIntention,
 )
 from server.endpoints.mesh import entry_changes
-from server.query.context import READS
+from server.query.registry import READS
 from tests.server.endpoints.fake import FakeServer
 
 OTHERS = 300

@@ -1,0 +1,69 @@
+"""The tables of endpoints by RPC method, and the decorators that fill them.
+
+There are three kinds of endpoints:
+
+- A *read* is a plain function `(context, args, watch) -> reply`. The query path adds consistency, blocking and
+  metadata. A read that lists rows returns a `Selection`, so that permissions are applied before any other criterion.
+- A *write* is a coroutine `(context, args) -> reply`. It runs on the leader, validates, and proposes a command.
+- A *local* call is a coroutine `(context, args) -> reply` that runs on the server which receives it.
+"""
+
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any, TypeVar
+
+from model.store.tables import Watch
+from server.query.context import Context
+from server.query.selection import Selection
+
+ReadFunction = Callable[[Context, Any, Watch | None], Any]
+CallFunction = Callable[[Context, Any], Awaitable[Any]]
+READS: dict[str, ReadFunction] = {}
+WRITES: dict[str, CallFunction] = {}
+LOCAL: dict[str, CallFunction] = {}
+FOLLOW_UPS: dict[str, Callable[[Context, Any, Any], Awaitable[Any]]] = {}
+"""Steps after a read, before its reply is sent: `(context, args, reply) -> reply`."""
+
+R = TypeVar("R", bound=Callable[..., Any])
+
+
+def _register_in(
+    table: dict[str, Any], method: str, tables: Sequence[dict[str, Any]] = (READS, WRITES, LOCAL)
+) -> Callable[[R], R]:
+    def register(function: R) -> R:
+        if any(method in registered for registered in tables):
+            raise ValueError(f"{method} is registered twice")
+        table[method] = function
+        return function
+
+    return register
+
+
+def read(method: str) -> Callable[[R], R]:
+    """Register a read: `(context, args, watch) -> reply`, or a Selection, from which the reply is built here."""
+
+    def register(function: R) -> R:
+        def run(context: Context, args: Any, watch: Watch | None) -> Any:
+            result = function(context, args, watch)
+            return result.build_reply(context.fsm.store) if isinstance(result, Selection) else result
+
+        _register_in(READS, method)(run)
+        return function
+
+    return register
+
+
+def follow_up(method: str) -> Callable[[R], R]:
+    """Register a step after a read: `async (context, args, reply) -> reply`, because a read itself makes no
+    calls.
+    """
+    return _register_in(FOLLOW_UPS, method, (FOLLOW_UPS,))
+
+
+def write(method: str) -> Callable[[R], R]:
+    """Register a call that only the leader handles: `async (context, args) -> reply`."""
+    return _register_in(WRITES, method)
+
+
+def local(method: str) -> Callable[[R], R]:
+    """Register a call that any server handles: `async (context, args) -> reply`."""
+    return _register_in(LOCAL, method)

@@ -1,0 +1,49 @@
+"""The steps that writes have in common: proposing a command, confirming leadership, and running one at a time."""
+
+import functools
+from collections.abc import Awaitable, Callable
+from typing import Any, TypeVar, cast
+
+from model.codec.wire import Wire, WireError
+from model.commands import CommandType, encode_command
+from model.errors import NO_LEADER, RpcError
+from server.query.context import Context
+from server.raft.errors import LeadershipLost, ProposalTimeout
+
+
+async def propose(context: Context, kind: CommandType, request: Wire) -> Any:
+    """Replicate a command and return the result of applying it. Raises RpcError."""
+    try:
+        encoded = encode_command(kind, request)
+    except WireError as error:  # Such as a number of more than 64 bits.
+        raise RpcError(f"failed to encode request: {error}") from None
+    return await context.raft.propose(encoded)
+
+
+async def confirm_leadership(context: Context) -> None:
+    """Wait until the state includes everything that was committed. Raises NotLeader, RpcError.
+
+    A write needs this if it answers from the state without proposing anything: there may be a new leader already.
+    """
+    try:
+        await context.raft.read_barrier(context.limits.hold_timeout)
+    except (LeadershipLost, ProposalTimeout):
+        raise RpcError(NO_LEADER) from None
+
+
+C = TypeVar("C", bound=Callable[..., Awaitable[Any]])
+
+
+def one_at_a_time(function: C) -> C:
+    """Serialize a write whose validation depends on rows that must not change before it is applied.
+
+    For commands that cannot check this themselves. It keeps a row that was just deleted from coming back.
+    """
+
+    @functools.wraps(function)
+    async def run_serially(context: Context, args: Any) -> Any:
+        async with context.edits:
+            await confirm_leadership(context)
+            return await function(context, args)
+
+    return cast(C, run_serially)
