@@ -254,7 +254,7 @@ NAMES: dict[str, Callable[[Any, str, Flags], list[str]]] = {
 
 def completion(flags: Flags) -> int:
     """Print the completion script of a shell."""
-    from agent.cli.flags import fail
+    from agent.cli.output import fail
     from agent.cli.shell_completion import SCRIPTS
 
     if len(flags.arguments) != 1 or flags.arguments[0] not in SCRIPTS:

@@ -1,12 +1,10 @@
 """Parses flags as Go does: `-flag value`, `-flag=value`, `--flag`, `-flag=false`, always before the arguments."""
 
-import sys
 from collections.abc import Callable
 from typing import Any
 
-from agent.cli.command import HTTP_FLAGS, Command, Flag
+from agent.cli.command import Flag
 from agent.cli.errors import CommandError
-from agent.cli.terminal import printable
 from model.go.booleans import BOOLEANS, TRUE
 
 HELP = ("h", "help")
@@ -148,19 +146,6 @@ _PARSERS: dict[str, Callable[[str], Any]] = {
 """The parsers of flags' values; all raise ValueError."""
 
 
-def format_columns(rows: list[list[str]]) -> list[str]:
-    """Align rows in columns, separated by two spaces. Control characters in the cells are escaped."""
-    rows = [list(map(printable, row)) for row in rows]
-    widths = [max(len(row[i]) for row in rows if i < len(row)) for i in range(max(map(len, rows), default=0))]
-    return ["  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=False)).rstrip() for row in rows]
-
-
-def fail(text: str) -> int:
-    """Print an error to standard error; returns exit code 1."""
-    print(text, file=sys.stderr)
-    return 1
-
-
 def check_argument_count(flags: Flags, allowed: int = 0) -> str:
     """Return an error if there are more arguments than allowed, else ""."""
     count = len(flags.arguments)
@@ -171,35 +156,3 @@ def check_format(flags: Flags) -> None:
     """Raise CommandError for an unknown format."""
     if flags["format"] not in ("pretty", "json"):
         raise CommandError(f'Invalid format "{flags["format"]}": must be pretty or json')
-
-
-def confirm(word: str) -> bool:
-    """Ask the user to type a word before an irreversible action; returns whether they did."""
-    if not sys.stdin.isatty():
-        print("This is not a terminal: use -yes to confirm.")
-        return False
-    return input(f"Type '{word}' to continue: ").strip() == word
-
-
-def write_bytes(*parts: bytes) -> None:
-    """Write bytes to standard output, after everything printed before."""
-    sys.stdout.flush()
-    for part in parts:
-        sys.stdout.buffer.write(part)
-    sys.stdout.buffer.flush()
-
-
-__all__ = [
-    "HTTP_FLAGS",
-    "Command",
-    "Flag",
-    "Flags",
-    "UsageError",
-    "check_argument_count",
-    "confirm",
-    "default_values",
-    "fail",
-    "format_columns",
-    "parse",
-    "write_bytes",
-]

@@ -9,7 +9,7 @@ import shutil
 import sys
 from pathlib import Path
 
-from agent.cli.flags import fail
+from agent.cli.output import fail
 from model.go.errors import go_text
 
 SCRIPTS = {

@@ -16,7 +16,8 @@ from typing import Any, BinaryIO, NamedTuple
 from agent.cli.async_kv import HttpKv, run_in_daemon_thread
 from agent.cli.client import ApiClient, ApiError, CommandError
 from agent.cli.commands.operator.snapshot import download
-from agent.cli.flags import Flags, check_argument_count, fail
+from agent.cli.flags import Flags, check_argument_count
+from agent.cli.output import fail
 from agent.clouds.errors import CloudError
 from agent.diagnostics.snapshot_agents import ALIVE_CHECK, SAVING_CHECK
 from agent.snapshot_agent.login import Login, LoginClient

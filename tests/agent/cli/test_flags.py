@@ -4,7 +4,8 @@ from typing import Any
 
 import pytest
 
-from agent.cli.flags import Flag, UsageError, format_columns, parse
+from agent.cli.command import Flag
+from agent.cli.flags import UsageError, parse
 
 KNOWN = (
     Flag("text", "", default="t"),
@@ -86,12 +87,3 @@ def test_flags_end_at_the_first_argument_or_a_double_dash() -> None:
 def test_maps_and_lists_are_not_shared_between_commands() -> None:
     parse(["-list=a", "-map=a=b"], KNOWN)
     assert parse([], KNOWN)["list"] == [] and parse([], KNOWN)["map"] == {}
-
-
-def test_columns_are_aligned_without_trailing_spaces() -> None:
-    assert format_columns([["Node", "ID"], ["a-long-name", ""], ["b", "1"]]) == [
-        "Node         ID",
-        "a-long-name",
-        "b            1",
-    ]
-    assert format_columns([]) == []

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from agent.cli.flags import format_columns
+from agent.cli.output import format_columns
 from agent.cli.terminal import escape_output, printable, printable_lines
 
 

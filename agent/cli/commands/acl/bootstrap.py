@@ -7,7 +7,8 @@ from typing import Any
 from agent.cli.client import ApiClient, ApiError
 from agent.cli.commands.acl.common import print_object, read_value
 from agent.cli.commands.acl.output import TOKEN, format_token
-from agent.cli.flags import Flags, check_argument_count, check_format, fail
+from agent.cli.flags import Flags, check_argument_count, check_format
+from agent.cli.output import fail
 
 AGENT_TOKENS = ("default", "agent", "recovery", "replication", "config_file_service_registration", "dns")
 _PATHS = {"recovery": "agent_recovery"}

@@ -7,7 +7,8 @@ from pathlib import Path
 from typing import Any
 
 from agent.cli.client import ApiClient, ApiError, CommandError
-from agent.cli.flags import Flags, check_argument_count, fail
+from agent.cli.flags import Flags, check_argument_count
+from agent.cli.output import fail
 from agent.cli.output_files import write_files
 from model.go.booleans import BOOLEANS, TRUE
 from model.go.errors import go_text

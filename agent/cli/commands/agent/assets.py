@@ -2,7 +2,8 @@
 
 from pathlib import Path
 
-from agent.cli.flags import Flags, check_argument_count, fail
+from agent.cli.flags import Flags, check_argument_count
+from agent.cli.output import fail
 from model.go.errors import go_text
 
 """The oldest and the newest supported protocol between agents; the oldest is used."""

@@ -8,7 +8,8 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 from agent.cli.client import ApiClient, ApiError, CommandError
-from agent.cli.flags import Flags, fail
+from agent.cli.flags import Flags
+from agent.cli.output import fail
 from agent.cli.terminal import printable
 from model.errors import AUDIT_UNAVAILABLE
 

@@ -14,7 +14,8 @@ from typing import Any
 
 from agent.cli.child_process import StopRequested, handle_stop_signals
 from agent.cli.client import ApiClient, ApiError
-from agent.cli.flags import Flags, check_argument_count, fail
+from agent.cli.flags import Flags, check_argument_count
+from agent.cli.output import fail
 from model.go.durations import SECOND, format_duration
 from model.go.errors import go_text
 

@@ -2,7 +2,8 @@
 
 import asyncio
 
-from agent.cli.flags import Flags, check_argument_count, fail
+from agent.cli.flags import Flags, check_argument_count
+from agent.cli.output import fail
 
 
 def demo(flags: Flags) -> int:

@@ -5,7 +5,8 @@ import re
 from typing import Any
 
 from agent.cli.client import ApiClient, ApiError
-from agent.cli.flags import Flags, fail
+from agent.cli.flags import Flags
+from agent.cli.output import fail
 from agent.cli.terminal import printable
 
 _CHANGES = {

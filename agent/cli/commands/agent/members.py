@@ -2,8 +2,9 @@
 
 from agent.cli.client import ApiClient, ApiError
 from agent.cli.commands import COMMANDS
-from agent.cli.flags import Flags, fail, format_columns
+from agent.cli.flags import Flags
 from agent.cli.help import format_command_help
+from agent.cli.output import fail, format_columns
 from model.go.regexp import RegexpError, compile_regexp
 
 _STATUS = {0: "none", 1: "alive", 2: "leaving", 3: "left", 4: "failed"}

@@ -2,7 +2,8 @@
 
 from agent.cli.child_process import StopRequested, handle_stop_signals
 from agent.cli.client import ApiClient, ApiError, error_from_response
-from agent.cli.flags import Flags, check_argument_count, fail
+from agent.cli.flags import Flags, check_argument_count
+from agent.cli.output import fail
 
 
 def monitor(flags: Flags) -> int:

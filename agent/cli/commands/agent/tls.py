@@ -4,7 +4,8 @@ import re
 import time
 from pathlib import Path
 
-from agent.cli.flags import Flags, fail
+from agent.cli.flags import Flags
+from agent.cli.output import fail
 from agent.cli.output_files import create_files
 from mesh.identity.agent_ca import CertificateAndKey, CertificateSpec, Role, create_authority, issue_certificate
 from mesh.identity.certificates import CertificateError

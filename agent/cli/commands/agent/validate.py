@@ -3,7 +3,8 @@
 import os
 import sys
 
-from agent.cli.flags import Flags, fail
+from agent.cli.flags import Flags
+from agent.cli.output import fail
 
 """The oldest and the newest supported protocol between agents; the oldest is used."""
 

@@ -1,6 +1,7 @@
 """`version`: prints the versions of lictor and of the compatible Consul."""
 
-from agent.cli.flags import Flags, fail
+from agent.cli.flags import Flags
+from agent.cli.output import fail
 
 PROTOCOLS = (2, 3)
 """The oldest and the newest supported protocol between agents; the oldest is used."""

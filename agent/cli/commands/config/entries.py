@@ -6,7 +6,8 @@ from typing import Any
 
 from agent.cli.client import ApiClient, ApiError, CommandError
 from agent.cli.commands.config.documents import read_documents
-from agent.cli.flags import Flags, fail
+from agent.cli.flags import Flags
+from agent.cli.output import fail
 from agent.cli.terminal import printable
 from model.kinds import EntryKind
 

@@ -15,7 +15,8 @@ from agent.cli.commands.connect.envoy_hot_restart import restart_options
 from agent.cli.commands.connect.gateway import GATEWAYS, find_gateway, register_gateway
 from agent.cli.commands.connect.proxy import find_sidecar
 from agent.cli.errors import ApiError
-from agent.cli.flags import Flags, fail
+from agent.cli.flags import Flags
+from agent.cli.output import fail
 from agent.proxies.envoy_binary import advise_installation, find_envoy
 from mesh import telemetry_socket
 from mesh.envoy.bootstrap.config import Address, Bootstrap, BootstrapError, bind_address, compose_bootstrap

@@ -4,7 +4,8 @@ from typing import Any
 
 from agent.cli.client import ApiClient, ApiError, CommandError
 from agent.cli.commands.discovery.services import MAX_PORT
-from agent.cli.flags import Flags, check_argument_count, fail
+from agent.cli.flags import Flags, check_argument_count
+from agent.cli.output import fail
 from model.kinds import EntryKind
 
 PROTOCOLS = ("tcp", "http", "http2", "grpc")

@@ -5,7 +5,8 @@ from pathlib import Path
 from typing import Any
 
 from agent.cli.client import ApiClient, ApiError, CommandError
-from agent.cli.flags import Flags, fail, format_columns
+from agent.cli.flags import Flags
+from agent.cli.output import fail, format_columns
 from agent.cli.terminal import printable
 from model.go.errors import go_text
 from model.go.text import go_quote

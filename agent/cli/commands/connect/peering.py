@@ -8,7 +8,8 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from agent.cli.client import ApiClient, ApiError, CommandError
-from agent.cli.flags import Flags, check_format, fail, format_columns
+from agent.cli.flags import Flags, check_format
+from agent.cli.output import fail, format_columns
 from agent.cli.terminal import printable
 from model.go.errors import format_address
 

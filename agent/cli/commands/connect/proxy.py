@@ -8,7 +8,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from agent.cli.client import ApiClient, CommandError
-from agent.cli.flags import Flags, check_argument_count, fail
+from agent.cli.flags import Flags, check_argument_count
+from agent.cli.output import fail
 from model.go.errors import go_text
 from model.kinds import CONNECT_PROXY
 

@@ -9,7 +9,8 @@ import subprocess
 from typing import Any
 
 from agent.cli.client import ApiClient, CommandError
-from agent.cli.flags import Flags, fail
+from agent.cli.flags import Flags
+from agent.cli.output import fail
 from mesh.redirection import REMOVE_TABLE, Redirection, compose_consul_removal, compose_legacy_removal, compose_script
 from model.kinds import CONNECT_PROXY
 

@@ -7,7 +7,8 @@ from typing import Any
 
 from agent.cli.child_process import StopRequested, handle_stop_signals
 from agent.cli.client import ApiClient, ApiError, error_from_response
-from agent.cli.flags import Flags, check_argument_count, fail
+from agent.cli.flags import Flags, check_argument_count
+from agent.cli.output import fail
 from agent.cli.terminal import printable
 
 

@@ -10,7 +10,8 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from agent.cli.client import ApiClient, ApiError, CommandError, add_brackets
-from agent.cli.flags import Flags, check_argument_count, format_columns
+from agent.cli.flags import Flags, check_argument_count
+from agent.cli.output import format_columns
 from agent.cli.terminal import printable
 from http_client.blocking import send
 from http_client.request import Request

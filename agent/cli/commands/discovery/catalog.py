@@ -1,7 +1,8 @@
 """`catalog`."""
 
 from agent.cli.client import ApiClient
-from agent.cli.flags import Flags, check_argument_count, fail, format_columns
+from agent.cli.flags import Flags, check_argument_count
+from agent.cli.output import fail, format_columns
 from agent.cli.terminal import printable
 
 

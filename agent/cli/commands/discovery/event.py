@@ -1,7 +1,8 @@
 """`event`: fires a user event."""
 
 from agent.cli.client import ApiClient
-from agent.cli.flags import Flags, fail
+from agent.cli.flags import Flags
+from agent.cli.output import fail
 
 """The oldest and the newest supported protocol between agents; the oldest is used."""
 

@@ -5,7 +5,8 @@ from collections.abc import Callable
 from typing import Any
 
 from agent.cli.client import ApiClient, ApiError, CommandError
-from agent.cli.flags import Flags, check_argument_count, check_format, fail, format_columns
+from agent.cli.flags import Flags, check_argument_count, check_format
+from agent.cli.output import fail, format_columns
 from model.kinds import EntryKind
 
 

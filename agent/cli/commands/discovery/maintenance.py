@@ -1,7 +1,8 @@
 """`maint`: turns maintenance mode of the node or a service on and off."""
 
 from agent.cli.client import ApiClient
-from agent.cli.flags import Flags, fail
+from agent.cli.flags import Flags
+from agent.cli.output import fail
 from agent.cli.terminal import printable
 
 """The oldest and the newest supported protocol between agents; the oldest is used."""

@@ -14,7 +14,8 @@ from typing import Any
 
 from agent.cli.child_process import StopRequested, handle_stop_signals
 from agent.cli.client import ApiClient, ApiError, CommandError, error_from_response
-from agent.cli.flags import Flags, fail
+from agent.cli.flags import Flags
+from agent.cli.output import fail
 from agent.cli.terminal import printable
 from model.go.durations import SECOND, format_duration
 from model.go.regexp import RegexpError, compile_regexp

@@ -3,7 +3,8 @@
 from typing import Any
 
 from agent.cli.client import ApiClient, ApiError, CommandError
-from agent.cli.flags import Flags, fail
+from agent.cli.flags import Flags
+from agent.cli.output import fail
 from model.go.json import JsonError, from_json
 from model.structs.coordinate import CoordinateVector, estimate_round_trip
 

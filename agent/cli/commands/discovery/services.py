@@ -6,7 +6,8 @@ import sys
 from typing import Any
 
 from agent.cli.client import ApiClient, ApiError, CommandError
-from agent.cli.flags import Flags, fail, format_columns
+from agent.cli.flags import Flags
+from agent.cli.output import fail, format_columns
 from model.go.text import go_quote
 from model.kinds import CHECK_STATUSES, PASSING
 

@@ -10,7 +10,8 @@ from typing import Any
 
 from agent.cli.child_process import StopRequested, handle_stop_signals, run_with_input
 from agent.cli.client import ApiClient, ApiError, error_from_response
-from agent.cli.flags import Flags, fail
+from agent.cli.flags import Flags
+from agent.cli.output import fail
 from agent.config.definitions.watch_types import TYPES, InvalidWatch, WatchQuery, create_query, next_index
 from eventloop.backoff import Backoff, quadratic
 from model.go.errors import go_text

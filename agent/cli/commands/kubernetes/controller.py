@@ -10,7 +10,8 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 from agent.cli.errors import CommandError
-from agent.cli.flags import Flags, check_argument_count, fail, write_bytes
+from agent.cli.flags import Flags, check_argument_count
+from agent.cli.output import fail, write_bytes
 from agent.cli.output_files import write_files
 from model.go.errors import format_address, go_text
 from rpc.contexts import trusting_context

@@ -8,7 +8,8 @@ from typing import Any
 
 from agent.cli.client import ApiClient, CommandError
 from agent.cli.commands.kv.keys import fits_path, parse_key, query_keys, retry_while_limited, transact
-from agent.cli.flags import Flags, check_argument_count, check_format, fail, format_columns
+from agent.cli.flags import Flags, check_argument_count, check_format
+from agent.cli.output import fail, format_columns
 from agent.cli.terminal import printable, shorten
 from model.go.durations import format_duration
 

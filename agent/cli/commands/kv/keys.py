@@ -13,7 +13,8 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from agent.cli.client import ApiClient, ApiError, CommandError, error_from_response
-from agent.cli.flags import Flags, check_argument_count, fail, write_bytes
+from agent.cli.flags import Flags, check_argument_count
+from agent.cli.output import fail, write_bytes
 from agent.cli.terminal import printable
 from model.errors import RETRY_IN, TOO_MANY_WRITES
 from model.go.errors import go_text

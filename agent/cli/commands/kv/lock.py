@@ -10,7 +10,8 @@ from asyncio.subprocess import DEVNULL, Process
 from agent.cli.async_kv import HttpKv
 from agent.cli.child_process import build_command, extend_environment, guarded_group
 from agent.cli.client import ApiClient, ApiError
-from agent.cli.flags import Flags, fail
+from agent.cli.flags import Flags
+from agent.cli.output import fail
 from kv.client import Lock, LockError, Semaphore
 from model.go.durations import SECOND
 from model.go.errors import go_text

@@ -31,7 +31,8 @@ from agent.cli.commands.migrate.findings import (
 )
 from agent.cli.commands.operator.snapshot import download
 from agent.cli.errors import ApiError
-from agent.cli.flags import Flags, fail
+from agent.cli.flags import Flags
+from agent.cli.output import fail
 from agent.cli.terminal import printable, printable_lines
 from model.go.errors import go_text
 from model.kinds import EntryKind

@@ -5,7 +5,8 @@ from typing import Any
 from urllib.parse import quote
 
 from agent.cli.client import ApiClient, CommandError
-from agent.cli.flags import Flags, check_argument_count, check_format, fail, format_columns
+from agent.cli.flags import Flags, check_argument_count, check_format
+from agent.cli.output import fail, format_columns
 
 _GATE_COLUMNS = {
     "Name": "Name",

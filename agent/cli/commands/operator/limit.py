@@ -9,7 +9,8 @@ from urllib.parse import quote
 
 from agent.cli.client import ApiClient
 from agent.cli.errors import CommandError
-from agent.cli.flags import Flags, check_argument_count, check_format, format_columns
+from agent.cli.flags import Flags, check_argument_count, check_format
+from agent.cli.output import format_columns
 from model.go.durations import SECOND, format_duration
 from model.go.time import GoTime
 from model.kinds import EntryKind

@@ -10,7 +10,8 @@ import os
 from pathlib import Path
 
 from agent.cli.client import ApiClient
-from agent.cli.flags import Flags, check_argument_count, confirm, fail, format_columns
+from agent.cli.flags import Flags, check_argument_count
+from agent.cli.output import confirm, fail, format_columns
 from model.go.errors import go_text
 from server.raft.errors import ConfigurationError, CorruptLog
 from server.raft.storage.directory import raft_directory

@@ -4,7 +4,8 @@ import json
 from typing import Any
 
 from agent.cli.client import ApiClient, CommandError
-from agent.cli.flags import Flags, check_argument_count, check_format, fail, format_columns
+from agent.cli.flags import Flags, check_argument_count, check_format
+from agent.cli.output import fail, format_columns
 from agent.cli.terminal import printable
 from model.go.durations import format_duration
 

@@ -11,7 +11,8 @@ from typing import IO, BinaryIO
 import msgpack
 
 from agent.cli.client import ApiClient, CommandError, error_from_response
-from agent.cli.flags import Flags, check_argument_count, fail
+from agent.cli.flags import Flags, check_argument_count
+from agent.cli.output import fail
 from agent.cli.terminal import printable
 from model.commands import CommandType
 from model.durable_files import sync_directory

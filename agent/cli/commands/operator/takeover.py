@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from agent.cli.client import ApiClient
-from agent.cli.flags import Flags, check_argument_count, confirm, fail, format_columns
+from agent.cli.flags import Flags, check_argument_count
+from agent.cli.output import confirm, fail, format_columns
 
 CONFIRMATION = "takeover"
 """The word that the operator must type."""

@@ -7,7 +7,8 @@ import time
 from typing import Any
 
 from agent.cli.client import ApiClient, ApiError
-from agent.cli.flags import Flags, check_argument_count, check_format, fail, format_columns, write_bytes
+from agent.cli.flags import Flags, check_argument_count, check_format
+from agent.cli.output import fail, format_columns, write_bytes
 from agent.cli.terminal import printable, shorten
 
 INTERVAL = 2.0

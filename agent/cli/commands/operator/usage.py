@@ -3,7 +3,8 @@
 from typing import Any
 
 from agent.cli.client import ApiClient
-from agent.cli.flags import Flags, check_argument_count, fail, format_columns
+from agent.cli.flags import Flags, check_argument_count
+from agent.cli.output import fail, format_columns
 
 _BILLABLE, _CONNECT = "BillableServiceInstances", "ConnectServiceInstances"
 
