@@ -51,7 +51,7 @@ class Job(NamedTuple):
 
 
 def parse_announcement(payload: bytes) -> JobAnnouncement:
-    """Parse the event's payload. Raises BadJob."""
+    """Parse the event's payload. Raises InvalidJob."""
     body = _parse_object(payload)
     prefix, session = body.get("Prefix"), body.get("Session")
     if not isinstance(prefix, str) or not isinstance(session, str) or not prefix or not session:
@@ -60,7 +60,7 @@ def parse_announcement(payload: bytes) -> JobAnnouncement:
 
 
 def parse_job(value: bytes) -> Job:
-    """Parse a job from the KV store. Raises BadJob."""
+    """Parse a job from the KV store. Raises InvalidJob."""
     body = _parse_object(value)
     command, words, script = body.get("Command") or "", body.get("Args") or [], body.get("Script") or ""
     if not isinstance(command, str) or not isinstance(script, str):

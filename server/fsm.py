@@ -154,7 +154,7 @@ class Fsm:
         raise UnreadableCommand(f"failed to apply request: unknown command type {kind}")
 
     def _require_current_entries(self, log_index: int, judged_at: int) -> None:
-        """Raise Outdated for a command that was validated against other entries than the current ones.
+        """Raise StaleCommand for a command that was validated against other entries than the current ones.
 
         The log alone decides, so that all servers agree even where their states differ.
         """

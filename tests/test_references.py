@@ -1,5 +1,8 @@
 """Modules, their members and files that docstrings and documents refer to must exist."""
 
+import ast
+import builtins
+import keyword
 import pkgutil
 import re
 import subprocess
@@ -16,6 +19,48 @@ OTHERS = {"rpc.enable_streaming", "agent.tls.cert.expiry", "server.DC.DOMAIN", "
 NAME = re.compile(rf"`((?!\w+\.(?:py|json|pem)\b)(?:{'|'.join(PACKAGES)})(?:\.\w+)+)(?:\(.*\))?`")
 FILE = re.compile(r"`((?!lictor/|lictor_)(?:[\w.-]+/)*[\w-]+\.py)\b[^`/]*`")
 """Paths below `lictor/` belong to a wheel."""
+RAISES = re.compile(r"\b[Rr]aises?:? (?:an? )?(?=`?[A-Z_])(.*?)(?:\.(?: |$)|$)")
+EXCEPTION = re.compile(r"(?:^|[,;] (?:and |or )?|^\w+ (?:and|or) )`?(_?[A-Z][a-z]\w+|\w+Error)")
+"""In a sentence that `RAISES` has matched: the first word, and capitalized words that continue the list."""
+IDENTIFIER = re.compile(r"`([A-Za-z_]\w*)(?:\(\))?`")
+FOREIGN_NAMES = {
+    *("DecodeError", "ParseError", "PutRequest", "TLS_RSA_WITH_AES_128_GCM_SHA256", "Unmarshal", "in6_pktinfo"),
+    *("omitempty", "preexec_fn", "private_key_jwt", "protoc", "publishNotReadyAddresses", "sock_connect"),
+}
+"""Names from other projects and from standards that only docstrings mention."""
+
+
+class Source:
+    """The docstrings of a Python file, and the names that its code uses and defines."""
+
+    def __init__(self, path: str, text: str) -> None:
+        self.docstrings: list[tuple[str, str]] = []
+        """Each after its place (`path:line`), on one line."""
+        self.names: set[str] = set()
+        """All identifiers, and all words in string literals."""
+        self.public_names = set(re.findall(r"\w+", path))
+        """The names that another file may mention: all but parameters and local variables."""
+        self.bases: dict[str, set[str]] = {}
+        """The names of each class's base classes."""
+        self._path = path
+        self._visit(ast.parse(text), in_function=False)
+
+    def _visit(self, node: ast.AST, in_function: bool) -> None:
+        match node:
+            case ast.Expr(ast.Constant(str(text))):
+                self.docstrings.append((f"{self._path}:{node.lineno}", " ".join(text.split())))
+                return
+            case ast.ClassDef():
+                self.bases[node.name] = {ast.unparse(base).rpartition(".")[2] for base in node.bases}
+        is_local = in_function and isinstance(node, ast.Name | ast.arg | ast.keyword)
+        for _, value in ast.iter_fields(node):
+            if isinstance(value, str | bytes):
+                words = re.findall(r"\w+", value if isinstance(value, str) else value.decode("latin-1"))
+                self.names.update(words)
+                if not is_local and (len(words) == 1 or not isinstance(node, ast.Constant)):
+                    self.public_names.update(words)
+        for child in ast.iter_child_nodes(node):
+            self._visit(child, in_function or isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef))
 
 
 @pytest.fixture(scope="module")
@@ -25,6 +70,11 @@ def texts() -> dict[str, str]:
     if listed.returncode:
         lacking("needs a checkout")
     return {path: text for path in listed.stdout.split() if (text := _read(path))}
+
+
+@pytest.fixture(scope="module")
+def sources(texts: dict[str, str]) -> list[Source]:
+    return [Source(path, text) for path, text in texts.items() if path.endswith(".py")]
 
 
 def _read(path: str) -> str:
@@ -59,3 +109,42 @@ def test_referenced_files_exist(texts: dict[str, str]) -> None:
     references = list(_references(texts, FILE))
     assert len(references) > 100
     assert not [f"{place}: {name}" for place, name in references if name not in ends]
+
+
+def _exception_names(sources: list[Source]) -> set[str]:
+    """Python's exception classes, and ours."""
+    names = {
+        name for name, item in vars(builtins).items() if isinstance(item, type) and issubclass(item, BaseException)
+    }
+    classes = [item for source in sources for item in source.bases.items()]
+    while found := {name for name, bases in classes if bases & names} - names:
+        names |= found
+    return names
+
+
+def test_exceptions_that_docstrings_name_exist(sources: list[Source]) -> None:
+    """A library's exception may be named in a file that uses it."""
+    exceptions = _exception_names(sources)
+    references = [
+        (place, name, name.endswith("Error") and name in source.names)
+        for source in sources
+        for place, docstring in source.docstrings
+        for sentence in RAISES.findall(docstring)
+        for name in EXCEPTION.findall(sentence)
+    ]
+    assert len(references) > 500
+    known = exceptions | FOREIGN_NAMES
+    assert not [f"{place}: {name}" for place, name, is_used in references if name not in known and not is_used]
+
+
+def test_identifiers_that_docstrings_name_exist(sources: list[Source]) -> None:
+    """A parameter or a local variable must be in the docstring's own file."""
+    known = {*FOREIGN_NAMES, *vars(builtins), *keyword.kwlist}.union(*(source.public_names for source in sources))
+    references = [
+        (place, name, name in source.names)
+        for source in sources
+        for place, docstring in source.docstrings
+        for name in IDENTIFIER.findall(docstring)
+    ]
+    assert len(references) > 500
+    assert not [f"{place}: {name}" for place, name, is_used in references if name not in known and not is_used]

@@ -30,7 +30,7 @@ _TENANCY = {"ns": ("namespace", "CONSUL_NAMESPACE"), "partition": ("partition", 
 
 
 class ApiClient:
-    """Sends requests with the settings of flags and environment. Raises Problem for invalid ones."""
+    """Sends requests with the settings of flags and environment. Raises CommandError for invalid ones."""
 
     def __init__(self, flags: Flags, environment: Mapping[str, str] | None = None, timeout: float = TIMEOUT) -> None:
         from urllib.parse import urlsplit

@@ -30,7 +30,7 @@ def parse(words: list[str], definitions: tuple[Flag, ...], child: bool = False, 
     """Split words into flags and arguments; with `child`, the arguments may contain flags of another command, and with
     `mixed` this command's flags may also follow arguments.
 
-    Raises Usage for unknown flags and invalid values.
+    Raises UsageError for unknown flags and invalid values.
     """
     by_name = {flag.name: flag for flag in definitions}
     values = default_values(definitions)
@@ -87,7 +87,7 @@ def default_values(definitions: tuple[Flag, ...]) -> dict[str, Any]:
 
 
 def _set_value(flag: Flag, value: str, values: dict[str, Any]) -> None:
-    """Parse and store the value of one flag. Raises Usage."""
+    """Parse and store the value of one flag. Raises UsageError."""
     try:
         if flag.kind == "list":
             values[flag.name].append(value)

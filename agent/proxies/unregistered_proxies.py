@@ -84,7 +84,7 @@ class CombinedProxyRegistry:
         self.catalogued.close()
 
     def register(self, description: ProxyDescription, token: str) -> str:
-        """Track a proxy while it keeps sending requests; returns its ID. Raises TooMany."""
+        """Track a proxy while it keeps sending requests; returns its ID. Raises TooManyProxies."""
         service = description.registration
         service_id = f"{service.id}:{hashlib.sha256(token.encode()).hexdigest()}"
         if service_id in self._expiry_timers:

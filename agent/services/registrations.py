@@ -55,7 +55,7 @@ def _probe_tools(config: Config) -> ProbeContext:
 class Registrations:
     """Services and checks of one agent: `local` holds the rows, `checks` runs what keeps them up to date.
 
-    The `plan_` methods change nothing: `commit` makes the change that they return.
+    The `plan_…` methods change nothing: `commit` makes the change that they return.
     """
 
     def __init__(

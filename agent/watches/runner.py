@@ -42,7 +42,7 @@ class WatchRunner:
         self._tasks: set[asyncio.Task[None]] = set()
 
     def reload(self, definitions: list[dict[str, Any]]) -> None:
-        """Replace the running watches. Raises WrongWatch for an invalid definition."""
+        """Replace the running watches. Raises InvalidWatch for an invalid definition."""
         parsed = [parse_watch(raw) for raw in definitions]
         self.close()
         loop = asyncio.get_running_loop()

@@ -23,7 +23,7 @@ class AccessError(Exception):
 
 def find_access(file: str = "", environment: Mapping[str, str] = os.environ) -> Access:
     """Find the API server by the named file, else by the Pod's account, else by `kubectl`'s file. Raises
-    AccessProblem.
+    AccessError.
     """
     host = environment.get("KUBERNETES_SERVICE_HOST", "")
     if not file and host and (ACCOUNT_DIRECTORY / "token").exists():

@@ -11,7 +11,7 @@ from kubernetes_controller.manifests.yaml_text import document, documents_if
 
 
 def manifests(values: Values) -> str:
-    """Return the documents for `kubectl apply -f -` and `kubectl delete -f -`. Raises ValueProblem."""
+    """Return the documents for `kubectl apply -f -` and `kubectl delete -f -`. Raises InvalidValue."""
     values.validate()
     metadata = parts.metadata(values.namespace)
     if values.proxies != "pod":

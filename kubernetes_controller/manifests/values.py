@@ -75,7 +75,7 @@ class Values(msgspec.Struct, frozen=True, kw_only=True):
     gateway_replicas: int = 1
 
     def validate(self) -> None:
-        """Raise ValueProblem if a value is invalid."""
+        """Raise InvalidValue if a value is invalid."""
         names = {
             "namespace": self.namespace,
             "datacenter": self.datacenter,

@@ -343,7 +343,7 @@ class _Compilation:
         return desired
 
     def _merge_entry(self, generated: GeneratedEntries, item: Entry) -> Any:
-        """Merge the documented and the manual part of an entry. Raises Contradiction with the reason."""
+        """Merge the documented and the manual part of an entry. Raises ConflictingFields with the reason."""
         by_hand = self._manual.get(item.key)
         if item.key[0] == EntryKind.SERVICE_INTENTIONS and item.overruled:
             if not self._submission.partly:

@@ -129,7 +129,7 @@ class PeeringQuery(Query, frozen=True):
 
     datacenter: str = ""
     name: str = ""
-    """A peer's name; for `TrustBundles`, a service whose callers may come from peers, or "" for all peers."""
+    """A peer's name; for `Peering.TrustBundles`, a service whose callers may come from peers, or "" for all peers."""
 
 
 class IndexedPeerings(Meta, frozen=True):

@@ -37,7 +37,7 @@ def diff_service(catalog: Catalog, peer: str, name: str, rows: Sequence[CheckSer
     """Yield the changes that make a peer's catalog match its export of one service, or of the proxies in front
     of it.
 
-    It yields None from time to time, so that other tasks can run even if nothing changes. Raises Senseless.
+    It yields None from time to time, so that other tasks can run even if nothing changes. Raises InvalidExport.
     """
     if len(rows) > MAX_INSTANCES:
         raise InvalidExport(f"{name} has more than {MAX_INSTANCES} instances")

@@ -384,7 +384,7 @@ class PeerStream:
             await self._import_addresses((await _decode_resource(ServerAddresses, content)).addresses or [])
 
     def _account_size(self, name: str, size: int) -> None:
-        """Account for the size of a service's resources. Raises Senseless when there is no room for them."""
+        """Account for the size of a service's resources. Raises InvalidExport when there is no room for them."""
         size_of_all = self._size + size - self._sizes.get(name, 0)
         if size_of_all > MAX_IMPORTED_BYTES:
             raise InvalidExport(f"all services of a peer together may have {MAX_IMPORTED_BYTES} bytes")

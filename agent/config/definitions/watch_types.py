@@ -143,7 +143,7 @@ TYPES: dict[str, tuple[Callable[[WatchParameters], WatchQuery], tuple[str, ...]]
 
 
 def create_query(kind: str, parameters: WatchParameters) -> WatchQuery:
-    """Return the query of a watch. Raises WrongWatch."""
+    """Return the query of a watch. Raises InvalidWatch."""
     if not kind:
         raise InvalidWatch("Watch type must be specified")
     if kind not in TYPES:

@@ -39,7 +39,7 @@ class WatchDefinition(NamedTuple):
 
 
 def parse_watch(raw: dict[str, Any]) -> WatchDefinition:
-    """Parse a watch's definition. Raises WrongWatch."""
+    """Parse a watch's definition. Raises InvalidWatch."""
     settings = {key.lower(): value for key, value in raw.items() if value not in (None, "")}
     kind = settings.get("type", "")
     if not isinstance(kind, str):

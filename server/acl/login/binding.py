@@ -62,7 +62,7 @@ def check_rule(rule: ACLBindingRule, shape: Shape) -> None:
 
 
 def _check_variables(rule: ACLBindingRule, shape: Shape) -> None:
-    """Raise RuleProblem unless a rule's BindVars are those of its templated policy; others have none."""
+    """Raise InvalidRule unless a rule's BindVars are those of its templated policy; others have none."""
     given = rule.bind_vars.name if rule.bind_vars else ""
     if rule.bind_type != TEMPLATED_POLICY:
         if given:

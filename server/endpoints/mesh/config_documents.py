@@ -272,8 +272,8 @@ async def _write_outcome(
 ) -> list[SubmissionProblem]:
     """Write documents and records, then entries, which are appended to `written`; return the non-fatal rejections.
 
-    Raises _Overtaken, and RpcError for an entry that is rejected. Work that other writers left unfinished never stops a
-    submission.
+    Raises _ConcurrentChange, and RpcError for an entry that is rejected. Work that other writers left unfinished never
+    stops a submission.
     """
     # Delete last: otherwise a denial that moves to another document would be missing in between.
     await _write_rows(context, {key: text for key, text in rows.items() if text is not None})

@@ -1,4 +1,4 @@
-"""The protocol broken on purpose, one rule at a time: the schedules of `test_simulation` must notice each."""
+"""The protocol broken on purpose, one rule at a time: the schedules of `test_raft_simulation` must notice each."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -273,7 +273,7 @@ MUTANTS: Sequence[tuple[type[Raft] | type[Server] | type[WriteAheadLog], str, in
     (SnapshotsLackTheirLastEntry, "mixed", 0),
     (TakesACutLogForWhole, "rot", 75),
 )
-"""Each with the profile of `test_simulation` under which its rule matters most, and a seed a little before one that
+"""Each with the profile of `test_raft_simulation` under which its rule matters most, and a seed just before one that
 shows it (some take thousands; when the simulation changes, the search just goes on from there)."""
 
 

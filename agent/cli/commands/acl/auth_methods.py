@@ -45,7 +45,7 @@ def _fields_from_flags(flags: Flags) -> Row:
 
 
 def _parse_config(flags: Flags) -> Row:
-    """Parse the configuration in -config. Raises Problem."""
+    """Parse the configuration in -config. Raises CommandError."""
     try:
         config = json.loads(read_value(flags["config"], "config"))
     except (ValueError, RecursionError) as error:
@@ -56,7 +56,7 @@ def _parse_config(flags: Flags) -> Row:
 
 
 def _kubernetes_config(flags: Flags) -> Row:
-    """Return the configuration in the -kubernetes flags. Raises Problem."""
+    """Return the configuration in the -kubernetes flags. Raises CommandError."""
     config = {key: read_value(flags[flag], f"-{flag}") for key, flag in _KUBERNETES.items() if flags[flag]}
     if config and flags["config"]:
         raise CommandError("Cannot use the -kubernetes flags together with -config")
@@ -64,7 +64,7 @@ def _kubernetes_config(flags: Flags) -> Row:
 
 
 def _complete_config(flags: Flags, kind: str) -> Row:
-    """Return the complete configuration of a method. Raises Problem."""
+    """Return the complete configuration of a method. Raises CommandError."""
     kubernetes = _kubernetes_config(flags)
     if flags["config"]:
         return _parse_config(flags)
@@ -138,7 +138,7 @@ def delete_method(flags: Flags) -> int:
 
 
 def _bind_vars(flags: Flags) -> Row:
-    """Return a templated policy's variables as a field of the rule, if there are any. Raises Problem."""
+    """Return a templated policy's variables as a field of the rule, if there are any. Raises CommandError."""
     variables = parse_variables(flags["bind-vars"], "bind-vars")
     return {"BindVars": variables} if variables else {}
 

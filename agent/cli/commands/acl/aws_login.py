@@ -36,7 +36,7 @@ _ARN = re.compile(
 
 
 def create_bearer_token(flags: Flags, environment: Mapping[str, str] | None = None) -> str:
-    """Create the bearer token for an auth method of type aws-iam. Raises Problem."""
+    """Create the bearer token for an auth method of type aws-iam. Raises CommandError."""
     env = os.environ if environment is None else environment
     aws_credentials = select_credentials(flags, env)
     region = _select_region(flags, env)
@@ -103,7 +103,7 @@ def _entity_headers(
 
 
 def _fetch_identity(url: str, headers: dict[str, str]) -> tuple[str, str]:
-    """Query AWS for the owner of the credentials: "user" or "role", and its name. Raises Problem."""
+    """Query AWS for the owner of the credentials: "user" or "role", and its name. Raises CommandError."""
     try:
         response = send_request(url, headers, _CALLER.encode())
     except CloudError as error:
@@ -118,7 +118,7 @@ def _fetch_identity(url: str, headers: dict[str, str]) -> tuple[str, str]:
 
 
 def select_credentials(flags: Flags, env: Mapping[str, str]) -> Credentials:
-    """Return the credentials in the flags, or those that AWS's own tools would use. Raises Problem."""
+    """Return the credentials in the flags, or those that AWS's own tools would use. Raises CommandError."""
     key, secret, session = flags["aws-access-key-id"], flags["aws-secret-access-key"], flags["aws-session-token"]
     try:
         if key or secret or session:

@@ -28,7 +28,7 @@ _ID_DESCRIPTIONS = {
 
 
 def print_object(flags: Flags, value: Any, fields: tuple[str, ...], lines: Callable[[Any, bool], list[str]]) -> int:
-    """Print an object in the selected format; returns exit code 0. Raises Problem."""
+    """Print an object in the selected format; returns exit code 0. Raises CommandError."""
     check_format(flags)
     meta = bool(flags.values.get("meta"))
     print(format_json(value, fields) if flags["format"] == "json" else "\n".join(lines(value, meta)))
@@ -36,20 +36,20 @@ def print_object(flags: Flags, value: Any, fields: tuple[str, ...], lines: Calla
 
 
 def require_flags(flags: Flags, *names: str) -> None:
-    """Raise Problem unless these flags are set."""
+    """Raise CommandError unless these flags are set."""
     for name in names:
         if not flags[name]:
             raise CommandError(f"Missing required '-{name}' flag")
 
 
 def reject_arguments(flags: Flags) -> None:
-    """Raise Problem if there are arguments after the flags."""
+    """Raise CommandError if there are arguments after the flags."""
     if flags.arguments:
         raise CommandError(f"Too many arguments (expected 0, got {len(flags.arguments)})")
 
 
 def read_value(value: str, description: str) -> str:
-    """Return a value that may be in a file (`@path`) or on standard input (`-`). Raises Problem."""
+    """Return a value that may be in a file (`@path`) or on standard input (`-`). Raises CommandError."""
     try:
         if value == "-":
             raw = sys.stdin.buffer.read(MAX_INPUT + 1)
@@ -69,7 +69,7 @@ def read_value(value: str, description: str) -> str:
 
 
 def resolve_id(api: ApiClient, plural: str, text: str) -> str:
-    """Return the ID for a prefix. Raises Problem unless there is exactly one."""
+    """Return the ID for a prefix. Raises CommandError unless there is exactly one."""
     built_in = _BUILT_IN_IDS.get((plural, text))
     if built_in is not None or len(text) == 36:
         return built_in or text
@@ -83,7 +83,7 @@ def resolve_id(api: ApiClient, plural: str, text: str) -> str:
 
 
 def resolve_object_id(flags: Flags, api: ApiClient, plural: str) -> str:
-    """Return the ID of the policy or role in -id or -name. Raises Problem."""
+    """Return the ID of the policy or role in -id or -name. Raises CommandError."""
     kind = _KINDS[plural]
     if flags["id"]:
         return resolve_id(api, plural, flags["id"])
@@ -93,12 +93,12 @@ def resolve_object_id(flags: Flags, api: ApiClient, plural: str) -> str:
 
 
 def fetch_by_name(api: ApiClient, kind: str, name: str) -> Row:
-    """Fetch a policy or role by name. Raises Problem, ApiError."""
+    """Fetch a policy or role by name. Raises CommandError, ApiError."""
     return fetch_object(api, f"/v1/acl/{kind}/name/{name}", kind, f'name "{name}"')
 
 
 def fetch_object(api: ApiClient, path: str, kind: str, selector: str) -> Row:
-    """Fetch an object. Raises Problem when there is none, ApiError."""
+    """Fetch an object. Raises CommandError when there is none, ApiError."""
     from agent.cli.errors import ApiError
 
     try:
@@ -119,7 +119,7 @@ def fetch_object(api: ApiClient, path: str, kind: str, selector: str) -> Row:
 def resolve_links(flags: Flags, api: ApiClient, plural: str, prefix: str = "") -> list[Row]:
     """Return the links in -policy-id and -policy-name (-role-id and -role-name); `prefix` is the flags' prefix.
 
-    Raises Problem.
+    Raises CommandError.
     """
     kind = prefix + _KINDS[plural]
     by_id = [{"ID": resolve_id(api, plural, text)} for text in flags[f"{kind}-id"]]
@@ -127,7 +127,7 @@ def resolve_links(flags: Flags, api: ApiClient, plural: str, prefix: str = "") -
 
 
 def parse_service_identities(flags: Flags, flag: str = "service-identity") -> list[Row]:
-    """Parse -service-identity, SERVICE or SERVICE:DC1,DC2. Raises Problem."""
+    """Parse -service-identity, SERVICE or SERVICE:DC1,DC2. Raises CommandError."""
     identities = []
     for text in flags[flag]:
         name, colon, scope = text.partition(":")
@@ -139,7 +139,7 @@ def parse_service_identities(flags: Flags, flag: str = "service-identity") -> li
 
 
 def parse_node_identities(flags: Flags, flag: str = "node-identity") -> list[Row]:
-    """Parse -node-identity, NODE:DC. Raises Problem."""
+    """Parse -node-identity, NODE:DC. Raises CommandError."""
     identities = []
     for text in flags[flag]:
         name, _, datacenter = text.partition(":")

@@ -56,7 +56,7 @@ def _log_in_by_credential(flags: Flags) -> Any:
 
 
 def _read_credential(flags: Flags) -> str:
-    """Return the bearer token for the auth method. Raises Problem."""
+    """Return the bearer token for the auth method. Raises CommandError."""
     from agent.cli.commands.acl.aws_login import FLAGS, create_bearer_token
 
     file = flags["bearer-token-file"]

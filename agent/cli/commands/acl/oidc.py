@@ -70,7 +70,7 @@ def open_browser(url: str) -> bool:
 
 
 def log_in(flags: Flags) -> dict[str, Any]:
-    """Log in by browser; returns the token. Raises Problem."""
+    """Log in by browser; returns the token. Raises CommandError."""
     api, nonce = ApiClient(flags), secrets.token_urlsafe(24)
     listen = flags["oidc-callback-listen-addr"]
     host, _, port = listen.rpartition(":")

@@ -18,7 +18,7 @@ _VARIABLE = "Name"
 def templated_policies(flags: Flags, begin: str = "") -> list[Row]:
     """Parse -templated-policy (with -var) and -templated-policy-file; `begin` is the flags' prefix.
 
-    Raises Problem.
+    Raises CommandError.
     """
     names, files = flags[f"{begin}templated-policy"], flags[f"{begin}templated-policy-file"]
     if not names:
@@ -32,7 +32,7 @@ def templated_policies(flags: Flags, begin: str = "") -> list[Row]:
 
 
 def check_variables_are_used(flags: Flags, *names: str) -> None:
-    """Raise Problem if -var is given without a flag that names a templated policy."""
+    """Raise CommandError if -var is given without a flag that names a templated policy."""
     if flags["var"] and not any(flags[name] for name in names):
         raise CommandError(f"-var needs -{names[0]}")
 
@@ -49,7 +49,7 @@ def _row(name: str, variables: Row) -> Row:
 
 
 def parse_variables(given: list[str], flag: str = "var") -> Row:
-    """Parse a flag's variables, each given as NAME:VALUE. Raises Problem."""
+    """Parse a flag's variables, each given as NAME:VALUE. Raises CommandError."""
     found: Row = {}
     for text in given:
         name, colon, value = text.partition(":")
@@ -66,7 +66,7 @@ def _from_files(paths: list[str]) -> list[Row]:
 
 
 def _from_file(path: str) -> list[Row]:
-    """Read a file of `TemplatedPolicy "NAME" { Name = "VALUE" }` blocks. Raises Problem."""
+    """Read a file of `TemplatedPolicy "NAME" { Name = "VALUE" }` blocks. Raises CommandError."""
     text = read_value(path if path == "-" else f"@{path}", "templated policies")
     try:
         parsed = parse_hcl(text)

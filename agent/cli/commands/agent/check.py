@@ -147,7 +147,7 @@ def _measure_memory() -> int | None:
 
 
 def _check_kubernetes(kubeconfig: str) -> list[dict[str, str]]:
-    """Check the cluster that `kubectl` points to. Raises Problem if it cannot be queried."""
+    """Check the cluster that `kubectl` points to. Raises CommandError if it cannot be queried."""
     import asyncio
 
     from agent.diagnostics.preinstall import diagnose_kubernetes

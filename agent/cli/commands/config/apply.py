@@ -25,8 +25,8 @@ def translate_documents(
 ) -> Translation:
     """Translate documents to entries on their own, without the cluster.
 
-    Anything without an equivalent is reported on standard error. Raises Problem if a document is rejected, and with
-    `strict` also for anything without an equivalent.
+    Anything without an equivalent is reported on standard error. Raises CommandError if a document is rejected, and
+    with `strict` also for anything without an equivalent.
     """
     translation = translate([item.value for item in documents], names)
     for item in translation.problems:
@@ -47,7 +47,7 @@ def _raise_for_problems(count: int) -> None:
 def _submit(flags: Flags, documents: Sequence[SourceDocument], **body: Any) -> dict[str, Any]:
     """Send documents to the servers, which translate them to entries. Problems are reported on standard error.
 
-    Raises Problem if they prevented the change.
+    Raises CommandError if they prevented the change.
     """
     try:
         reply: dict[str, Any] = ApiClient(flags).call("PUT", _PATH, None, body)

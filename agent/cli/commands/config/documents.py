@@ -46,7 +46,7 @@ class SourceDocument(NamedTuple):
 
 
 def read_text(name: str) -> str:
-    """Read a file, or standard input for "-". Raises Problem."""
+    """Read a file, or standard input for "-". Raises CommandError."""
     try:
         if name == "-":
             raw = sys.stdin.buffer.read(MAX_INPUT + 1)
@@ -61,7 +61,7 @@ def read_text(name: str) -> str:
 
 
 def read_documents(name: str) -> list[SourceDocument]:
-    """Read the documents of a file (HCL, JSON or YAML). Raises Problem."""
+    """Read the documents of a file (HCL, JSON or YAML). Raises CommandError."""
     text = read_text(name)
     try:
         if not name.endswith((".yaml", ".yml")) and not _YAML.match(text):
@@ -86,7 +86,7 @@ def _flatten(document: SourceDocument) -> Iterator[SourceDocument]:
 
 
 def read_directory(directory: str) -> list[SourceDocument]:
-    """Read the documents in all files below a directory. Raises Problem."""
+    """Read the documents in all files below a directory. Raises CommandError."""
     top = Path(directory)
     if not top.exists():
         raise CommandError(f"Error: there is no {directory}")

@@ -98,7 +98,7 @@ def _gateway_kind(flags: Flags) -> str:
 
 
 def _collect_settings(flags: Flags) -> Bootstrap:
-    """Collect all settings of the bootstrap configuration. Raises Problem, ApiError, BootstrapError."""
+    """Collect all settings of the bootstrap configuration. Raises CommandError, ApiError, BootstrapError."""
     admin = bind_address("-admin-bind", flags["admin-bind"].replace("localhost:", "127.0.0.1:"))
     ready = None
     if flags["envoy-ready-bind-address"] and flags["envoy-ready-bind-port"]:
@@ -259,7 +259,7 @@ def _read_authorities(flags: Flags) -> str:
 
 
 def find_binary(configured: str) -> str:
-    """Return the path of Envoy. Raises Problem when there is none."""
+    """Return the path of Envoy. Raises CommandError when there is none."""
     binary = configured or find_envoy()
     if not binary:
         raise CommandError(
@@ -269,7 +269,7 @@ def find_binary(configured: str) -> str:
 
 
 def check_version(binary: str, minimum: Release = MIN_RELEASE) -> None:
-    """Raise Problem if Envoy is too old."""
+    """Raise CommandError if Envoy is too old."""
     try:
         output = subprocess.run([binary, "--version"], capture_output=True, text=True, timeout=30, check=False).stdout
     except (OSError, subprocess.SubprocessError) as error:

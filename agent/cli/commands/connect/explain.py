@@ -99,7 +99,7 @@ def _format_explanation(explanation: Explanation, entries_only: bool) -> str:
 
 
 def read_entries(directory: str) -> dict[tuple[str, str], Any]:
-    """Return the entries in the files below a directory, including those from documents. Raises Problem."""
+    """Return the entries in the files below a directory, including those from documents. Raises CommandError."""
     from agent.cli.commands.config.apply import translate_documents  # Slow to import.
 
     if not Path(directory).is_dir():

@@ -54,7 +54,7 @@ def _fetch_entry(api: ApiClient, gateway: str) -> dict[str, Any]:
 
 
 def add_service(entry: dict[str, Any], port: int, protocol: str, service: str, hosts: list[str]) -> bool:
-    """Add the service to a port of a gateway's entry; returns whether it existed already. Raises Problem."""
+    """Add the service to a port of a gateway's entry; returns whether it existed already. Raises CommandError."""
     listeners = entry["Listeners"] = list(entry.get("Listeners") or ())
     new_service: dict[str, Any] = {"Name": service, **({"Hosts": hosts} if hosts else {})}
     for listener in listeners:

@@ -22,7 +22,7 @@ DEFAULT_PORT = 8443
 
 
 def find_gateway(api: ApiClient, kind: str) -> str:
-    """Return the ID of the agent's only gateway of a kind. Raises Problem, ApiError."""
+    """Return the ID of the agent's only gateway of a kind. Raises CommandError, ApiError."""
     gateway_ids = sorted(
         service["ID"] for service in api.get("/v1/agent/services").values() if service.get("Kind") == kind
     )
@@ -35,7 +35,7 @@ def find_gateway(api: ApiClient, kind: str) -> str:
 
 
 def register_gateway(api: ApiClient, flags: Flags, kind: str, proxy_id: str) -> Address:
-    """Register a gateway with the agent, and a check of its port; returns its address. Raises Problem, ApiError.
+    """Register a gateway with the agent, and a check of its port; returns its address. Raises CommandError, ApiError.
 
     An API gateway has no check, as its ports depend on its configuration entry.
     """
@@ -87,7 +87,7 @@ def _to_tagged_address(address: Address) -> dict[str, Any]:
 
 
 def _parse_address(flag: str, text: str) -> Address:
-    """Parse `IP`, `IP:PORT` or `[IP]:PORT`, with templates for addresses. Raises Problem."""
+    """Parse `IP`, `IP:PORT` or `[IP]:PORT`, with templates for addresses. Raises CommandError."""
     if is_template(text):
         try:
             from agent.config.interfaces import list_host_addresses

@@ -19,7 +19,7 @@ def _parse_pair(flags: Flags) -> tuple[str, str]:
 
 
 def _parse_service(text: str) -> str:
-    """Return a source or destination without the prefix of the default namespace and partition. Raises Problem."""
+    """Return a source or destination without the prefix of the default namespace and partition. Raises CommandError."""
     *outer, name = text.split("/")
     if not name or len(outer) > 2 or any(part != "default" for part in outer):
         raise CommandError(
@@ -133,7 +133,7 @@ def list_all(flags: Flags) -> int:
 
 
 def _find_intention(api: ApiClient, arguments: list[str]) -> dict[str, Any]:
-    """Fetch an intention by its ID, or by source and destination. Raises Problem, ApiError."""
+    """Fetch an intention by its ID, or by source and destination. Raises CommandError, ApiError."""
     if len(arguments) == 1:
         intention = api.get(f"/v1/connect/intentions/{arguments[0]}")
     else:

@@ -67,7 +67,7 @@ def proxy(flags: Flags) -> int:
 
 
 def _parse_upstreams(flags: Flags) -> list[dict[str, Any]]:
-    """Parse the upstreams in the flags. Raises Problem."""
+    """Parse the upstreams in the flags. Raises CommandError."""
     if not flags["upstream"]:
         return []  # Avoids loading that module for registered proxies.
     from agent.cli.commands.connect.unregistered_proxy import parse_upstream
@@ -94,7 +94,7 @@ async def _run_proxy(
 
 
 def find_sidecar(api: ApiClient, service_id: str) -> str:
-    """Return the ID of the only proxy that is registered for a service. Raises Problem, ApiError."""
+    """Return the ID of the only proxy that is registered for a service. Raises CommandError, ApiError."""
     matches = [
         service["ID"]
         for service in api.get("/v1/agent/services").values()

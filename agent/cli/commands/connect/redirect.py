@@ -41,7 +41,7 @@ def redirect_traffic(flags: Flags) -> int:
 
 
 def _collect_settings(flags: Flags) -> Redirection:
-    """Collect the settings of the rules. Raises ValueError, Problem, ApiError."""
+    """Collect the settings of the rules. Raises ValueError, CommandError, ApiError."""
     inbound, outbound = flags["proxy-inbound-port"], flags["proxy-outbound-port"]
     open_ports = {_parse_port(text) for text in flags["exclude-inbound-port"]}
     if flags["proxy-id"]:
@@ -99,7 +99,7 @@ def _resolve_user(text: str) -> str:
 
 
 def _apply_rules(text: str, namespace: str) -> None:
-    """Install rules, and remove the rules of Consul's command in the same transaction. Raises Problem."""
+    """Install rules, and remove the rules of Consul's command in the same transaction. Raises CommandError."""
     result = _run_command(["nft", "-f", "-"], namespace, _compose_consul_removal(namespace) + text)
     if result.returncode:
         raise CommandError(f"nft refused the rules (it needs root): {result.stderr.strip()}")
@@ -125,7 +125,7 @@ def _compose_consul_removal(namespace: str) -> str:
 
 
 def _run_command(words: list[str], namespace: str, text: str = "") -> subprocess.CompletedProcess[str]:
-    """Run a program, optionally in another network namespace. Raises Problem if it is missing, or hangs."""
+    """Run a program, optionally in another network namespace. Raises CommandError if it is missing, or hangs."""
     words = [*(["nsenter", f"--net={namespace}"] if namespace else []), *words]
     try:
         return subprocess.run(words, input=text, capture_output=True, text=True, timeout=30, check=False)

@@ -120,7 +120,7 @@ def _fetch_dump(endpoint: str) -> Dump:
 
 
 def _query_admin(endpoint: str, path: str) -> Any:
-    """Send a request to Envoy's admin interface. Raises Problem."""
+    """Send a request to Envoy's admin interface. Raises CommandError."""
     host, colon, port = endpoint.removeprefix("http://").rstrip("/").rpartition(":")
     if not colon or not host or not port.isdigit():
         raise CommandError(f"-envoy-admin-endpoint: must be address:port, not {endpoint!r}")

@@ -18,7 +18,7 @@ MAX_PORT = 65535
 
 
 def compose_description(flags: Flags, upstreams: list[dict[str, Any]]) -> dict[str, Any]:
-    """Return the description of the proxy for the agent, and print it. Raises Problem."""
+    """Return the description of the proxy for the agent, and print it. Raises CommandError."""
     if not flags["service"]:
         raise CommandError("-service or -proxy-id must be specified so that proxy can configure itself.")
     print(f"    Configuration mode: Flags\n               Service: {flags['service']}")
@@ -43,7 +43,7 @@ def compose_description(flags: Flags, upstreams: list[dict[str, Any]]) -> dict[s
 
 
 def parse_upstream(text: str) -> dict[str, Any]:
-    """Parse an upstream: NAME:PORT or NAME:ADDRESS:PORT, with NAME.query for a prepared query. Raises Problem."""
+    """Parse an upstream: NAME:PORT or NAME:ADDRESS:PORT, with NAME.query for a prepared query. Raises CommandError."""
     name, colon, bind_address = text.partition(":")
     address, _, port = bind_address.rpartition(":")
     name, _, kind = name.partition(".")

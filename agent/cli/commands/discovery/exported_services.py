@@ -64,7 +64,7 @@ def _list_services(flags: Flags, kind: str, columns: list[str], row: Callable[[d
 
 
 def _parse_names(flags: Flags, flag: str) -> list[str]:
-    """Return the names in a flag. Raises Problem when one of them is empty."""
+    """Return the names in a flag. Raises CommandError when one of them is empty."""
     names = [name.strip() for name in flags[flag].split(",")] if flags[flag] else []
     if not all(names):
         raise CommandError(f"Invalid -{flag}: it has an empty name")

@@ -31,7 +31,7 @@ def rtt(flags: Flags) -> int:
 
 
 def _parse_coordinates(rows: list[dict[str, Any]], key: str) -> dict[str, CoordinateVector]:
-    """Return the coordinates of one node by segment (or WAN area). Raises Problem."""
+    """Return the coordinates of one node by segment (or WAN area). Raises CommandError."""
     try:
         return {row[key]: from_json(CoordinateVector, row["Coord"]) for row in rows}
     except (KeyError, JsonError) as error:

@@ -22,7 +22,7 @@ _LABEL = re.compile(r"[0-9A-Za-z-]{1,63}")
 
 
 def _read_definitions(paths: list[str]) -> list[dict[str, Any]]:
-    """Read the services defined in files and directories, as an agent does. Raises Problem."""
+    """Read the services defined in files and directories, as an agent does. Raises CommandError."""
     from agent.config.load import read_services
     from agent.config.settings import ConfigError
 
@@ -60,7 +60,7 @@ def _definition_from_flags(flags: Flags) -> dict[str, Any]:
 
 
 def _parse_tagged_address(name: str, text: str) -> dict[str, Any]:
-    """Parse ADDRESS, ADDRESS:PORT or [ADDRESS]:PORT. Raises Problem."""
+    """Parse ADDRESS, ADDRESS:PORT or [ADDRESS]:PORT. Raises CommandError."""
     host, colon, port = text.rpartition(":")
     if not colon or (":" in host and not host.startswith("[")):
         host, port = text, "0"

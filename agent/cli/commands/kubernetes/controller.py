@@ -78,7 +78,7 @@ def _create_injection(flags: Flags, ca: str) -> Any:
 
 
 def _read_file(path: str) -> str:
-    """Read a file. Raises Problem."""
+    """Read a file. Raises CommandError."""
     try:
         return Path(path).read_text()
     except (OSError, ValueError) as error:

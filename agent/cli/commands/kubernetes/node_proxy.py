@@ -99,7 +99,7 @@ async def _serve(flags: Flags, node: str, state: Path) -> int:
 
 
 def _compose_command(flags: Flags, node: str, directory: Path) -> list[str]:
-    """Return the command that runs Envoy, with its configuration in a directory. Raises Problem."""
+    """Return the command that runs Envoy, with its configuration in a directory. Raises CommandError."""
     binary = find_binary(flags["envoy-binary"])
     check_version(binary, MIN_VERSION)
     metrics = {"envoy_prometheus_bind_addr": f"0.0.0.0:{flags['metrics-port']}"} if flags["metrics-port"] else {}

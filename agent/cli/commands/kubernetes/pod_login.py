@@ -32,7 +32,7 @@ class ServerPool:
         self._tls = {"ca-file": ca_file, "tls-server-name": f"server.{flags['datacenter']}.consul"} if ca_file else {}
 
     def request(self, method: str, path: str, token: str = "", body: Any = None, **query: Any) -> Any:
-        """Send a request to the first available server. Raises ApiError, Problem."""
+        """Send a request to the first available server. Raises ApiError, CommandError."""
         error: Exception = CommandError("no servers found")
         for name in list(self.names):
             address = f"{'https' if self._tls else 'http'}://{format_address(name, self._port)}"
@@ -59,8 +59,8 @@ class PodLogin:
         service: str = "",
         number: int = 0,
     ) -> None:
-        """`credential` returns the token of the service account, or raises Problem. Without an auth method, ACLs are
-        disabled. `service` and `number` distinguish several proxies of the same Pod.
+        """`credential` returns the token of the service account, or raises CommandError. Without an auth method, ACLs
+        are disabled. `service` and `number` distinguish several proxies of the same Pod.
         """
         self._servers = servers
         self._pod = pod
@@ -81,7 +81,7 @@ class PodLogin:
         return "the Pod is in the catalog; if it stays out, `kubectl describe pod` says why"
 
     def attempt(self) -> dict[str, Any] | None:
-        """Return the proxy's row with central defaults; None if not registered yet. Raises ApiError, Problem."""
+        """Return the proxy's row with central defaults; None if not registered yet. Raises ApiError, CommandError."""
         if self._auth_method and not self.token:
             try:
                 self.token = self._log_in()

@@ -76,7 +76,7 @@ def run(flags: Flags) -> int:
 
 
 def current_pod() -> PodIdentity:
-    """Return the Pod of this process. Raises Problem."""
+    """Return the Pod of this process. Raises CommandError."""
     pod = {name: os.environ.get(name, "") for name in ("POD_NAMESPACE", "POD_NAME", "POD_UID", "NODE_NAME")}
     missing = [name for name, value in pod.items() if not value]
     if missing:

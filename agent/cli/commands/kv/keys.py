@@ -32,7 +32,7 @@ _EXPORTED_FIELDS = (
 
 
 def parse_key(flags: Flags, optional: bool = False) -> str:
-    """Return the key in the arguments, without a leading slash. Raises Problem."""
+    """Return the key in the arguments, without a leading slash. Raises CommandError."""
     problem = check_argument_count(flags, 1)
     if problem:
         raise CommandError(f"Error! {problem}")
@@ -149,7 +149,7 @@ def get(flags: Flags) -> int:
 
 
 def _read_data(text: str) -> bytes:
-    """Return the content of an argument: the text itself, a file (@name), or standard input (-). Raises Problem."""
+    """Return an argument's content: the text itself, a file (@name), or standard input (-). Raises CommandError."""
     if text == "-":
         data = sys.stdin.buffer.read(MAX_INPUT + 1)
     elif text.startswith("@"):

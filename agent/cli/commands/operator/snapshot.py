@@ -242,7 +242,7 @@ def _format_json(meta: ArchiveMeta, tally: RecordCounts, keys: KeyCounts | None)
 
 
 def _parse_file_argument(flags: Flags) -> Path:
-    """Return the file in the arguments. Raises Problem."""
+    """Return the file in the arguments. Raises CommandError."""
     if not flags.arguments:
         raise CommandError("Missing FILE argument")
     problem = check_argument_count(flags, 1)
