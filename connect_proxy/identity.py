@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from mesh.entries.tls import HYBRID, SUITES
-from mesh.identity.spiffe import ServiceIdentity, SpiffeError, parse
+from mesh.naming import ServiceIdentity, SpiffeError, parse
 from mesh.snapshot.parts import Leaf, TlsVersions
 from model.anonymous_file import open_anonymous_file
 from rpc import contexts

@@ -14,7 +14,7 @@ import ssl
 from collections.abc import Sequence
 
 from connect_proxy import identity
-from mesh.identity.spiffe import peered_sni
+from mesh.naming import peered_sni
 from mesh.snapshot.parts import Leaf, Snapshot, TlsVersions, TrustBundle
 from rpc.tls import Tls
 

@@ -18,8 +18,8 @@ from connect_proxy.inbound_tls import InboundTls
 from connect_proxy.relay import Side
 from connect_proxy.session import MuxStream, Session, negotiated_alpn
 from eventloop.tasks import Tasks
-from mesh.identity.spiffe import ServiceIdentity
 from mesh.intentions import decide
+from mesh.naming import ServiceIdentity
 from mesh.snapshot.parts import PLAIN_TIMEOUT, FilterChain, Listener, Snapshot, TcpProxy, TrustBundle
 from mesh.snapshot.requests import Authorization
 from model.go.errors import accept_text, format_address, system_text

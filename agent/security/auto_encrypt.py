@@ -24,7 +24,7 @@ from agent.security.tls_contexts import (
 )
 from eventloop.backoff import HALF_EITHER_WAY, Backoff
 from mesh.identity import certificates
-from mesh.identity.spiffe import AgentIdentity
+from mesh.naming import AgentIdentity
 from model.codec.wire import Wire
 from model.errors import RpcError
 from model.go.durations import SECOND

@@ -10,7 +10,7 @@ import msgspec
 
 from agent.security.server_clock import POLL_INTERVAL, ServerClock
 from mesh.identity import certificates
-from mesh.identity.spiffe import ServiceIdentity
+from mesh.naming import ServiceIdentity
 from model.codec.wire import Wire
 from model.errors import SIGN_RATE_LIMITED, RpcError
 from model.go.durations import SECOND

@@ -14,8 +14,8 @@ from mesh.computed_headers import Claim, parse_header
 from mesh.envoy.http.jwt import match_claim_patterns, require_any_token
 from mesh.envoy.http.matchers import header_matcher, method_matcher
 from mesh.envoy.messages import Message
-from mesh.identity.spiffe import quote_name
 from mesh.intentions import WILDCARD, decide
+from mesh.naming import quote_name
 from mesh.snapshot.requests import Authorization, HeaderMatch, Permission, RequestMatch, Rule
 
 _ANY = {"any": True}

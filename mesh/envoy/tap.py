@@ -18,7 +18,7 @@ from google.protobuf.message import DecodeError
 
 from mesh.envoy.bootstrap.config import AGENT_CLUSTER, PROXY_SEPARATOR, name_prefix
 from mesh.envoy.messages import Message, duration, named_config
-from mesh.identity.spiffe import ServiceIdentity, SpiffeError, parse, quote_name
+from mesh.naming import ServiceIdentity, SpiffeError, parse, quote_name
 from mesh.taps import TapFilter, TappedRequest
 
 MARK_PREFIX = "lictor_tap_"

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable
 
 from cryptography import x509
 
-from mesh.identity.spiffe import AgentIdentity, Identity, ServerIdentity, ServiceIdentity, peering_server_name
+from mesh.naming import AgentIdentity, Identity, ServerIdentity, ServiceIdentity, peering_server_name
 
 Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 _LABEL = r"[a-z0-9_](?:[a-z0-9_-]{0,61}[a-z0-9_])?"

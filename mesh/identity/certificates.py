@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from mesh.identity.spiffe import CaIdentity, Identity, SpiffeError, parse
+from mesh.naming import CaIdentity, Identity, SpiffeError, parse
 
 PrivateKey = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 MAX_PEM = 1 << 20

@@ -6,7 +6,7 @@ from typing import NamedTuple
 import msgspec
 
 from mesh.exports import EXPORTS, consuming_peers, uses_mesh_gateways
-from mesh.identity.spiffe import destination_sni, peered_sni, peering_server_name, servers_name, service_sni
+from mesh.naming import destination_sni, peered_sni, peering_server_name, servers_name, service_sni
 from mesh.services.central_defaults import PORT_PROTOCOLS
 from mesh.snapshot.authorization import compose_authorization
 from mesh.snapshot.dependencies import (

@@ -9,7 +9,7 @@ import msgspec
 from mesh import telemetry_socket
 from mesh.chains import UDP, dialed_routes
 from mesh.entries.defaults import PERMISSIVE
-from mesh.identity.spiffe import ServiceIdentity, destination_sni, service_sni
+from mesh.naming import ServiceIdentity, destination_sni, service_sni
 from mesh.services.central_defaults import TRANSPARENT, UPSTREAM_ROUTERS
 from mesh.snapshot.datagrams import add_udp_listener
 from mesh.snapshot.dependencies import (

@@ -7,7 +7,7 @@ from typing import NamedTuple, cast
 import msgspec
 
 from mesh.chains import L7_PROTOCOLS, dialed_routes
-from mesh.identity.spiffe import ServiceIdentity
+from mesh.naming import ServiceIdentity
 from mesh.services.localities import BY_LOCALITY
 from mesh.snapshot.dependencies import Chain, Endpoints, Gateways, Instances, PeerRoots
 from mesh.snapshot.draft import Draft

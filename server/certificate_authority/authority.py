@@ -18,8 +18,8 @@ from mesh.entries.api_gateways import hosts_of
 from mesh.identity import certificates
 from mesh.identity.allowed_names import allowed_names, requested_names
 from mesh.identity.certificates import CertificateError, IssuedCertificate
-from mesh.identity.spiffe import AgentIdentity, CaIdentity, GatewayIdentity, Identity, ServerIdentity, ServiceIdentity
 from mesh.intentions import DEFAULT_NAMESPACE
+from mesh.naming import AgentIdentity, CaIdentity, GatewayIdentity, Identity, ServerIdentity, ServiceIdentity
 from model.commands import CommandType
 from model.errors import RpcError
 from model.go.durations import SECOND

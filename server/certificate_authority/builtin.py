@@ -11,7 +11,7 @@ from cryptography import x509
 
 from mesh.identity import certificates
 from mesh.identity.certificates import CertificateError, IssuedCertificate, PrivateKey
-from mesh.identity.spiffe import CaIdentity
+from mesh.naming import CaIdentity
 from model.commands import CommandType
 from model.errors import RpcError
 from model.go.durations import SECOND

@@ -6,7 +6,7 @@ from typing import NamedTuple, Protocol
 from cryptography import x509
 
 from mesh.identity.certificates import IssuedCertificate
-from mesh.identity.spiffe import Identity
+from mesh.naming import Identity
 from model.structs.connect import CARoot
 
 SignIntermediate = Callable[[str], Awaitable[str]]

@@ -6,8 +6,8 @@ reached through our mesh gateways, which the peer treats as the service's proxie
 
 from collections.abc import Iterable, Sequence
 
-from mesh.identity.spiffe import GatewayIdentity, ServiceIdentity, peered_sni
 from mesh.intentions import WILDCARD, decide, intentions_of
+from mesh.naming import GatewayIdentity, ServiceIdentity, peered_sni
 from mesh.services.central_defaults import PORT_PROTOCOLS, resolve_defaults
 from mesh.snapshot.endpoints import served_ports, virtual_port
 from mesh.snapshot.settings import Settings

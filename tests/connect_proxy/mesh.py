@@ -8,7 +8,7 @@ import msgspec
 
 from connect_proxy.listeners import Listeners
 from mesh.identity import certificates
-from mesh.identity.spiffe import ServiceIdentity, service_sni
+from mesh.naming import ServiceIdentity, service_sni
 from mesh.snapshot.parts import (
     ClientTls,
     Cluster,

@@ -10,7 +10,7 @@ import pytest
 
 from connect_proxy.identity import client_context, load_from_memory, server_context
 from mesh.identity import certificates
-from mesh.identity.spiffe import ServiceIdentity
+from mesh.naming import ServiceIdentity
 from mesh.snapshot.parts import Leaf, TlsVersions
 from rpc.tls import Tls
 

@@ -12,7 +12,7 @@ import pytest
 from connect_proxy import identity
 from connect_proxy.inbound_tls import InboundTls, InboundTlsContexts
 from connect_proxy.runner import log_unraisable
-from mesh.identity.spiffe import peered_sni, service_sni
+from mesh.naming import peered_sni, service_sni
 from mesh.snapshot.parts import FilterChain, Leaf, Listener, ServerTls, TcpProxy, TlsVersions, TrustBundle
 from mesh.snapshot.requests import Authorization, Rule, WeightedCluster
 from rpc.tls import Tls

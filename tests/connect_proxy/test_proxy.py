@@ -14,7 +14,7 @@ from connect_proxy.balance import RoundRobin
 from connect_proxy.handover import Handover, inherit_sockets, socket_name
 from connect_proxy.listeners import Listeners
 from connect_proxy.metrics import render_metrics
-from mesh.identity.spiffe import ServiceIdentity, parse
+from mesh.naming import ServiceIdentity, parse
 from mesh.snapshot.parts import (
     ClientTls,
     Cluster,

@@ -13,7 +13,7 @@ from cryptography.x509.oid import NameOID
 
 from mesh.identity import certificates
 from mesh.identity.agent_ca import CertificateSpec
-from mesh.identity.spiffe import AgentIdentity, Identity, ServiceIdentity
+from mesh.naming import AgentIdentity, Identity, ServiceIdentity
 from rpc.security import Security, TlsRules
 from rpc.tls import Tls, TlsProtocol
 from tests.support.certificates import Authority

@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from mesh.identity import certificates
 from mesh.identity.certificates import CertificateError, IssuedCertificate
-from mesh.identity.spiffe import CaIdentity
+from mesh.naming import CaIdentity
 from model.errors import RpcError
 from model.go.durations import SECOND
 from server.certificate_authority.provider import LeafRequest

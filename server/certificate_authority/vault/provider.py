@@ -9,7 +9,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from mesh.identity import certificates
 from mesh.identity.certificates import IssuedCertificate
-from mesh.identity.spiffe import CaIdentity
+from mesh.naming import CaIdentity
 from model.errors import RpcError
 from model.structs.connect import CAConfiguration, CARoot
 from server.certificate_authority import roots

@@ -4,7 +4,7 @@ import logging
 
 import msgspec
 
-from mesh.identity.spiffe import AgentIdentity
+from mesh.naming import AgentIdentity
 from model.errors import CONNECT_NOT_ENABLED, RpcError
 from model.go.text import go_quote
 from model.structs.acl import ACLNodeIdentity, ACLToken

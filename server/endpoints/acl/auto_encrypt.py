@@ -1,6 +1,6 @@
 """AutoEncrypt: issues the first certificate of a client agent."""
 
-from mesh.identity.spiffe import AgentIdentity
+from mesh.naming import AgentIdentity
 from model.errors import CONNECT_NOT_ENABLED, RpcError
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.connect import CASignRequest, SignedResponse

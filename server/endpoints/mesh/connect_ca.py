@@ -2,7 +2,7 @@
 
 import msgspec
 
-from mesh.identity.spiffe import AgentIdentity, GatewayIdentity, ServiceIdentity
+from mesh.naming import AgentIdentity, GatewayIdentity, ServiceIdentity
 from model.errors import CONNECT_NOT_ENABLED, RpcError
 from model.store.tables import Watch
 from model.structs.catalog_rpc import DCSpecificRequest

@@ -10,7 +10,7 @@ import time
 from connect_proxy.identity import load_from_memory
 from eventloop.backoff import Backoff
 from mesh.identity import certificates
-from mesh.identity.spiffe import ServerIdentity, peering_server_name
+from mesh.naming import ServerIdentity, peering_server_name
 from model.codec.protobuf import ProtobufError
 from model.errors import RpcError
 from model.store.tables import Watch

@@ -12,7 +12,7 @@ import msgspec
 from mesh.exports import EXPORTS, consuming_peers, uses_mesh_gateways
 from mesh.identity import certificates
 from mesh.identity.certificates import CertificateError
-from mesh.identity.spiffe import peering_server_name
+from mesh.naming import peering_server_name
 from mesh.services.metadata import pairs_problem
 from mesh.snapshot.endpoints import endpoints_of
 from model.commands import CommandType

@@ -16,7 +16,7 @@ from cryptography import x509
 from mesh.envoy.translate import translate_snapshot
 from mesh.envoy.versions import MIN_RELEASE
 from mesh.identity import certificates
-from mesh.identity.spiffe import ServiceIdentity
+from mesh.naming import ServiceIdentity
 from mesh.snapshot.dependencies import Dependency, Identity, Roots
 from mesh.snapshot.parts import Leaf, TrustBundle
 from model.structs.catalog import NodeService

@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 pytest.importorskip("envoy.config", reason="needs the extra `envoy`")
 
 from mesh.envoy.rbac import allowed_identities, exclude_names, rbac_rules
-from mesh.identity.spiffe import AgentIdentity, GatewayIdentity, ServiceIdentity
 from mesh.intentions import decide
+from mesh.naming import AgentIdentity, GatewayIdentity, ServiceIdentity
 from mesh.snapshot.requests import Authorization, Permission, RequestMatch, Rule
 
 NAMES = st.sampled_from(["a", "ab", "abc", "b", "a.b", "a b", "*"])

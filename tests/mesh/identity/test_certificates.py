@@ -14,7 +14,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from mesh.identity import certificates
 from mesh.identity.allowed_names import allowed_names, requested_names
 from mesh.identity.certificates import CertificateError
-from mesh.identity.spiffe import AgentIdentity, ServiceIdentity
+from mesh.naming import AgentIdentity, ServiceIdentity
 
 DOMAIN = "11111111-2222-3333-4444-555555555555.consul"
 AGENT = AgentIdentity(DOMAIN, "dc1", "c")

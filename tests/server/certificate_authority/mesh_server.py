@@ -7,7 +7,7 @@ from typing import Any
 from cryptography import x509
 
 from mesh.identity import certificates
-from mesh.identity.spiffe import ServiceIdentity
+from mesh.naming import ServiceIdentity
 from model.commands import CommandType, encode_command
 from model.errors import RpcError
 from model.structs.connect import IssuedCert

@@ -9,7 +9,7 @@ import pytest
 from cryptography.x509 import DNSName, SubjectAlternativeName
 
 from mesh.identity import certificates
-from mesh.identity.spiffe import ServerIdentity, ServiceIdentity
+from mesh.naming import ServerIdentity, ServiceIdentity
 from model.commands import CommandType, encode_command
 from model.structs.connect import CAConfiguration, CAConsulProviderState, CARequest, CARoot
 from server.certificate_authority import authority as module

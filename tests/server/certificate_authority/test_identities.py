@@ -3,7 +3,7 @@
 import pytest
 
 from mesh.identity import certificates
-from mesh.identity.spiffe import GatewayIdentity, Identity, ServiceIdentity
+from mesh.naming import GatewayIdentity, Identity, ServiceIdentity
 from model.errors import RpcError
 from model.structs.connect import IssuedCert
 from server.acl.resolver import Resolver

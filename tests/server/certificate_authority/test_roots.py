@@ -6,7 +6,7 @@ import time
 import pytest
 
 from mesh.identity import certificates
-from mesh.identity.spiffe import CaIdentity
+from mesh.naming import CaIdentity
 from model.errors import RpcError
 from model.go.time import ZERO_TIME, GoTime
 from model.structs.connect import CARoot

@@ -14,7 +14,7 @@ import pytest
 from agent.cluster.events import Event
 from mesh.identity import certificates
 from mesh.identity.agent_ca import CertificateSpec
-from mesh.identity.spiffe import AgentIdentity, ServerIdentity, ServiceIdentity
+from mesh.naming import AgentIdentity, ServerIdentity, ServiceIdentity
 from model.acl.identities import GLOBAL_MANAGEMENT_ID
 from model.codec.wire import Wire, pack
 from model.errors import RpcError

@@ -8,7 +8,7 @@ import pytest
 from cryptography import x509
 
 from mesh.identity import certificates
-from mesh.identity.spiffe import CaIdentity, ServiceIdentity
+from mesh.naming import CaIdentity, ServiceIdentity
 from model.commands import CommandType, encode_command
 from model.errors import RpcError
 from model.structs.connect import CAConfiguration, CARequest

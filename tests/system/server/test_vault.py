@@ -15,7 +15,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 
 from mesh.identity import certificates
-from mesh.identity.spiffe import ServiceIdentity
+from mesh.naming import ServiceIdentity
 from model.errors import RpcError
 from model.structs.connect import CAConfiguration
 from server.certificate_authority import authority, roots

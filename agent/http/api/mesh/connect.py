@@ -11,8 +11,8 @@ from agent.http.descriptions import ASK, HASH, READ, WAIT, WRITE, Operation, Par
 from agent.http.routing import JSON, ApiRequest, ApiResponse, HttpError, meta_headers, route
 from agent.proxies.unregistered_proxies import ProxyDescription, TooManyProxies
 from mesh.explain.facts import ProxyState
-from mesh.identity.spiffe import ServiceIdentity, SpiffeError, parse
 from mesh.intentions import decide
+from mesh.naming import ServiceIdentity, SpiffeError, parse
 from mesh.snapshot.document import Document, compose_document
 from mesh.snapshot.parts import Snapshot
 from model.codec.wire import Name, Wire

@@ -5,7 +5,7 @@ from typing import Any, TypeVar
 import pytest
 
 from mesh.identity import certificates
-from mesh.identity.spiffe import CaIdentity
+from mesh.naming import CaIdentity
 from model.errors import RpcError
 from server.certificate_authority.settings import Settings
 from server.certificate_authority.vault.api import Plan, VaultResponse

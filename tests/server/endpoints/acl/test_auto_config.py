@@ -3,7 +3,7 @@
 import pytest
 
 from mesh.identity import certificates
-from mesh.identity.spiffe import AgentIdentity
+from mesh.naming import AgentIdentity
 from model.errors import RpcError
 from model.structs.acl import ACLAuthMethod
 from model.structs.auto_config import AutoConfigAcl, AutoConfigSettings

@@ -20,7 +20,7 @@ from cryptography.hazmat.primitives import hashes
 
 from mesh.identity import certificates
 from mesh.identity.agent_ca import CertificateSpec
-from mesh.identity.spiffe import AgentIdentity, ServiceIdentity
+from mesh.naming import AgentIdentity, ServiceIdentity
 from model.errors import RpcError
 from model.structs.base import Empty
 from model.structs.connect import CASignRequest
