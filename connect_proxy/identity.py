@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from mesh.entries.tls import HYBRID, SUITES
-from mesh.naming import ServiceIdentity, SpiffeError, parse
+from mesh.naming import ServiceIdentity, SpiffeError, parse_identity
 from mesh.snapshot.parts import Leaf, TlsVersions
 from model.anonymous_file import open_anonymous_file
 from rpc import contexts
@@ -86,7 +86,7 @@ def peer_service(uris: Sequence[str], trust_domain: str) -> ServiceIdentity | No
     if len(uris) != 1:
         return None
     try:
-        identity = parse(uris[0])
+        identity = parse_identity(uris[0])
     except SpiffeError:
         return None
     if not isinstance(identity, ServiceIdentity) or identity.trust_domain != trust_domain.lower():

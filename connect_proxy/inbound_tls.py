@@ -14,7 +14,7 @@ import ssl
 from collections.abc import Sequence
 
 from connect_proxy import identity
-from mesh.naming import peered_sni
+from mesh import naming
 from mesh.snapshot.parts import Leaf, Snapshot, TlsVersions, TrustBundle
 from rpc.tls import Tls
 
@@ -52,7 +52,7 @@ class InboundTlsContexts:
             for peer in (chain.tls.peers if chain.tls is not None else ())
         }
         self._peers = {
-            peered_sni(snapshot.service, bundle.peer, snapshot.trust_domain).lower(): bundle
+            naming.peered_sni(snapshot.service, bundle.peer, snapshot.trust_domain).lower(): bundle
             for bundle in snapshot.trust
             if bundle.peer in allowed_peers
         }

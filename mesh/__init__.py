@@ -2,8 +2,8 @@
 Pure.
 
     intentions     `decide`: who may call whom, for endpoints, proxies, the topology and `explain` alike
-    entry_rules    validates one configuration entry; the module of its kind has the rules
-    entry_graph    checks that all entries are consistent, before a change is proposed
+    naming         every SPIFFE ID, server name, and name of a proxy's resource
+    entries/       validates configuration entries, each by itself and all together, before a change is proposed
     chains         compiles the discovery chain of a service
     snapshot/      composes the full configuration of one proxy; envoy/ translates it
     extensions/    the arguments of `EnvoyExtensions`

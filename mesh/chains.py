@@ -11,6 +11,8 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from mesh import naming
+from mesh.naming import DEFAULT_NAMESPACE, DEFAULT_PARTITION
 from mesh.services.localities import NEAR_FIRST
 from model.errors import RpcError
 from model.go.durations import SECOND
@@ -50,8 +52,6 @@ L7_PROTOCOLS = frozenset(("http", "http2", "grpc"))
 DEFAULT_PROTOCOL = "tcp"
 UDP = "udp"
 _CONNECT_TIMEOUT = 5 * SECOND
-_SCOPE = "default.default"
-"""Namespace and partition, which node names carry."""
 
 
 class Overrides(NamedTuple):
@@ -162,13 +162,7 @@ class _Destination(NamedTuple):
 
     @property
     def id(self) -> str:
-        location = f"external.{self.peer}" if self.peer else self.datacenter
-        return f"{self.subset + '.' if self.subset else ''}{self.service}.{_SCOPE}.{location}{_suffix(self.port)}"
-
-
-def _suffix(port: str | None) -> str:
-    """Return the name suffix of a node that leads to a different port than its chain's."""
-    return "" if port is None else f":{port}"
+        return naming.target_id(self.service, self.subset, self.datacenter, self.peer, self.port)
 
 
 MAX_SPLITTER_DEPTH = 100
@@ -209,8 +203,8 @@ class _Compiler:
             self.effective_overrides = self.effective_overrides._replace(protocol=self.overrides.protocol)
         return CompiledDiscoveryChain(
             service_name=self.name,
-            namespace="default",
-            partition="default",
+            namespace=DEFAULT_NAMESPACE,
+            partition=DEFAULT_PARTITION,
             datacenter=self.datacenter,
             customization_hash=self.effective_overrides.fingerprint,
             default=bool(
@@ -290,7 +284,7 @@ class _Compiler:
         default_route = ServiceRoute(
             match=ServiceRouteMatch(http=ServiceRouteHTTPMatch(path_prefix="/")),
             destination=ServiceRouteDestination(
-                service=self.name, namespace="default", partition="default", port=self.port
+                service=self.name, namespace=DEFAULT_NAMESPACE, partition=DEFAULT_PARTITION, port=self.port
             ),
         )
         routes, dialed = list[DiscoveryRoute](), list[DiscoveryRoute]()
@@ -304,7 +298,7 @@ class _Compiler:
             else:
                 next_key = self.splitter_or_resolver_node(service, (), port)
             (dialed if match_of(route).dialed_port else routes).append(DiscoveryRoute(route, next_key))
-        name = f"{self.name}.{_SCOPE}"
+        name = naming.chain_node_name(self.name)
         key = f"router:{name}"
         self.nodes[key] = DiscoveryGraphNode(type="router", name=name, routes=routes, dialed_routes=dialed or None)
         return key
@@ -316,7 +310,7 @@ class _Compiler:
         splitter = self.lookup(EntryKind.SERVICE_SPLITTER, service) if self.uses_routing else None
         if not isinstance(splitter, ServiceSplitterConfigEntry):
             return self.resolver_node(_Destination(service, "", self.datacenter, port=port))
-        name = f"{service}.{_SCOPE}{_suffix(port)}"
+        name = naming.chain_node_name(service, port)
         key = f"splitter:{name}"
         if key in ancestors:
             raise RpcError(f"detected circular reference: [{' -> '.join((*ancestors[ancestors.index(key) :], key))}]")
@@ -415,8 +409,9 @@ class _Compiler:
         external = self.external_sni(destination.service) if not destination.peer else ""
         name = ""
         if not destination.peer:
-            subset = f"{destination.subset}." if destination.subset else ""
-            name = f"{subset}{destination.service}.default.{destination.datacenter}.internal.{self.trust_domain}"
+            name = naming.service_sni(
+                destination.service, destination.datacenter, self.trust_domain, subset=destination.subset
+            )
         subsets = (entry.subsets if entry is not None else None) or {}
         subset_definition = subsets.get(destination.subset, ServiceResolverSubset())
         target = DiscoveryTarget(
@@ -426,8 +421,8 @@ class _Compiler:
             id=destination.id,
             service=destination.service,
             service_subset=destination.subset,
-            namespace="default",
-            partition="default",
+            namespace=DEFAULT_NAMESPACE,
+            partition=DEFAULT_PARTITION,
             datacenter="" if destination.peer else destination.datacenter,
             peer=destination.peer,
             port=destination.port,

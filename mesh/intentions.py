@@ -10,6 +10,7 @@ from typing import Generic, NamedTuple, Protocol, TypeVar
 
 import msgspec
 
+from mesh.naming import DEFAULT_NAMESPACE
 from mesh.snapshot.requests import JwtRequirement, Permission, RequestMatch, Rule, header_match
 from model.kinds import EntryKind
 from model.structs.config_entries import ServiceIntentionsConfigEntry
@@ -18,7 +19,6 @@ from model.structs.intentions import Intention, IntentionJWTRequirement, Intenti
 WILDCARD = "*"
 PLAIN_CALLERS = "plain.callers"
 """The source name that matches only callers without TLS."""
-DEFAULT_NAMESPACE = "default"
 
 
 def precedence(source: str, destination: str) -> int:

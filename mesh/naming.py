@@ -1,16 +1,38 @@
-"""SPIFFE identities as Consul writes them into certificates.
+"""Every name in the mesh: SPIFFE IDs, server names (SNI), and the names of a proxy's resources and statistics.
 
-spiffe://<trust domain>/ns/<namespace>/dc/<datacenter>/svc/<service>
-spiffe://<trust domain>/agent/client/dc/<datacenter>/id/<node>
-spiffe://<trust domain>/agent/server/dc/<datacenter>
-spiffe://<trust domain>/gateway/mesh/dc/<datacenter>
-spiffe://<trust domain>                                       the CA itself
+They are spelled as Consul spells them, since its agents, peers, dashboards and scripts expect that. No other module
+formats or takes apart such a name.
+
+    spiffe://<trust domain>/ns/<namespace>/dc/<datacenter>/svc/<service>
+    spiffe://<trust domain>/agent/client/dc/<datacenter>/id/<node>
+    spiffe://<trust domain>/agent/server/dc/<datacenter>
+    spiffe://<trust domain>/gateway/mesh/dc/<datacenter>
+    spiffe://<trust domain>                                       the CA itself
+    [<subset>.]<service>.<namespace>.<datacenter>.internal.<trust domain>
+    <service>.<namespace>.<partition>.<peer>.external.<trust domain>
 """
 
 import functools
 import re
 from typing import NamedTuple
 from urllib.parse import quote, unquote, urlsplit
+
+DEFAULT_NAMESPACE = "default"
+DEFAULT_PARTITION = "default"
+TOP_LEVEL_DOMAIN = "consul"
+"""The last label of every trust domain, whatever the agents' DNS domain is."""
+
+
+def qualified_name(service: str, namespace: str = DEFAULT_NAMESPACE, partition: str = DEFAULT_PARTITION) -> str:
+    """Return a service's name with its namespace and partition, as most names below contain it."""
+    return f"{service}.{namespace}.{partition}"
+
+
+def trust_domain_of(cluster_id: str, domain: str = TOP_LEVEL_DOMAIN) -> str:
+    return f"{cluster_id}.{domain}"
+
+
+# SPIFFE IDs
 
 MAX_URI = 2048
 
@@ -99,13 +121,11 @@ Identity = ServiceIdentity | AgentIdentity | GatewayIdentity | ServerIdentity | 
 
 _SERVICE = re.compile(r"(?:/ap/[^/]+)?/ns/([^/]+)/dc/([^/]+)/svc/([^/]+)")
 _AGENT = re.compile(r"(?:/ap/[^/]+)?/agent/client/dc/([^/]+)/id/([^/]+)")
-
-
 _GATEWAY = re.compile(r"/gateway/mesh/dc/([^/]+)")
 _SERVER = re.compile(r"/agent/server/dc/([^/]+)")
 
 
-def parse(uri: str) -> Identity:
+def parse_identity(uri: str) -> Identity:
     """Return the identity that a URI names. Raises SpiffeError."""
     if len(uri) > MAX_URI:
         raise SpiffeError("SPIFFE ID is too long")
@@ -130,27 +150,351 @@ def parse(uri: str) -> Identity:
     raise SpiffeError(f"SPIFFE ID is not in the expected format: {uri}")
 
 
-def peered_sni(service: str, peer: str, trust_domain: str) -> str:
-    """Return the server name that a peer uses for a service of this cluster; `peer` is our name for it."""
-    return f"{service}.default.default.{peer}.external.{trust_domain}"
+def service_uri(service: str, datacenter: str, trust_domain: str, namespace: str = DEFAULT_NAMESPACE) -> str:
+    """Return the SPIFFE ID of a service."""
+    return ServiceIdentity(trust_domain, namespace, datacenter, service).uri
 
 
-def service_sni(service: str, datacenter: str, trust_domain: str, namespace: str = "default", subset: str = "") -> str:
-    """Return the server name for calls to a service."""
-    name = f"{subset}.{service}" if subset else service
-    return f"{name}.{namespace}.{datacenter}.internal.{trust_domain}"
+# Patterns
+
+ANY_IDENTITY_GLOB = "spiffe://*"
+ANY_SEGMENT = "[^/]+"
+"""A regular expression for any one part of a SPIFFE ID."""
+CALLER_PATTERN = r".*URI=spiffe://([^/]+)(?:/ap/([^/]+))?/ns/([^/]+)/dc/([^/]+)/svc/([^/;,]+).*"
+"""Finds a service's SPIFFE ID in the header `x-forwarded-client-cert`; its groups are `CALLER_PARTS`."""
+CALLER_PARTS = ("trust-domain", "partition", "namespace", "datacenter", "service")
+NAMESPACE_PATTERN = DEFAULT_NAMESPACE
+"""A regular expression for the namespace in the name of a cluster."""
 
 
-def destination_sni(service: str, address: str, datacenter: str, trust_domain: str) -> str:
+def name_pattern(service: str) -> str:
+    """Return a regular expression for exactly this name in a SPIFFE ID."""
+    return re.escape(quote_name(service))
+
+
+def service_pattern(trust_domain: str, names: str, namespace: str = DEFAULT_NAMESPACE) -> str:
+    """Return a regular expression for the SPIFFE IDs, in any datacenter, of the services that `names` matches."""
+    return f"spiffe://{re.escape(trust_domain)}/ns/{name_pattern(namespace)}/dc/{ANY_SEGMENT}/svc/{names}"
+
+
+def namesake_pattern(service: str) -> str:
+    """Return a regular expression for the services with this name in any trust domain, namespace and datacenter."""
+    return f"spiffe://{ANY_SEGMENT}/ns/{ANY_SEGMENT}/dc/{ANY_SEGMENT}/svc/{name_pattern(service)}"
+
+
+def trust_domain_pattern(trust_domain: str) -> str:
+    """Return a regular expression for all identities of a trust domain, including those of agents and gateways."""
+    return f"spiffe://{re.escape(trust_domain)}/.*"
+
+
+# Server names
+
+
+def datacenter_sni(datacenter: str, trust_domain: str) -> str:
+    """Return the suffix of the server names of all services in a datacenter."""
+    return f"{datacenter}.internal.{trust_domain}"
+
+
+def service_sni(
+    service: str, datacenter: str, trust_domain: str, namespace: str = DEFAULT_NAMESPACE, subset: str = ""
+) -> str:
+    """Return the server name for calls to a service, which is also the name of its cluster."""
+    return f"{_in_subset(service, subset)}.{namespace}.{datacenter_sni(datacenter, trust_domain)}"
+
+
+def _in_subset(service: str, subset: str) -> str:
+    return f"{subset}.{service}" if subset else service
+
+
+def is_subset_sni(server_name: str, service: str, subset: str) -> bool:
+    return server_name.startswith(f"{_in_subset(service, subset)}.")
+
+
+def destination_sni(
+    service: str, address: str, datacenter: str, trust_domain: str, namespace: str = DEFAULT_NAMESPACE
+) -> str:
     """Return the server name of an address outside the mesh that a service stands for."""
-    return service_sni(service, datacenter, trust_domain, subset=address.replace(".", "-").replace(":", "-"))
+    return service_sni(service, datacenter, trust_domain, namespace, address.replace(".", "-").replace(":", "-"))
 
 
-def servers_name(datacenter: str, domain: str) -> str:
-    """Return the name that the servers of a datacenter have in common; each has its own one below it."""
+def peered_sni(service: str, peer: str, trust_domain: str, namespace: str = DEFAULT_NAMESPACE) -> str:
+    """Return the server name that a peer uses for a service of this cluster; `peer` is our name for it."""
+    return f"{qualified_name(service, namespace)}.{peer}.external.{trust_domain}"
+
+
+def is_peered_sni(server_name: str, trust_domain: str) -> bool:
+    """Return whether a server name is that of a service which the cluster with this trust domain exports."""
+    return server_name.endswith(f".external.{trust_domain}")
+
+
+def peer_in_sni(server_name: str) -> str | None:
+    """Return the `peer` of a name from `peered_sni`; None if it has too few labels."""
+    labels = server_name.split(".")
+    return labels[3] if len(labels) > 5 else None
+
+
+def servers_name(datacenter: str, domain: str = TOP_LEVEL_DOMAIN) -> str:
+    """Return the name that the servers of a datacenter have in common."""
     return f"server.{datacenter}.{domain}"
+
+
+def server_node_name(node: str, datacenter: str, domain: str) -> str:
+    """Return the name by which mesh gateways route to one server."""
+    return f"{node}.{servers_name(datacenter, domain)}"
 
 
 def peering_server_name(datacenter: str, trust_domain: str) -> str:
     """Return the name that peers use for the servers of a cluster."""
-    return f"server.{datacenter}.peering.{trust_domain}"
+    return servers_name(datacenter, f"peering.{trust_domain}")
+
+
+# DNS names
+
+
+def gateway_wildcards(label: str, datacenter: str, domain: str) -> tuple[str, str]:
+    """Return the DNS names of all services behind the gateways with a label, "ingress" or "api-gateway"."""
+    return f"*.{label}.{domain}", f"*.{label}.{datacenter}.{domain}"
+
+
+def ingress_host(service: str) -> str:
+    """Return the wildcard host of a service at an ingress gateway whose entry lists no hosts for it."""
+    return f"{service}.ingress.*"
+
+
+def virtual_dns_name(service: str, datacenter: str, domain: str, namespace: str = DEFAULT_NAMESPACE) -> str:
+    """Return the fully qualified DNS name of a service's virtual address."""
+    return f"{service}.virtual.{namespace}.ns.{DEFAULT_PARTITION}.ap.{datacenter}.dc.{domain}"
+
+
+# Discovery chains
+
+
+def chain_node_name(service: str, port: str | None = None, namespace: str = DEFAULT_NAMESPACE) -> str:
+    """Return the name of a router or splitter; `port` is None unless it leads to another port than its chain's."""
+    return qualified_name(service, namespace) + _port_suffix(port)
+
+
+def target_id(
+    service: str, subset: str, datacenter: str, peer: str, port: str | None, namespace: str = DEFAULT_NAMESPACE
+) -> str:
+    """Return the ID of a target, which is also the name of its resolver; `port` is as in `chain_node_name`."""
+    location = f"external.{peer}" if peer else datacenter
+    return f"{qualified_name(_in_subset(service, subset), namespace)}.{location}{_port_suffix(port)}"
+
+
+def _port_suffix(port: str | None) -> str:
+    return "" if port is None else f":{port}"
+
+
+# Clusters
+
+AGENT_CLUSTER = "local_agent"
+"""Leads from an Envoy to its agent."""
+LOCAL_CLUSTER = "local_app"
+"""Leads from a sidecar to its own service."""
+PASSTHROUGH_CLUSTER = "original-destination"
+"""Leads from a transparent proxy to whatever address outside the mesh the service has dialed."""
+NO_CLUSTER = "nowhere"
+"""Stands for the cluster of a missing service: the response to such requests is 500."""
+
+
+def local_cluster_name(port: str) -> str:
+    """Return the cluster for a named port of a sidecar's own service; `port` is "" for the default one."""
+    return f"{LOCAL_CLUSTER}_{port}" if port else LOCAL_CLUSTER
+
+
+def local_cluster_port(cluster: str) -> str | None:
+    """Return the `port` of a name from `local_cluster_name`; None for any other cluster."""
+    if cluster == LOCAL_CLUSTER:
+        return ""
+    return cluster.removeprefix(f"{LOCAL_CLUSTER}_") if cluster.startswith(f"{LOCAL_CLUSTER}_") else None
+
+
+def peer_cluster(service: str, peer: str, trust_domain: str, namespace: str = DEFAULT_NAMESPACE) -> str:
+    """Return the cluster for a service that a peer exports to this cluster."""
+    return f"{service}.{namespace}.{peer}.external.{trust_domain}"
+
+
+def cluster_variant(cluster: str, *variants: str) -> str:
+    """Return the name of a cluster's copy with other settings, such as a port; empty `variants` are ignored."""
+    variant = "-".join(filter(None, variants))
+    return f"{variant}~{cluster}" if variant else cluster
+
+
+def failover_cluster(cluster: str) -> str:
+    """Return the name that a cluster has as one of several failover targets."""
+    return cluster_variant(cluster, "failover-target")
+
+
+def outside_cluster(cluster: str) -> str:
+    """Return the cluster that calls a service's instances themselves instead of their proxies."""
+    return cluster_variant(cluster, "outside")
+
+
+def udp_cluster(name: str) -> str:
+    """Return the cluster that carries datagrams for another cluster, or for the route of a gateway."""
+    return cluster_variant(name, "udp")
+
+
+def direct_cluster(server_name: str, port: str) -> str:
+    """Return the cluster for calls to single instances by their own addresses; `port` is "" for the default one."""
+    return cluster_variant(f"{port}.{server_name}" if port else server_name, "passthrough")
+
+
+def destination_cluster(server_name: str) -> str:
+    """Return the cluster for a name from `destination_sni`."""
+    return f"destination.{server_name}"
+
+
+def exposed_cluster(port: int) -> str:
+    return f"exposed_cluster_{port}"
+
+
+def jwks_cluster(provider: str) -> str:
+    return f"jwks_cluster_{provider}"
+
+
+# Listeners and route tables
+
+PUBLIC_LISTENER = "public_listener"
+PERMISSIVE_LISTENER = "permissive_public_listener"
+OUTBOUND_LISTENER = "outbound_listener"
+PREPARED_QUERY = "prepared_query"
+_EXPOSED_PATH = "exposed_path"
+
+
+def listener_name(label: str, address: str, port: int | None) -> str:
+    """Return the name of a listener; `port` is None for a Unix socket."""
+    return f"{label}:{address}" if port is None else f"{label}:{address}:{port}"
+
+
+def listener_label(listener: str) -> str:
+    """Return the `label` of a name from `listener_name` with a port."""
+    return listener.rsplit(":", 2)[0]
+
+
+def udp_listener_name(tcp_listener: str) -> str:
+    return f"{tcp_listener}/udp"
+
+
+def upstream_label(name: str, is_query: bool, port: str, peer: str, datacenter: str, dialed: int = 0) -> str:
+    """Return the label of an upstream's listener, which is also the name of its route table."""
+    if is_query:
+        name = f"{PREPARED_QUERY}:{name}"
+    parameters = ("port", port.lower()), ("peer", peer), ("dc", datacenter), ("dialed", dialed)
+    query = "&".join(f"{key}={value}" for key, value in parameters if value)
+    return f"{name}?{query}" if query else name
+
+
+def upstream_in_label(label: str) -> str:
+    """Return a name from `upstream_label` without its parameters."""
+    return label.partition("?")[0]
+
+
+def public_routes(port: str) -> str:
+    """Return the route table for calls to a named port of a sidecar's service; `port` is "" for the default one."""
+    return f"{PUBLIC_LISTENER}.{port}" if port else PUBLIC_LISTENER
+
+
+def plain_routes(secure_routes: str) -> str:
+    """Return the counterpart of a table from `public_routes` for callers without TLS."""
+    return public_routes(f"plain~{secure_routes}")
+
+
+def is_public_routes(table: str) -> bool:
+    return table.partition(".")[0] == PUBLIC_LISTENER
+
+
+def exposed_listener(path: str, address: str, port: int) -> str:
+    return listener_name(f"{_EXPOSED_PATH}_{_path_label(path)}", address, port)
+
+
+def exposed_routes(path: str, port: int) -> str:
+    return f"{_EXPOSED_PATH}_filter_{_path_label(path)}_{port}"
+
+
+def is_exposed_routes(table: str) -> bool:
+    return table.startswith(_EXPOSED_PATH)
+
+
+def _path_label(path: str) -> str:
+    return "".join(letter if letter.isalnum() else "_" for letter in path.strip("/"))
+
+
+def destination_routes(port: int) -> str:
+    """Return the route table for HTTP calls to addresses outside the mesh."""
+    return f"destinations:{port}"
+
+
+def gateway_routes(port: int, listener: str | None = None) -> str:
+    """Return the route table of a gateway's port, or of one of the listeners that share it."""
+    return str(port) if listener is None else f"{port}/{listener}"
+
+
+# Statistics prefixes
+
+LOCAL_GATEWAY_STATS = "mesh_gateway_local"
+UNLINKED_STATS = "terminating_gateway.default"
+"""Counts connections to a terminating gateway that name none of its services."""
+UNKNOWN_STATS = "unknown"
+"""Counts connections to an address that several services claim."""
+BARRED_STATS = "barred"
+"""Counts connections to the address of a service that the caller may not call."""
+
+
+def outbound_stats(name: str) -> str:
+    """Return the prefix for calls through a cluster or a route table that belongs to no one service."""
+    return f"upstream.{name}"
+
+
+def upstream_stats(service: str, datacenter: str, namespace: str = DEFAULT_NAMESPACE) -> str:
+    return outbound_stats(f"{qualified_name(service, namespace)}.{datacenter}")
+
+
+def peered_upstream_stats(service: str, peer: str, namespace: str = DEFAULT_NAMESPACE) -> str:
+    return f"upstream_peered.{service}.{namespace}.{peer}"
+
+
+def unknown_port_stats(service: str) -> str:
+    """Return the prefix for calls to a named port whose chain is not known yet."""
+    return f"{UNKNOWN_STATS}.{service}"
+
+
+def service_in_stats(prefix: str) -> str:
+    """Return the service in a prefix for outbound calls, or the whole prefix if it names none."""
+    return prefix.partition(".")[2].partition(".")[0] or prefix
+
+
+def ingress_stats(port: int, is_udp: bool = False) -> str:
+    return f"ingress_upstream_udp_{port}" if is_udp else f"ingress_upstream_{port}"
+
+
+def remote_gateway_stats(datacenter: str) -> str:
+    return f"mesh_gateway_remote.{datacenter}"
+
+
+def tunnel_stats(prefix: str) -> str:
+    """Return the prefix for the datagrams that arrive beside the connections with `prefix`."""
+    return f"{prefix}_udp"
+
+
+def name_server_stats(name: str) -> str:
+    return f"consul_{name}"
+
+
+# One Envoy for several proxies
+
+
+def owner_name(proxy_id: str) -> str:
+    """Return a proxy's ID in a form that metric tags can separate from the rest of a name."""
+    return re.sub(r"[.~:]", "_", proxy_id)
+
+
+def owned_name(owner: str, name: str) -> str:
+    """Return the name of one proxy's resource in an Envoy that hosts several; `owner` is from `owner_name`."""
+    return f"{owner}~{name}"
+
+
+def owner_of(name: str) -> str:
+    """Return the `owner` of a name from `owned_name`."""
+    return name.partition("~")[0]

@@ -7,6 +7,8 @@ to the collector, which it gets later. So both sides compute the same name, whic
 import base64
 import hashlib
 
+from mesh.naming import DEFAULT_NAMESPACE
+
 SETTING = "envoy_telemetry_collector_bind_socket_dir"
 """The setting with the directory of the sockets."""
 OLD_SETTING = "envoy_hcp_metrics_bind_socket_dir"
@@ -19,7 +21,7 @@ MAX_PATH_BYTES = 70
 
 def socket_path(directory: str, proxy_id: str) -> str:
     """Return the path of a proxy's socket."""
-    digest = hashlib.sha1(f"default_{proxy_id}".encode(), usedforsecurity=False).digest()
+    digest = hashlib.sha1(f"{DEFAULT_NAMESPACE}_{proxy_id}".encode(), usedforsecurity=False).digest()
     return f"{directory.rstrip('/')}/{base64.urlsafe_b64encode(digest).decode().rstrip('=')}.sock"
 
 

@@ -20,6 +20,7 @@ from gossip.core import QueryReceived, Status
 from gossip.wire import GossipError
 from http_client.connection import Connection, connect_socket
 from http_client.response import ExchangeError
+from mesh import naming
 from mesh.chains import UDP
 from mesh.explain.facts import (
     MAX_AGENTS,
@@ -31,7 +32,6 @@ from mesh.explain.facts import (
     ProxyState,
     format_endpoint,
 )
-from mesh.snapshot.inbound import LOCAL_CLUSTER
 from mesh.snapshot.parts import Endpoint, Snapshot, UdpTunnel
 from model.codec.wire import WireError, pack, unpack
 from model.kinds import PROXY_KINDS
@@ -175,13 +175,9 @@ class ProxyInspector:
         proxies = [chain.proxy for listener in snapshot.listeners for chain in listener.chains]
         udp_clusters = {proxy.cluster for proxy in proxies if isinstance(proxy, UdpTunnel)}
         tests = [
-            (
-                cluster.name.removeprefix(LOCAL_CLUSTER).removeprefix("_"),
-                endpoint,
-                UDP if cluster.name in udp_clusters else cluster.protocol,
-            )
+            (port, endpoint, UDP if cluster.name in udp_clusters else cluster.protocol)
             for cluster in snapshot.clusters
-            if cluster.name == LOCAL_CLUSTER or cluster.name.startswith(f"{LOCAL_CLUSTER}_")
+            if (port := naming.local_cluster_port(cluster.name)) is not None
             for endpoint in cluster.endpoints
         ]
         ports = await asyncio.gather(*(_test_port(*test) for test in tests[:MAX_PORTS]))

@@ -23,7 +23,8 @@ from agent.proxies.snapshots import ProxyRegistry, ProxySnapshots
 from agent.proxies.taps import Taps
 from agent.proxies.translator import Translator
 from eventloop.fairness import checkpoint, defer
-from mesh.envoy.bootstrap.config import ADMIN_ADDRESS, PROXY_SEPARATOR, WHOLE_HOST, name_prefix, parse_admin_address
+from mesh import naming
+from mesh.envoy.bootstrap.config import ADMIN_ADDRESS, WHOLE_HOST, parse_admin_address
 from mesh.envoy.delta import DeltaStream, Request
 from mesh.envoy.resource import Resources
 from mesh.envoy.versions import MIN_RELEASE, describe_requirement, parse_release
@@ -352,8 +353,8 @@ class DeltaXdsStream:
                 if resources is None:
                     return
                 self.snapshots = snapshots
-                if undecided := {name_prefix(proxy_id) for proxy_id in source.undecided}:
-                    self._delta.set_target(resources, lambda name: name.partition(PROXY_SEPARATOR)[0] in undecided)
+                if undecided := {naming.owner_name(proxy_id) for proxy_id in source.undecided}:
+                    self._delta.set_target(resources, lambda name: naming.owner_of(name) in undecided)
                 else:
                     self._delta.set_target(resources)
                 self._version = source.version

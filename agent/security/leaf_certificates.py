@@ -10,7 +10,7 @@ import msgspec
 
 from agent.security.server_clock import POLL_INTERVAL, ServerClock
 from mesh.identity import certificates
-from mesh.naming import ServiceIdentity
+from mesh.naming import DEFAULT_NAMESPACE, ServiceIdentity
 from model.codec.wire import Wire
 from model.errors import SIGN_RATE_LIMITED, RpcError
 from model.go.durations import SECOND
@@ -158,7 +158,7 @@ class LeafCertificates:
         if not roots.trust_domain:
             raise RpcError("cluster has no CA bootstrapped yet")
         service, dns_names = key
-        identity = ServiceIdentity(roots.trust_domain, "default", self._datacenter, service)
+        identity = ServiceIdentity(roots.trust_domain, DEFAULT_NAMESPACE, self._datacenter, service)
         # When the root changes, all proxies request a new one.
         private, request = await asyncio.to_thread(_make_request, identity, dns_names)
         args = CASignRequest(csr=request, datacenter=self._datacenter, token=token)

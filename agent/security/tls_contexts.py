@@ -9,6 +9,7 @@ import msgspec
 
 from agent.config.settings import Config, ConfigError, TlsInterface
 from connect_proxy.identity import load_from_memory
+from mesh import naming
 from model.ciphers import OPENSSL_NAMES
 from model.go.errors import go_text
 from rpc.contexts import (
@@ -118,7 +119,7 @@ def rpc_rules(config: Config, credentials: AutoTlsCredentials = NO_CREDENTIALS) 
         else None,
         verify_incoming=settings.verify_incoming,
         verify_server_hostname=verify_name,
-        server_name=f"server.{config.datacenter}.{config.domain.rstrip('.')}",
+        server_name=naming.servers_name(config.datacenter, config.domain.rstrip(".")),
         through_gateways=_gateway_contexts(config, verify_name) if config.gossip.by_gateways else {},
         authorities=configured_cas,
         mesh_authorities=_parse_certificates(credentials.roots) - configured_cas,
@@ -150,7 +151,7 @@ def _gateway_contexts(config: Config, verify_name: bool) -> dict[str, ssl.SSLCon
     if not settings.cert_file or not (settings.ca_file or settings.ca_path):
         text = "servers find each other through gateways by TLS: set tls.internal_rpc.ca_file, cert_file and key_file"
         raise ConfigError(f"connect.enable_mesh_gateway_wan_federation: {text}")
-    name = f"{config.node_name}.server.{config.datacenter}.{config.domain.rstrip('.')}"
+    name = naming.server_node_name(config.node_name, config.datacenter, config.domain.rstrip("."))
     if not is_certificate_valid_for(settings.cert_file, name):
         text = "servers of other datacenters will not take this one for itself: its certificate is not valid for"
         log.warning("tls.internal_rpc.cert_file: %s %s", text, name)

@@ -22,7 +22,7 @@ from http_client.response import ExchangeError
 from kubernetes_controller.nodes.netns_listeners import NetnsListeners
 from kubernetes_controller.nodes.pod_registry import JoinRequest, PodRegistry
 from kubernetes_controller.nodes.relay import XdsRelay
-from mesh.envoy.bootstrap.config import PROXY_SEPARATOR, name_prefix
+from mesh import naming
 
 log = logging.getLogger("lictor.kubernetes")
 
@@ -53,7 +53,7 @@ class EnvoyAdmin:
 
     async def has_active_listeners(self, proxy_id: str) -> bool:
         """Return whether all listeners of a proxy are active."""
-        names = quote(f"{re.escape(name_prefix(proxy_id) + PROXY_SEPARATOR)}.*")
+        names = quote(re.escape(naming.owned_name(naming.owner_name(proxy_id), "")) + ".*")
         dump = json.loads(await self.request(f"/config_dump?resource=dynamic_listeners&name_regex={names}"))
         listeners: list[dict[str, Any]] = dump.get("configs", [])
         return bool(listeners) and all(

@@ -23,6 +23,7 @@ from mesh.entries.direct_responses import (
 )
 from mesh.entries.headers import MAX_PARAMETER_BYTES, headers_problem, line_problem
 from mesh.entries.numbers import count_problem
+from mesh.naming import DEFAULT_NAMESPACE
 from mesh.services.localities import BY_LOCALITY, check_localities
 from mesh.services.ports import port_problem
 from model.errors import RpcError
@@ -155,7 +156,7 @@ def _check_failover(entry: ServiceResolverConfigEntry, subset: str, failover: Se
     if failover == ServiceResolverFailover(policy=failover.policy):
         required = "one of Service, ServiceSubset, Namespace, Targets, SamenessGroup, or Datacenters is required"
         raise RpcError(f"{bad}: {required}")
-    if failover.namespace not in ("", "default"):
+    if failover.namespace not in ("", DEFAULT_NAMESPACE):
         raise RpcError(f"{bad}: Setting Namespace requires Consul Enterprise")
     if failover.sameness_group:
         raise RpcError(f"{bad}: Setting SamenessGroup requires Consul Enterprise")

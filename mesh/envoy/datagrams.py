@@ -9,6 +9,7 @@ from envoy.extensions.filters.network.http_connection_manager.v3 import http_con
 from envoy.extensions.filters.udp.udp_proxy.session.http_capsule.v3 import http_capsule_pb2
 from envoy.extensions.filters.udp.udp_proxy.v3 import route_pb2, udp_proxy_pb2
 
+from mesh import naming
 from mesh.envoy.extensions.filters import ROUTER
 from mesh.envoy.logs import access_logs
 from mesh.envoy.messages import Message, duration, named_config
@@ -26,7 +27,7 @@ _TARGET = "service"
 def udp_listener_message(listener: UdpListener, telemetry: Telemetry) -> Message:
     """Translate a listener for datagrams."""
     config = udp_proxy_pb2.UdpProxyConfig(
-        stat_prefix=listener.stat_prefix or f"ingress_upstream_udp_{listener.port}",
+        stat_prefix=listener.stat_prefix or naming.ingress_stats(listener.port, is_udp=True),
         matcher={"on_no_match": {"action": named_config("route", route_pb2.Route(cluster=listener.cluster))}},
         upstream_socket_config=_LARGE_DATAGRAM_OPTIONS,
     )

@@ -9,11 +9,12 @@ from collections.abc import Iterator, Mapping
 from datetime import datetime
 from typing import Any, NamedTuple
 
+from mesh import naming
 from mesh.explain.facts import ProxyState
+from mesh.naming import AGENT_CLUSTER, OUTBOUND_LISTENER
 
 _VIRTUAL = ipaddress.ip_network("240.0.0.0/4")
 """The network of virtual addresses."""
-_REDIRECTED = "outbound_listener"
 _NO_ENDPOINTS = (
     "Check that your upstream service is healthy and running",
     "Check that your upstream service is registered with Consul",
@@ -77,14 +78,16 @@ class Dump:
         listeners = _get_list(self._sections.get("ListenersConfigDump"), "dynamic_listeners")
         active = [_get_path(item, "active_state", "listener") for item in listeners]
         outbound = [item for item in active if _get_path(item, "traffic_direction") == "OUTBOUND"]
-        outbound.sort(key=lambda item: str(item.get("name")).startswith(_REDIRECTED))
+        outbound.sort(key=lambda item: str(item.get("name")).startswith(OUTBOUND_LISTENER))
         reported = set()
         for listener in outbound:
             name = str(listener.get("name"))
             for chain in _get_list(listener, "filter_chains"):
                 ranges = _get_list(chain, "filter_chain_match", "prefix_ranges")
                 addresses = tuple(str(item.get("address_prefix")) for item in ranges)
-                upstream_name = _chain_service(chain) if name.startswith(_REDIRECTED) else name.rsplit(":", 2)[0]
+                upstream_name = (
+                    _chain_service(chain) if name.startswith(OUTBOUND_LISTENER) else naming.listener_label(name)
+                )
                 upstream = self._read_upstream(upstream_name, addresses, chain)
                 if upstream not in reported:  # It is listed for both IPv4 and IPv6.
                     reported.add(upstream)
@@ -155,7 +158,7 @@ def _above_zero(counts: Mapping[str, Any], ending: str) -> dict[str, int]:
     return {
         name: value
         for name, value in counts.items()
-        if name.endswith(f".{ending}") and isinstance(value, int) and value > 0 and ".local_agent." not in name
+        if name.endswith(f".{ending}") and isinstance(value, int) and value > 0 and f".{AGENT_CLUSTER}." not in name
     }
 
 
@@ -185,10 +188,9 @@ def _list_clusters(settings: Any) -> Iterator[str]:
 
 
 def _chain_service(chain: Any) -> str:
-    """Return the service of a chain, by its metrics' prefix: `upstream.SERVICE.default.default.dc1`."""
+    """Return the service of a chain, by its statistics prefix."""
     prefixes = (_get_path(item, "typed_config", "stat_prefix") for item in _get_list(chain, "filters"))
-    result = next((item for item in prefixes if isinstance(item, str)), "")
-    return result.partition(".")[2].partition(".")[0] or result
+    return naming.service_in_stats(next((item for item in prefixes if isinstance(item, str)), ""))
 
 
 def _is_healthy(host: Any) -> bool:

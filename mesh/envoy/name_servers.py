@@ -6,6 +6,7 @@ from envoy.config.listener.v3 import listener_pb2
 from envoy.extensions.filters.udp.dns_filter.v3 import dns_filter_pb2
 from envoy.extensions.network.dns_resolver.cares.v3 import cares_dns_resolver_pb2
 
+from mesh import naming
 from mesh.envoy.clusters import address_message
 from mesh.envoy.messages import Message, duration, named_config
 from mesh.snapshot.parts import NameServer
@@ -19,7 +20,10 @@ MAX_PENDING_LOOKUPS = 256
 
 def name_server_message(server: NameServer) -> Message:
     """Translate a DNS server."""
-    config: dict[str, Any] = {"stat_prefix": f"consul_{server.name}", "server_config": {"inline_dns_table": {}}}
+    config: dict[str, Any] = {
+        "stat_prefix": naming.name_server_stats(server.name),
+        "server_config": {"inline_dns_table": {}},
+    }
     if server.names:
         config["server_config"]["inline_dns_table"] = {
             "virtual_domains": [

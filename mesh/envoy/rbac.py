@@ -10,12 +10,13 @@ from typing import Any
 
 from envoy.config.rbac.v3 import rbac_pb2
 
+from mesh import naming
 from mesh.computed_headers import Claim, parse_header
 from mesh.envoy.http.jwt import match_claim_patterns, require_any_token
 from mesh.envoy.http.matchers import header_matcher, method_matcher
 from mesh.envoy.messages import Message
 from mesh.intentions import WILDCARD, decide
-from mesh.naming import quote_name
+from mesh.naming import ANY_SEGMENT
 from mesh.snapshot.requests import Authorization, HeaderMatch, Permission, RequestMatch, Rule
 
 _ANY = {"any": True}
@@ -53,7 +54,7 @@ def _principal(authorization: Authorization, rule: Rule, shadowed: list[str]) ->
     domain = dict(authorization.peers).get(rule.source_peer, "") if rule.source_peer else authorization.trust_domain
     if rule.source_name == WILDCARD and authorization.default_allow:
         # These policies deny. The CA also signs for agents and gateways, which must not get past them.
-        source = _match_identity(f"spiffe://{re.escape(domain)}/.*")
+        source = _match_identity(naming.trust_domain_pattern(domain))
     else:
         source = _match_service(domain, rule.source_name)
     if not shadowed:
@@ -63,17 +64,12 @@ def _principal(authorization: Authorization, rule: Rule, shadowed: list[str]) ->
 
 
 def _match_service(trust_domain: str, name: str) -> dict[str, Any]:
-    pattern = "[^/]+" if name == WILDCARD else re.escape(quote_name(name))
-    return _match_identity(_identity_expression(trust_domain, pattern))
+    pattern = ANY_SEGMENT if name == WILDCARD else naming.name_pattern(name)
+    return _match_identity(naming.service_pattern(trust_domain, pattern))
 
 
 def _match_identity(expression: str) -> dict[str, Any]:
     return {"authenticated": {"principal_name": {"safe_regex": {"regex": expression}}}}
-
-
-def _identity_expression(trust_domain: str, name: str) -> str:
-    """Return an expression for the identities of a service in any datacenter."""
-    return f"spiffe://{re.escape(trust_domain)}/ns/default/dc/[^/]+/svc/{name}"
 
 
 def allowed_identities(authorization: Authorization) -> tuple[str, ...]:
@@ -94,11 +90,13 @@ def allowed_identities(authorization: Authorization) -> tuple[str, ...]:
         limited = limited or not (others and all(allowed.values()))
         if others:
             expressions.append(
-                _identity_expression(domain, exclude_names(quote_name(name) for name in names if not allowed[name]))
+                naming.service_pattern(
+                    domain, exclude_names(naming.quote_name(name) for name in names if not allowed[name])
+                )
             )
         else:
             expressions += [
-                _identity_expression(domain, re.escape(quote_name(name))) for name in names if allowed[name]
+                naming.service_pattern(domain, naming.name_pattern(name)) for name in names if allowed[name]
             ]
     return tuple(expressions or ("nobody",)) if limited else ()
 

@@ -21,10 +21,11 @@ from envoy.extensions.transport_sockets.tls.v3 import secret_pb2
 from envoy.service.discovery.v3 import discovery_pb2
 from google.protobuf import any_pb2
 
-from mesh.envoy.bootstrap.config import AGENT_CLUSTER, PROXY_SEPARATOR, name_prefix
+from mesh import naming
 from mesh.envoy.extensions.filters import terminates_tunnels
 from mesh.envoy.messages import Message, encode_resource, pack, unpack
 from mesh.envoy.resource import CLUSTER, FILTER, LISTENER, ORDER, SECRET, Resource, Resources
+from mesh.naming import AGENT_CLUSTER
 from mesh.pod_proxies import Network
 
 log = logging.getLogger("lictor.mesh.envoy")
@@ -87,7 +88,7 @@ class HostResources:
         listening: dict[bytes, str] = {}
         problems: list[str] = []
         for proxy_id, proxy in sorted(self._proxies.items()):
-            owner = name_prefix(proxy_id)
+            owner = naming.owner_name(proxy_id)
             if owners.setdefault(owner, proxy_id) != proxy_id:  # One would use the other's certificate.
                 problems.append(f"{proxy_id} is left out: {owners[owner]} has the same names")
                 continue
@@ -108,7 +109,7 @@ class HostResources:
 
 def rename_resources(proxy_id: str, resources: Resources, network: Network | None = None) -> ProxyResources:
     """Return a proxy's resources with prefixed names. Without a `network`, it uses Envoy's own."""
-    owner = name_prefix(proxy_id)
+    owner = naming.owner_name(proxy_id)
     renamed: dict[str, dict[str, Resource]] = {}
     for kind in ORDER:
         # Keys are only held in their snapshot, not in a cache.
@@ -128,7 +129,7 @@ def _rename_resource(owner: str, kind: str, resource: Resource, network: Network
     body = discovery_pb2.Resource.FromString(resource.encoded).resource
     message = unpack(body)
     _prefix_names(message, owner)
-    name = f"{owner}{PROXY_SEPARATOR}{resource.name}"
+    name = naming.owned_name(owner, resource.name)
     if kind == FILTER:
         message.name = name
     if network is not None:
@@ -181,6 +182,6 @@ def _prefix_names(message: Message, owner: str) -> None:
                 _prefix_names(item, owner)
         elif field.name in _REFERENCE_FIELDS or (has_reference and field.name == "name"):
             if field.is_repeated:
-                value[:] = [f"{owner}{PROXY_SEPARATOR}{item}" for item in value]
+                value[:] = [naming.owned_name(owner, item) for item in value]
             elif isinstance(value, str) and value != AGENT_CLUSTER:
-                setattr(message, field.name, f"{owner}{PROXY_SEPARATOR}{value}")
+                setattr(message, field.name, naming.owned_name(owner, value))

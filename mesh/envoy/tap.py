@@ -5,7 +5,6 @@ rules* of the access control, which decide nothing. They are part of the route t
 connection is affected when a tap begins.
 """
 
-import re
 from collections.abc import Iterable, Iterator
 from typing import Any
 
@@ -16,9 +15,9 @@ from envoy.extensions.access_loggers.grpc.v3 import als_pb2
 from envoy.service.accesslog.v3 import als_pb2 as service_pb2
 from google.protobuf.message import DecodeError
 
-from mesh.envoy.bootstrap.config import AGENT_CLUSTER, PROXY_SEPARATOR, name_prefix
+from mesh import naming
 from mesh.envoy.messages import Message, duration, named_config
-from mesh.naming import ServiceIdentity, SpiffeError, parse, quote_name
+from mesh.naming import AGENT_CLUSTER, ServiceIdentity, SpiffeError, parse_identity
 from mesh.taps import TapFilter, TappedRequest
 
 MARK_PREFIX = "lictor_tap_"
@@ -57,7 +56,7 @@ def tap_rules(taps: Iterable[TapFilter]) -> Message:
         permission = {"and_rules": {"rules": conditions}} if conditions else _ANY
         principal = _ANY
         if tap.source:
-            uri = f"spiffe://[^/]+/ns/[^/]+/dc/[^/]+/svc/{re.escape(quote_name(tap.source))}"
+            uri = naming.namesake_pattern(tap.source)
             principal = {"authenticated": {"principal_name": {"safe_regex": {"regex": uri}}}}
         policies[f"tap-{number}"] = {"permissions": [permission], "principals": [principal]}
     return rbac_pb2.RBAC(action="ALLOW", policies=policies)
@@ -65,7 +64,7 @@ def tap_rules(taps: Iterable[TapFilter]) -> Message:
 
 def tap_log_name(proxy_id: str) -> str:
     """Return the name of one proxy's log, when one Envoy hosts several proxies."""
-    return f"{name_prefix(proxy_id)}{PROXY_SEPARATOR}tap"
+    return naming.owned_name(naming.owner_name(proxy_id), "tap")
 
 
 def parse_log_message(message: bytes) -> tuple[str, str, Message]:
@@ -100,7 +99,7 @@ def parse_requests(proxy_id: str, entries: Iterable[Message]) -> Iterator[Tapped
 def _find_source(names: Iterable[Message]) -> str:
     for name in names:
         try:
-            identity = parse(name.uri)
+            identity = parse_identity(name.uri)
         except SpiffeError:
             continue
         if isinstance(identity, ServiceIdentity):

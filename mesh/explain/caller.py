@@ -11,6 +11,7 @@ from mesh.explain.facts import Call, CallPath, Cluster, InstanceQuery, ProxyRepo
 from mesh.explain.findings import Findings, Level
 from mesh.explain.instances import NODE_CHECK, Rows, describe_check, is_alias, is_maintenance
 from mesh.explain.proxies import check_proxy, find_report
+from mesh.naming import PREPARED_QUERY
 from mesh.services.central_defaults import TRANSPARENT, UPSTREAM_ROUTERS, resolve_defaults, upstreams_of, with_defaults
 from mesh.services.localities import locality_of
 from mesh.services.stopped_agents import is_stopping
@@ -18,7 +19,6 @@ from mesh.services.validation import service_problems
 from mesh.snapshot.datagrams import find_outbound_obstacle
 from mesh.snapshot.dependencies import Endpoints
 from mesh.snapshot.endpoints import direct_addresses, served_ports
-from mesh.snapshot.sidecar import PREPARED_QUERY
 from model.kinds import CONNECT_PROXY, CRITICAL, GATEWAY_KINDS, EntryKind, ServiceKind
 from model.structs.catalog import CheckServiceNode, ConnectProxyConfig, NodeService, Upstream
 from model.structs.catalog_rpc import IndexedCheckServiceNodes

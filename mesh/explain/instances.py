@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 
+from mesh import naming
 from mesh.explain.facts import Cluster, InstanceQuery, Unknown
 from mesh.explain.findings import Findings
 from mesh.intentions import WILDCARD
@@ -171,7 +172,7 @@ def _check_peer(target: DiscoveryTarget, source: str, rows: Rows, findings: Find
         findings.fault("peer-denies", f"No intention of the peer {peer} allows {source} to call {service}")
         return
     text = f"Only the agents of the peer {peer} see whether its {service} accepts the call"
-    own_name = next((name.split(".")[3] for name in meta.sni or () if name.count(".") > 4), "PEER")
+    own_name = next(filter(None, map(naming.peer_in_sni, meta.sni or ())), "PEER")
     findings.hidden("peer-decides", text, SRC=source, DST=service, PEER=own_name)
 
 

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 
 from mesh.explain.facts import Call, ProxyReport, ProxyState, Unknown
 from mesh.explain.findings import Findings
+from mesh.naming import PUBLIC_LISTENER
 from mesh.proxy_code import NOT_SERVED
 from model.errors import ACL_NOT_FOUND, PERMISSION_DENIED
 from model.structs.catalog import NodeService
@@ -43,12 +44,12 @@ def check_proxy(registration: NodeService, state: ProxyState, service: str, now:
         findings.fault("certificate-expired", f"The certificate of the proxy {proxy_id} has expired")
     for kind, reason in (state.refused or {}).items():
         text = f"Envoy of {proxy_id} refuses a {kind.rpartition('.')[2]}: {' '.join(reason.split())}"
-        if service in reason or "public_listener" in reason:
+        if service in reason or PUBLIC_LISTENER in reason:
             findings.fault("envoy-refuses", text)
         else:
             findings.warn("envoy-refuses", text)
     for problem in state.problems or ():
-        if not (service in problem or "public_listener" in problem or problem.startswith(_PROXY_CONTEXT)):
+        if not (service in problem or PUBLIC_LISTENER in problem or problem.startswith(_PROXY_CONTEXT)):
             continue  # It is about another upstream.
         text = f"The proxy {proxy_id} goes without something: {problem}"
         if service in problem and (PERMISSION_DENIED in problem or ACL_NOT_FOUND in problem):

@@ -1,1 +1,1 @@
-"""Identities in the mesh and among agents: SPIFFE IDs and certificates."""
+"""Certificates of the mesh and of agents; the identities in them are in `mesh.naming`."""

@@ -14,6 +14,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from cryptography.x509.verification import PolicyBuilder, Store, VerificationError
 
+from mesh import naming
 from mesh.identity.certificates import (
     CertificateError,
     PrivateKey,
@@ -24,6 +25,7 @@ from mesh.identity.certificates import (
     load_key,
     to_pem,
 )
+from mesh.naming import CaIdentity
 
 Role = Literal["server", "client", "cli"]
 MAX_DAYS = 365_000
@@ -64,7 +66,8 @@ def create_authority(
     key = generate_key()
     serial = x509.random_serial_number()
     name = _name(common_name or f"Consul Agent CA {serial}")
-    uris = [x509.UniformResourceIdentifier(f"spiffe://{cluster_id}.{domain}")] if cluster_id else []
+    identity = CaIdentity(naming.trust_domain_of(cluster_id, domain))
+    uris = [x509.UniformResourceIdentifier(identity.uri)] if cluster_id else []
     begin, end = _validity(now, days)
     builder = (
         x509.CertificateBuilder()

@@ -13,14 +13,13 @@ from collections.abc import Callable, Iterable
 
 from cryptography import x509
 
-from mesh.naming import AgentIdentity, Identity, ServerIdentity, ServiceIdentity, peering_server_name
+from mesh import naming
+from mesh.naming import TOP_LEVEL_DOMAIN, AgentIdentity, Identity, ServerIdentity, ServiceIdentity
 
 Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 _LABEL = r"[a-z0-9_](?:[a-z0-9_-]{0,61}[a-z0-9_])?"
 _HOST_NAME = re.compile(rf"(?:\*\.)?{_LABEL}(?:\.{_LABEL})*")
 MAX_NAME = 253
-TRUST_DOMAINS = "consul"
-"""The top-level domain of every trust domain, whatever the agents' DNS domain is."""
 
 
 def requested_names(request: x509.CertificateSigningRequest) -> tuple[list[str], list[Address]]:
@@ -35,7 +34,7 @@ def requested_names(request: x509.CertificateSigningRequest) -> tuple[list[str],
 
 def _in_cluster(name: str, domain: str) -> bool:
     """Return whether a DNS name is one of the cluster's own."""
-    return any(name == suffix or name.endswith(f".{suffix}") for suffix in (domain, TRUST_DOMAINS))
+    return any(name == suffix or name.endswith(f".{suffix}") for suffix in (domain, TOP_LEVEL_DOMAIN))
 
 
 def _is_agent_name(identity: AgentIdentity, name: str, domain: str) -> bool:
@@ -52,7 +51,7 @@ def _is_agent_name(identity: AgentIdentity, name: str, domain: str) -> bool:
 def _is_gateway_name(datacenter: str, name: str, domain: str, hosts: Iterable[str]) -> bool:
     """Return whether a gateway may have a name: the DNS wildcard of its services, or one of its hosts."""
     for kind in ("ingress", "api-gateway"):
-        if name in (f"*.{kind}.{domain}", f"*.{kind}.{datacenter.lower()}.{domain}"):
+        if name in naming.gateway_wildcards(kind, datacenter.lower(), domain):
             return True
     return not _in_cluster(name, domain) and name in {host.lower() for host in hosts}
 
@@ -80,7 +79,7 @@ def allowed_names(
         elif isinstance(identity, ServiceIdentity):
             allowed = hosts is not None and _is_gateway_name(identity.datacenter, name, domain, hosts)
         else:
-            allowed = isinstance(identity, ServerIdentity) and name == peering_server_name(
+            allowed = isinstance(identity, ServerIdentity) and name == naming.peering_server_name(
                 identity.datacenter.lower(), identity.trust_domain.lower()
             )
         if allowed:

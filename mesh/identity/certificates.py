@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from mesh.naming import CaIdentity, Identity, SpiffeError, parse
+from mesh.naming import CaIdentity, Identity, SpiffeError, parse_identity
 
 PrivateKey = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 MAX_PEM = 1 << 20
@@ -326,8 +326,8 @@ def load_request(pem: str) -> tuple[x509.CertificateSigningRequest, Identity]:
     if len(uris) != 1:
         raise CertificateError(f"CSR SAN contains an invalid number of URIs: {len(uris)}")
     try:
-        identity = parse(uris[0])
-        if parse(identity.uri) != identity:  # A name with a slash in it would read as another path.
+        identity = parse_identity(uris[0])
+        if parse_identity(identity.uri) != identity:  # A name with a slash in it would read as another path.
             raise SpiffeError(f"SPIFFE ID is not in the expected format: {uris[0]}")
     except SpiffeError as error:
         raise CertificateError(str(error)) from None
@@ -408,6 +408,6 @@ def read_identity(certificate: x509.Certificate) -> Identity:
     if len(uris) != 1:
         raise CertificateError(f"the certificate names {len(uris)} URIs instead of one SPIFFE ID")
     try:
-        return parse(uris[0])
+        return parse_identity(uris[0])
     except SpiffeError as error:
         raise CertificateError(str(error)) from None

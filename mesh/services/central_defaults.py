@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 
 from mesh.chains import Lookup, find_protocol_source
+from mesh.naming import DEFAULT_NAMESPACE, DEFAULT_PARTITION
 from mesh.proxy_code import is_marked, mark_service
 from model.go.json import to_json
 from model.kinds import CONNECT_PROXY, EntryKind
@@ -34,8 +35,6 @@ UPSTREAM_ROUTERS = "upstream_routers"
 _PEER_SEPARATOR = "?peer="
 """Separates a service and its peer in the keys of settings. It cannot occur in a service name."""
 TRANSPARENT = "transparent"
-DEFAULT = "default"
-"""The only namespace, and the only partition."""
 ALL_UPSTREAMS = "*"
 """The wildcard upstream, for all services that a transparent proxy calls without listing them."""
 
@@ -206,7 +205,10 @@ def with_defaults(service: NodeService, defaults: ServiceConfigResponse) -> Node
 def _create_central_upstream(name: str, config: dict[str, Any], proxy: ConnectProxyConfig, common: str) -> Upstream:
     """Create an upstream that no registration lists, with all its settings, including those for gateways."""
     upstream = Upstream(
-        destination_name=name, destination_namespace=DEFAULT, destination_partition=DEFAULT, centrally_configured=True
+        destination_name=name,
+        destination_namespace=DEFAULT_NAMESPACE,
+        destination_partition=DEFAULT_PARTITION,
+        centrally_configured=True,
     )
     upstream = _apply_upstream_defaults(upstream, config, proxy, common)
     if MESH_GATEWAY in config:

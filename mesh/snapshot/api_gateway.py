@@ -5,6 +5,7 @@ from typing import Any
 
 import msgspec
 
+from mesh import naming
 from mesh.chains import L7_PROTOCOLS, UDP
 from mesh.entries.api_gateways import has_own_certificate, hosts_of
 from mesh.gateways.hosts import ANY, common_hosts, covers, most_specific_listener
@@ -81,10 +82,12 @@ def _add_udp_listener(draft: Draft, port: int, route: TCPRouteConfigEntry) -> No
         unit = MAX_WEIGHT * max(1, service.weight) / total / max(1, sum(item.weight for item in instances))
         for item in instances:
             weights[item.address, item.port] = weights.get((item.address, item.port), 0) + unit * item.weight
-    name = f"udp~{route.name}"
+    name = naming.udp_cluster(route.name)
     endpoints = tuple(Endpoint(*place, max(1, round(weight))) for place, weight in sorted(weights.items()))
     draft.add_cluster(Cluster(name, limits=Limits(connections=MAX_UDP_SESSIONS)), endpoints)
-    draft.udp_listeners += [UdpListener(f"udp:{item}:{port}", item, port, name) for item in listener_addresses(draft)]
+    draft.udp_listeners += [
+        UdpListener(naming.listener_name(UDP, item, port), item, port, name) for item in listener_addresses(draft)
+    ]
 
 
 class _Port:
@@ -112,7 +115,7 @@ class _Port:
             for server_names, proxy in self._tcp_proxies(listener, routes, secured):
                 chains.add(listener, bound, proxy, server_names)
         for address in listener_addresses(draft):
-            name = f"{listeners[0][0].protocol}:{address}:{self._port}"
+            name = naming.listener_name(listeners[0][0].protocol, address, self._port)
             draft.listeners.append(Listener(name, address, self._port, "outbound", chains.finish()))
 
     def _tcp_proxies(
@@ -157,9 +160,11 @@ class _Port:
         if len(listeners) > 1 and (first.tls.certificates or has_own_certificate(self._gateway, first)):
             for listener, bound in listeners:
                 hosts = [*self._virtual_hosts(listener, bound), *self._misdirected_hosts(listener.hostname or ANY)]
-                yield listener.name, self._http_proxy(listener, self._add_table(f"{self._port}/{listener.name}", hosts))
+                table = self._add_table(naming.gateway_routes(self._port, listener.name), hosts)
+                yield listener.name, self._http_proxy(listener, table)
             return
-        table = self._add_table(str(self._port), [host for item in listeners for host in self._virtual_hosts(*item)])
+        hosts = [host for item in listeners for host in self._virtual_hosts(*item)]
+        table = self._add_table(naming.gateway_routes(self._port), hosts)
         for listener, _ in listeners:
             yield listener.name, self._http_proxy(listener, table)
 

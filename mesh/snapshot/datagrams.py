@@ -8,6 +8,7 @@ from collections.abc import Sequence
 
 import msgspec
 
+from mesh import naming
 from mesh.snapshot.dependencies import FailingInstances
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.parts import (
@@ -33,7 +34,6 @@ MAX_INBOUND_SESSIONS = 16_384
 """Maximum sessions from all callers to one port of an instance. Each takes a socket, and so a host port."""
 NO_DATAGRAMS = "gets no datagrams"
 """The phrase in a proxy's problems for a service to which it carries only TCP."""
-_CLUSTER_PREFIX = "udp~"
 _NEEDS_ENVOY = "only Envoy carries them"
 
 
@@ -72,7 +72,8 @@ def compose_tunnel_chains(draft: Draft, chain: FilterChain, ports: Sequence[str]
         tcp.max_connections or MAX_INBOUND_SESSIONS,
         is_failing=(proxy.destination_service_id, draft.service.address or draft.registration.node_address) in failing,
     )
-    return [FilterChain(tunnel, f"{chain.stat_prefix}_udp", chain.tls, protocols=tuple(map(tunnel_protocol, ports)))]
+    protocols = tuple(map(tunnel_protocol, ports))
+    return [FilterChain(tunnel, naming.tunnel_stats(chain.stat_prefix), chain.tls, protocols=protocols)]
 
 
 def add_udp_listener(draft: Draft, tcp_listener: Listener, upstream: Upstream, settings: Settings) -> None:
@@ -85,7 +86,7 @@ def add_udp_listener(draft: Draft, tcp_listener: Listener, upstream: Upstream, s
     cluster = _add_tunnel_cluster(draft, draft.clusters[chain.proxy.clusters[0].cluster], upstream.destination_port)
     idle_timeout = settings.milliseconds("udp_idle_timeout_ms") or IDLE_TIMEOUT
     tunneling = Tunneling(idle_timeout, connect_attempts(has_failover=bool(cluster.failover)))
-    name, address, port = f"{tcp_listener.name}/udp", tcp_listener.address, tcp_listener.port
+    name, address, port = naming.udp_listener_name(tcp_listener.name), tcp_listener.address, tcp_listener.port
     draft.udp_listeners.append(UdpListener(name, address, port, cluster.name, chain.stat_prefix, tunneling))
 
 
@@ -95,7 +96,7 @@ def _add_tunnel_cluster(draft: Draft, cluster: Cluster, port: str) -> Cluster:
     sessions = (members[0] if members else cluster).limits.connections or MAX_UPSTREAM_SESSIONS
     tunnels = msgspec.structs.replace(
         cluster,
-        name=_CLUSTER_PREFIX + cluster.name,
+        name=naming.udp_cluster(cluster.name),
         failover=tuple(member.name for member in members),
         protocol="tunnel",
         tls=cluster.tls and msgspec.structs.replace(cluster.tls, alpn=(tunnel_protocol(port),)),

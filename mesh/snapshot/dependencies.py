@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any, ClassVar, Generic, TypeVar
 
 from mesh.intentions import rules_of
+from mesh.naming import DEFAULT_NAMESPACE
 from mesh.services.localities import UNKNOWN_LOCALITY, locality_of
 from mesh.services.stopped_agents import ignore_stopping
 from mesh.snapshot.endpoints import (
@@ -175,7 +176,7 @@ class Intentions(Dependency[tuple[Rule, ...]], frozen=True):
     datacenter: str
 
     def request(self) -> Query:
-        entry = IntentionMatchEntry(name=self.service, namespace="default")
+        entry = IntentionMatchEntry(name=self.service, namespace=DEFAULT_NAMESPACE)
         match_query = IntentionQueryMatch(type="destination", entries=[entry])
         return IntentionQueryRequest(match=match_query, datacenter=self.datacenter)
 

@@ -7,6 +7,8 @@ to the snapshot, and its agents' documents are converted to snapshots.
 
 import msgspec
 
+from mesh import naming
+from mesh.naming import LOCAL_CLUSTER, PUBLIC_LISTENER
 from mesh.snapshot.parts import (
     ClientTls,
     Cluster,
@@ -20,8 +22,6 @@ from mesh.snapshot.parts import (
 )
 from mesh.snapshot.requests import Authorization, Part, Rule, WeightedCluster
 from model.kinds import CONNECT_PROXY
-
-LOCAL_CLUSTER = "local_app"
 
 
 class PublicListener(Part, frozen=True, omit_defaults=False):
@@ -182,7 +182,7 @@ def _convert_first_release(document: Document) -> Snapshot:
         rules = tuple(Rule(item.source, action="allow" if item.allow else "deny") for item in document.rules)
         authorization = Authorization(document.service, document.trust_domain, rules, document.default_allow)
         listeners.append(
-            _listener("public_listener", public.bind_address, public.bind_port, LOCAL_CLUSTER, authorization)
+            _listener(PUBLIC_LISTENER, public.bind_address, public.bind_port, LOCAL_CLUSTER, authorization)
         )
     for item in document.upstreams:
         clusters.append(
@@ -213,7 +213,7 @@ def _listener(name: str, address: str, port: int, cluster: str, authorization: A
     proxy = TcpProxy((WeightedCluster(cluster),), authorization=authorization)
     inbound = authorization is not None
     return Listener(
-        f"{name}:{address}:{port}",
+        naming.listener_name(name, address, port),
         address,
         port,
         "inbound" if inbound else "outbound",

@@ -8,11 +8,11 @@ from typing import TypeVar
 import msgspec
 
 from mesh.entries.api_gateways import responds_locally
+from mesh.naming import NO_CLUSTER
 from mesh.snapshot.dependencies import Chain, Entry
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.ingress import compose_upstream_options
 from mesh.snapshot.requests import (
-    NO_CLUSTER,
     CorsPolicy,
     HeaderChanges,
     HeaderMatch,

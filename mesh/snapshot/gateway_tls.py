@@ -6,6 +6,7 @@ from collections.abc import Iterable
 import msgspec
 from cryptography import x509
 
+from mesh import naming
 from mesh.entries.api_gateways import has_own_certificate, hosts_of
 from mesh.gateways.hosts import ANY, covers
 from mesh.snapshot.dependencies import Entry
@@ -74,10 +75,10 @@ class PortChains:
         A listener whose certificates are all missing has no chain, rather than one in plain text.
         """
         draft, tls = self._draft, listener.tls
-        stat_prefix = f"ingress_upstream_{listener.port}"
+        stat_prefix = naming.ingress_stats(listener.port)
         only = handler.clusters[0].cluster if isinstance(handler, TcpProxy) and len(handler.clusters) == 1 else ""
         if only in draft.clusters:  # Metrics take the service name from it.
-            stat_prefix = f"upstream.{draft.clusters[only].service}.default.default.{draft.datacenter}"
+            stat_prefix = naming.upstream_stats(draft.clusters[only].service, draft.datacenter)
         own_hosts = hosts or ((listener.hostname,) if listener.hostname not in ("", ANY) else ())
         if has_own_certificate(self._gateway, listener):
             context = _validating_clients(self._own_tls(listener, bound), listener)
@@ -115,7 +116,7 @@ class PortChains:
         if common.sds is not None:
             return ServerTls(False, (), common.sds.cert_resource, common.sds.cluster_name, protocols, versions)
         for domain in draft.registration.domains:
-            draft.dns_names.update((f"*.api-gateway.{domain}", f"*.api-gateway.{draft.datacenter}.{domain}"))
+            draft.dns_names.update(naming.gateway_wildcards("api-gateway", draft.datacenter, domain))
         draft.dns_names.update(host for host in (listener.hostname,) if host not in ("", ANY))
         for reference in bound.routes or ():
             route = draft.require(Entry(reference.kind, reference.name, draft.datacenter))

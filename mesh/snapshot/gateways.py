@@ -5,8 +5,12 @@ from typing import NamedTuple
 
 import msgspec
 
+from mesh import naming
 from mesh.exports import EXPORTS, consuming_peers, uses_mesh_gateways
-from mesh.naming import destination_sni, peered_sni, peering_server_name, servers_name, service_sni
+from mesh.naming import (
+    LOCAL_GATEWAY_STATS,
+    UNLINKED_STATS,
+)
 from mesh.services.central_defaults import PORT_PROTOCOLS
 from mesh.snapshot.authorization import compose_authorization
 from mesh.snapshot.dependencies import (
@@ -98,7 +102,7 @@ def compose_mesh_gateway(draft: Draft, trust_domain: str) -> None:
     timeout = draft.settings.milliseconds("connect_timeout_ms") or 5.0
     chains = _add_servers(draft, timeout) if exposes_servers(draft.service) else []
     for datacenter, gateways in _remote_gateways(draft):
-        cluster = f"{datacenter}.internal.{trust_domain}"
+        cluster = naming.datacenter_sni(datacenter, trust_domain)
         draft.add_cluster(Cluster(cluster, connect_timeout=timeout, keepalive=_keepalive(draft.settings)), gateways)
         chains.append(_datacenter_chain(datacenter, cluster))
     resolvers = {
@@ -118,20 +122,20 @@ def compose_mesh_gateway(draft: Draft, trust_domain: str) -> None:
             instances = draft.instances(dependency)
             if instances.endpoints == () and not subset:
                 continue  # It has no instance in the mesh.
-            name = service_sni(service, datacenter_name, trust_domain, subset=subset)
+            name = naming.service_sni(service, datacenter_name, trust_domain, subset=subset)
             own_timeout = resolver.connect_timeout / SECOND if resolver is not None else 0
             draft.add_cluster(Cluster(name, service, connect_timeout=own_timeout or timeout), instances.endpoints)
             for peer in sorted(consuming_peers(exports, service)) if not subset else ():
-                name = peered_sni(service, peer, trust_domain)
+                name = naming.peered_sni(service, peer, trust_domain)
                 draft.add_cluster(Cluster(name, service, connect_timeout=own_timeout or timeout), instances.endpoints)
     _add_peer_clusters(draft, timeout)
     if uses_mesh_gateways(draft.mesh):
-        ours = peering_server_name(datacenter_name, trust_domain), draft.require(Servers(datacenter_name))
+        ours = naming.peering_server_name(datacenter_name, trust_domain), draft.require(Servers(datacenter_name))
         for name, addresses in (ours, *(draft.require(PeersServers(datacenter_name)) or ())):
             draft.add_cluster(Cluster(name, connect_timeout=timeout), addresses)
-    chains.append(FilterChain(TcpProxy(by_server_name=True), "mesh_gateway_local"))
+    chains.append(FilterChain(TcpProxy(by_server_name=True), LOCAL_GATEWAY_STATS))
     for name, address, port in bind_addresses(draft):
-        draft.listeners.append(Listener(f"{name}:{address}:{port}", address, port, "", tuple(chains)))
+        draft.listeners.append(Listener(naming.listener_name(name, address, port), address, port, "", tuple(chains)))
 
 
 def _remote_gateways(draft: Draft) -> Iterator[tuple[str, tuple[Endpoint, ...] | None]]:
@@ -150,7 +154,7 @@ def _remote_gateways(draft: Draft) -> Iterator[tuple[str, tuple[Endpoint, ...] |
 def _datacenter_chain(datacenter: str, cluster: str) -> FilterChain:
     """Return the chain for all server names below that of a datacenter's cluster."""
     to_cluster = TcpProxy((WeightedCluster(cluster),))
-    return FilterChain(to_cluster, f"mesh_gateway_remote.{datacenter}", server_names=(f"*.{cluster}",))
+    return FilterChain(to_cluster, naming.remote_gateway_stats(datacenter), server_names=(f"*.{cluster}",))
 
 
 def _add_servers(draft: Draft, timeout: float) -> list[FilterChain]:
@@ -160,14 +164,16 @@ def _add_servers(draft: Draft, timeout: float) -> list[FilterChain]:
     datacenters, the gateways there choose the server.
     """
     local_datacenter, domain = draft.datacenter, draft.registration.domains[0]
-    servers, shared_name = draft.require(ServersByName(local_datacenter)) or (), servers_name(local_datacenter, domain)
+    servers = draft.require(ServersByName(local_datacenter)) or ()
+    shared_name = naming.servers_name(local_datacenter, domain)
     for node, endpoint in servers:
-        draft.add_cluster(Cluster(f"{node.lower()}.{shared_name}", connect_timeout=timeout), (endpoint,))
+        name = naming.server_node_name(node.lower(), local_datacenter, domain)
+        draft.add_cluster(Cluster(name, connect_timeout=timeout), (endpoint,))
     draft.add_cluster(Cluster(shared_name, connect_timeout=timeout), tuple(endpoint for _, endpoint in servers))
     chains = []
     for remote in draft.require(FederatedGateways(local_datacenter)) or ():
         if remote.datacenter != local_datacenter:
-            name, keepalive = servers_name(remote.datacenter, domain), _keepalive(draft.settings)
+            name, keepalive = naming.servers_name(remote.datacenter, domain), _keepalive(draft.settings)
             draft.add_cluster(Cluster(name, connect_timeout=timeout, keepalive=keepalive), remote.to_servers)
             chains.append(_datacenter_chain(remote.datacenter, name))
     return chains
@@ -182,7 +188,7 @@ def _add_peer_clusters(draft: Draft, timeout: float) -> None:
     domains = {bundle.peer: bundle.trust_domain for bundle in draft.require(PeerRoots("", datacenter)) or ()}
     for service, peer in draft.require(ImportedServices(datacenter)) or ():
         instances = draft.instances(Endpoints(service, datacenter, peer=peer))
-        if instances.server_name.endswith(f".external.{domains.get(peer)}"):
+        if peer in domains and naming.is_peered_sni(instances.server_name, domains[peer]):
             cluster = Cluster(
                 instances.server_name, service, connect_timeout=timeout, keepalive=_keepalive(draft.settings)
             )
@@ -201,9 +207,11 @@ def compose_terminating_gateway(draft: Draft, trust_domain: str) -> None:
         chains += _service_chains(draft, link, trust_domain)
     # Listen even without any service, and close connections. Otherwise the check would be critical, and the first
     # linked service would be unreachable until it passed again.
-    closing = FilterChain(TcpProxy(), "terminating_gateway.default")
+    closing = FilterChain(TcpProxy(), UNLINKED_STATS)
     for name, address, port in bind_addresses(draft):
-        draft.listeners.append(Listener(f"{name}:{address}:{port}", address, port, "inbound", tuple(chains), closing))
+        draft.listeners.append(
+            Listener(naming.listener_name(name, address, port), address, port, "inbound", tuple(chains), closing)
+        )
 
 
 class _Egress(NamedTuple):
@@ -231,14 +239,15 @@ def _list_egresses(
     if outside is not None:
         for address in outside.addresses or ():
             host = "" if is_address(address) else address
-            name = destination_sni(service, address, datacenter, trust_domain)
+            name = naming.destination_sni(service, address, datacenter, trust_domain)
             yield _Egress(name, ServiceResolverSubset(), (Endpoint(address, outside.port),), host)
         return
     for subset, definition in _subsets(resolver):
         dependency = Endpoints(
             service, datacenter, connect=False, filter=definition.filter, only_passing=definition.only_passing
         )
-        name, instances = service_sni(service, datacenter, trust_domain, subset=subset), draft.instances(dependency)
+        name = naming.service_sni(service, datacenter, trust_domain, subset=subset)
+        instances = draft.instances(dependency)
         yield _Egress(name, definition, instances.endpoints)
         for port in dict(instances.ports):
             at_port = draft.instances(msgspec.structs.replace(dependency, port=port)).endpoints
@@ -270,7 +279,7 @@ def _service_chains(draft: Draft, link: GatewayService, trust_domain: str) -> It
     outside = defaults.destination if defaults is not None and defaults.destination.addresses else None
     for egress in _list_egresses(draft, service, trust_domain, outside, resolver):
         own_tls = msgspec.structs.replace(tls, server_name=tls.server_name or egress.host) if tls is not None else None
-        name = f"{egress.port}~{egress.name}" if egress.port else egress.name
+        name = naming.cluster_variant(egress.name, egress.port)
         protocol = draft.protocol((protocols.string(egress.port) if egress.port else "") or settings.string("protocol"))
         cluster = Cluster(
             name,
@@ -298,7 +307,7 @@ def _service_chains(draft: Draft, link: GatewayService, trust_domain: str) -> It
             draft.routes[name] = RouteTable(name, (VirtualHost(name, ("*",), (route,)),), authorization_rules)
             normalization = draft.normalization(authorization_rules.matches_paths)
             handler = HttpProxy(name, protocol, draft.client_certificate, normalization, True, service=service)
-        stat_prefix = f"upstream.{service}.default.default.{datacenter}"
+        stat_prefix = naming.upstream_stats(service, datacenter)
         server_tls = ServerTls(
             certificate=service, alpn=alpn_protocols(protocol), versions=draft.tls_versions(incoming=True)
         )

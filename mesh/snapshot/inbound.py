@@ -4,10 +4,12 @@ from collections.abc import Iterator, Mapping
 
 import msgspec
 
+from mesh import naming
 from mesh.chains import UDP
 from mesh.entries.defaults import PERMISSIVE
 from mesh.entries.headers import MAX_HEADERS_KB
 from mesh.extensions.rules import PLAIN_CALLERS, validated_providers
+from mesh.naming import LOCAL_CLUSTER, PERMISSIVE_LISTENER, PUBLIC_LISTENER
 from mesh.services.central_defaults import PORT_PROTOCOLS
 from mesh.snapshot.authorization import compose_authorization, for_plain_callers, for_port
 from mesh.snapshot.datagrams import compose_tunnel_chains
@@ -38,9 +40,6 @@ from mesh.snapshot.settings import EXACT_BALANCE
 from mesh.snapshot.traffic import alpn_protocols
 from model.structs.catalog import ExposePath
 
-LOCAL_CLUSTER = "local_app"
-PUBLIC_LISTENER = "public_listener"
-PERMISSIVE_LISTENER = "permissive_public_listener"
 _HTTP2 = ("http2", "grpc")
 
 
@@ -80,7 +79,7 @@ def add_public_listener(draft: Draft, trust_domain: str) -> None:
         )
     draft.listeners.append(
         Listener(
-            f"{PUBLIC_LISTENER}:{address}:{port}",
+            naming.listener_name(PUBLIC_LISTENER, address, port),
             address,
             port,
             "inbound",
@@ -107,7 +106,7 @@ def _plain_chains(
 
     def proxy_for(port: str) -> TcpProxy | HttpProxy:
         if not checks_plain_callers:
-            return TcpProxy((WeightedCluster(_local_cluster_name(port)),))
+            return TcpProxy((WeightedCluster(naming.local_cluster_name(port)),))
         proxy = secure[port].proxy
         assert not isinstance(proxy, UdpTunnel)
         at_port = draft.routes[proxy.routes].authorization if isinstance(proxy, HttpProxy) else None
@@ -126,14 +125,9 @@ def _plain_proxy(draft: Draft, authorization: Authorization, secure: TcpProxy | 
             rule.action == "allow" and not rule.permissions and not rule.jwt for rule in authorization.rules
         )
         return TcpProxy(secure.clusters if is_allowed else (), max_connections=secure.max_connections)
-    table = f"{PUBLIC_LISTENER}.plain~{secure.routes}"
+    table = naming.plain_routes(secure.routes)
     draft.routes[table] = msgspec.structs.replace(draft.routes[secure.routes], name=table, authorization=authorization)
     return msgspec.structs.replace(secure, routes=table, client_certificate="drop")
-
-
-def _local_cluster_name(port: str) -> str:
-    """Return the name of the cluster for a port of the service itself; "" for the default one."""
-    return f"{LOCAL_CLUSTER}_{port}" if port else LOCAL_CLUSTER
 
 
 def _add_local_cluster(draft: Draft, port: str, number: int, protocol: AppProtocol) -> None:
@@ -147,7 +141,7 @@ def _add_local_cluster(draft: Draft, port: str, number: int, protocol: AppProtoc
         local = Endpoint(proxy.local_service_address or "127.0.0.1", number)
     draft.add_cluster(
         Cluster(
-            _local_cluster_name(port),
+            naming.local_cluster_name(port),
             proxy.destination_service_name,
             "static",
             (local,),
@@ -162,12 +156,12 @@ def _compose_chain(draft: Draft, authorization_rules: Authorization, port: str, 
     """Return the chain for calls to a port, which callers name by their ALPN; "" for the default port."""
     settings = draft.settings
     max_connections = settings.count("max_inbound_connections") or 0
-    destination = (WeightedCluster(_local_cluster_name(port)),)
+    destination = (WeightedCluster(naming.local_cluster_name(port)),)
     handler: TcpProxy | HttpProxy
     if protocol == "tcp":
         handler = TcpProxy(destination, authorization=authorization_rules, max_connections=max_connections)
     else:
-        table = f"{PUBLIC_LISTENER}.{port}" if port else PUBLIC_LISTENER
+        table = naming.public_routes(port)
         handler = HttpProxy(
             table,
             protocol,
@@ -184,7 +178,7 @@ def _compose_chain(draft: Draft, authorization_rules: Authorization, port: str, 
             timeout=settings.milliseconds("local_request_timeout_ms"),
             idle_timeout=settings.milliseconds("local_idle_timeout_ms"),
         )
-        at_port = for_port(authorization_rules, draft.clusters[_local_cluster_name(port)].endpoints[0].port)
+        at_port = for_port(authorization_rules, draft.clusters[naming.local_cluster_name(port)].endpoints[0].port)
         draft.routes[table] = RouteTable(table, (VirtualHost(table, ("*",), (route,)),), at_port)
     peers = tuple(name for name, _ in authorization_rules.peers)
     tls = ServerTls(
@@ -211,19 +205,18 @@ def add_exposed_paths(draft: Draft) -> None:
         if port != proxy.local_service_port or (
             protocol in _HTTP2 and draft.clusters[LOCAL_CLUSTER].protocol not in _HTTP2
         ):
-            cluster = f"exposed_cluster_{port}"
+            cluster = naming.exposed_cluster(port)
             local = Endpoint(proxy.local_service_address or "127.0.0.1", port)
             draft.add_cluster(Cluster(cluster, discovery="static", endpoints=(local,), protocol=protocol))
         draft.listeners.append(_exposed_listener(draft, path, cluster))
 
 
 def _exposed_listener(draft: Draft, path: ExposePath, cluster: str) -> Listener:
-    label = "".join(letter if letter.isalnum() else "_" for letter in path.path.strip("/"))
-    table = f"exposed_path_filter_{label}_{path.listener_port}"
+    table = naming.exposed_routes(path.path, path.listener_port)
     route = Route((WeightedCluster(cluster),), RequestMatch(path_exact=path.path))
     draft.routes[table] = RouteTable(table, (VirtualHost(table, ("*",), (route,)),))
     handler = HttpProxy(table, draft.protocol(path.protocol.lower() or "http"))
-    name = f"exposed_path_{label}:{draft.bind_address}:{path.listener_port}"
+    name = naming.exposed_listener(path.path, draft.bind_address, path.listener_port)
     sources = _agent_addresses(draft) if path.parsed_from_check else ()
     chain = FilterChain(handler, table, sources=sources)
     return Listener(name, draft.bind_address, path.listener_port, "inbound", (chain,))

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable
 
+from mesh import naming
 from mesh.snapshot.dependencies import Chain, Entry, GatewayServices
 from mesh.snapshot.draft import Draft
 from mesh.snapshot.gateways import listener_addresses
@@ -68,10 +69,10 @@ def _add_listener(
     if protocol == "tcp":
         _, link, traffic = routed[0]
         label = link.service.name
-        stat_prefix = f"upstream.{label}.default.default.{draft.datacenter}"
+        stat_prefix = naming.upstream_stats(label, draft.datacenter)
         chains.append(FilterChain(TcpProxy(traffic.clusters), stat_prefix, tls))
     else:
-        table = str(listener.port)
+        table = naming.gateway_routes(listener.port)
         draft.routes[table] = RouteTable(
             table,
             tuple(
@@ -86,7 +87,7 @@ def _add_listener(
             ),
         )
         handler = with_filters(HttpProxy(table, protocol), (item for *_, traffic in routed for item in traffic.routes))
-        stat_prefix = f"ingress_upstream_{listener.port}"
+        stat_prefix = naming.ingress_stats(listener.port)
         for service, link, _ in routed:
             service_sds = service.tls.sds if service.tls is not None else None
             if service_sds is not None and service_sds.cert_resource:
@@ -103,7 +104,7 @@ def _add_listener(
                 chains.append(FilterChain(handler, stat_prefix, own_tls, server_names=tuple(link.hosts or ())))
         chains.append(FilterChain(handler, stat_prefix, tls))
     for address in listener_addresses(draft):
-        name = f"{label}:{address}:{listener.port}"
+        name = naming.listener_name(label, address, listener.port)
         draft.listeners.append(Listener(name, address, listener.port, "outbound", tuple(chains)))
 
 
@@ -136,7 +137,7 @@ def _positive_or_none(number: int) -> int | None:
 
 def _domains(link: GatewayService) -> tuple[str, ...]:
     """Return the hosts of a service: its own, or its DNS names behind the gateway."""
-    return tuple(link.hosts or (f"{link.service.name}.ingress.*",))
+    return tuple(link.hosts or (naming.ingress_host(link.service.name),))
 
 
 def _add_port_variants(domains: tuple[str, ...], port: int) -> tuple[str, ...]:
@@ -174,7 +175,7 @@ def _compose_tls(
         cluster = sds.cluster_name or (gateway_tls.sds.cluster_name if gateway_tls.sds is not None else "")
         return ServerTls(False, (), sds.cert_resource, cluster, protocols, versions)
     for domain in draft.registration.domains:
-        draft.dns_names.update((f"*.ingress.{domain}", f"*.ingress.{draft.datacenter}.{domain}"))
+        draft.dns_names.update(naming.gateway_wildcards("ingress", draft.datacenter, domain))
     for _, link, _ in routed:
         draft.dns_names.update(host for host in link.hosts or () if host != "*")
     return ServerTls(False, alpn=protocols, versions=versions)

@@ -7,6 +7,7 @@ import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
+from mesh import naming
 from mesh.snapshot.parts import Endpoint, NameServer
 
 DOMAIN: Final = "consul"
@@ -19,9 +20,8 @@ def list_name_servers(
     addresses: Mapping[str, tuple[str, ...]], datacenter: str, recursors: Iterable[Endpoint]
 ) -> Iterator[NameServer]:
     """Yield the DNS servers for services with virtual addresses, and for names outside the mesh."""
-    scope = f"virtual.default.ns.default.ap.{datacenter}.dc.{DOMAIN}"
     names = {
-        f"{label}.{scope}": addresses[service]
+        naming.virtual_dns_name(label, datacenter, DOMAIN): addresses[service]
         for service in sorted(addresses)
         for label in (service, service.lower())  # Envoy distinguishes upper and lower case.
         if addresses[service] and _LABEL.fullmatch(label)

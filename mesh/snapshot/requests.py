@@ -196,10 +196,6 @@ class JwtRequirement(Part, frozen=True):
     claims: tuple[tuple[tuple[str, ...], str], ...] = ()
 
 
-NO_CLUSTER = "nowhere"
-"""Placeholder for the cluster of a missing service: the response to such requests is 500."""
-
-
 class Route(Part, frozen=True):
     """The clusters for matching requests, and other settings.
 

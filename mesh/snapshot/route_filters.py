@@ -6,8 +6,9 @@ from collections.abc import Iterable, Iterator
 
 import msgspec
 
+from mesh.naming import NO_CLUSTER
 from mesh.snapshot.parts import HttpProxy
-from mesh.snapshot.requests import NO_CLUSTER, Fault, HeaderMatch, Persistence, Route
+from mesh.snapshot.requests import Fault, HeaderMatch, Persistence, Route
 from model.go.durations import SECOND
 from model.structs.routing import HTTPFault, SessionPersistence
 

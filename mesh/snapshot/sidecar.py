@@ -6,10 +6,16 @@ from typing import NamedTuple
 
 import msgspec
 
-from mesh import telemetry_socket
+from mesh import naming, telemetry_socket
 from mesh.chains import UDP, dialed_routes
 from mesh.entries.defaults import PERMISSIVE
-from mesh.naming import ServiceIdentity, destination_sni, service_sni
+from mesh.naming import (
+    BARRED_STATS,
+    OUTBOUND_LISTENER,
+    PASSTHROUGH_CLUSTER,
+    PREPARED_QUERY,
+    UNKNOWN_STATS,
+)
 from mesh.services.central_defaults import TRANSPARENT, UPSTREAM_ROUTERS
 from mesh.snapshot.datagrams import add_udp_listener
 from mesh.snapshot.dependencies import (
@@ -45,9 +51,7 @@ from model.feature_gates import LOCALIZED_DNS
 from model.go.durations import SECOND
 from model.structs.catalog import Upstream
 
-PASSTHROUGH = "original-destination"
 OUTBOUND_PORT = 15001
-PREPARED_QUERY = "prepared_query"
 MAX_CHAINS = 2000
 """Maximum number of filter chains that match named ports by number; this many take about 30 ms."""
 
@@ -124,7 +128,7 @@ class _Outbound:
         port = 0 if upstream.local_bind_socket_path else upstream.local_bind_port
         self._draft.listeners.append(
             Listener(
-                f"{_label(upstream)}:{address}" + (f":{port}" if port else ""),
+                naming.listener_name(_label(upstream), address, port or None),
                 address,
                 port,
                 "outbound",
@@ -157,9 +161,9 @@ class _Outbound:
         self, upstream: Upstream, traffic: Traffic, addresses: tuple[str, ...] = (), dialed: int = 0
     ) -> FilterChain:
         name, label = upstream.destination_name, _label(upstream, dialed)
-        stat_prefix = f"upstream.{name}.default.default.{upstream.datacenter or self._draft.datacenter}"
+        stat_prefix = naming.upstream_stats(name, upstream.datacenter or self._draft.datacenter)
         if upstream.destination_peer and upstream.destination_type != PREPARED_QUERY:
-            stat_prefix = f"upstream_peered.{name}.default.{upstream.destination_peer}"
+            stat_prefix = naming.peered_upstream_stats(name, upstream.destination_peer)
         if traffic.protocol == "tcp":
             return FilterChain(TcpProxy(traffic.clusters), stat_prefix, addresses=addresses)
         routes = traffic.dialed.get(dialed, traffic.routes)
@@ -208,15 +212,15 @@ class _Outbound:
         if result is None:
             return None
         options = parse_upstream_options(settings)
-        name = service_sni(upstream.destination_name, datacenter, self._trust_domain)
+        name = naming.service_sni(upstream.destination_name, datacenter, self._trust_domain)
         protocol = draft.protocol(settings.string("protocol"))
-        identity = ServiceIdentity(self._trust_domain, "default", result.datacenter, result.service).uri
+        identity = naming.service_uri(result.service, result.datacenter, self._trust_domain)
         cluster = Cluster(
             name,
             result.service,
             protocol=protocol,
             tls=ClientTls(
-                service_sni(result.service, result.datacenter, self._trust_domain),
+                naming.service_sni(result.service, result.datacenter, self._trust_domain),
                 (identity,),
                 versions=draft.tls_versions(incoming=False),
             ),
@@ -249,7 +253,7 @@ class _Outbound:
         numbers = self._select_port_numbers(services)
         instances_by_service, contested = self._assign_addresses(services)
         if contested:  # No service at all, rather than the wrong one.
-            chains.append(FilterChain(TcpProxy(()), "unknown", addresses=contested))
+            chains.append(FilterChain(TcpProxy(()), UNKNOWN_STATS, addresses=contested))
         for service, instances in instances_by_service.items():
             upstream = explicit_by_service.get(service) or msgspec.structs.replace(
                 self._defaults, destination_name=service.service, destination_peer=service.peer
@@ -261,12 +265,14 @@ class _Outbound:
         self._add_name_servers(instances_by_service)
         used_addresses = {address for chain in chains for address in chain.addresses}
         if barred := tuple(item for item in permitted.barred if item not in used_addresses and is_address(item)):
-            chains.append(FilterChain(TcpProxy(()), "barred", addresses=barred))
+            chains.append(FilterChain(TcpProxy(()), BARRED_STATS, addresses=barred))
         settings = draft.mesh.transparent_proxy
         passthrough = None
         if not settings.mesh_destinations_only:
-            draft.add_cluster(Cluster(PASSTHROUGH, discovery="original-destination"))
-            passthrough = FilterChain(TcpProxy((WeightedCluster(PASSTHROUGH),)), f"upstream.{PASSTHROUGH}")
+            draft.add_cluster(Cluster(PASSTHROUGH_CLUSTER, discovery="original-destination"))
+            passthrough = FilterChain(
+                TcpProxy((WeightedCluster(PASSTHROUGH_CLUSTER),)), naming.outbound_stats(PASSTHROUGH_CLUSTER)
+            )
         chains += self._destination_chains(passthrough is not None)
         peer_addresses = {instances.virtual for service, instances in instances_by_service.items() if service.peer}
         if len(peer_addresses) * len({chain.port for chain in chains}) <= MAX_CHAINS:
@@ -281,7 +287,7 @@ class _Outbound:
             host = f"[{address}]" if ":" in address else address
             draft.listeners.append(
                 Listener(
-                    f"outbound_listener:{host}:{port}",
+                    naming.listener_name(OUTBOUND_LISTENER, host, port),
                     address,
                     port,
                     "outbound",
@@ -425,7 +431,9 @@ class _Outbound:
                 port_upstream, self._settings(port_upstream), instances.virtual, 0 if name else number
             )
             if chain is None:  # No service at all, rather than the default port.
-                chain = FilterChain(TcpProxy(()), f"unknown.{upstream.destination_name}", addresses=instances.virtual)
+                chain = FilterChain(
+                    TcpProxy(()), naming.unknown_port_stats(upstream.destination_name), addresses=instances.virtual
+                )
             yield msgspec.structs.replace(chain, port=number)
 
     def _destination_chains(self, passes_through: bool) -> list[FilterChain]:
@@ -444,11 +452,11 @@ class _Outbound:
             settings = Settings(defaults.proxy_config, f"service {name}", draft.add_problem)
             protocol, port = draft.protocol(settings.string("protocol")), defaults.destination.port
             gateways = draft.instances(Endpoints(name, datacenter)).endpoints
-            identity = ServiceIdentity(self._trust_domain, "default", datacenter, name).uri
+            identity = naming.service_uri(name, datacenter, self._trust_domain)
             for address in defaults.destination.addresses or ():
-                server_name = destination_sni(name, address, datacenter, self._trust_domain)
+                server_name = naming.destination_sni(name, address, datacenter, self._trust_domain)
                 tls = ClientTls(server_name, (identity,), versions=draft.tls_versions(incoming=False))
-                cluster = f"destination.{server_name}"
+                cluster = naming.destination_cluster(server_name)
                 draft.add_cluster(Cluster(cluster, name, protocol=protocol, tls=tls), gateways)
                 to_cluster = (WeightedCluster(cluster),)
                 if protocol != "tcp":
@@ -458,15 +466,15 @@ class _Outbound:
                     continue
                 addresses = (address,) if is_address(address) else ()
                 names = () if addresses else (address,)
-                stat_prefix = f"upstream.{name}.default.default.{datacenter}"
+                stat_prefix = naming.upstream_stats(name, datacenter)
                 chains.append(FilterChain(TcpProxy(to_cluster), stat_prefix, None, names, addresses, port))
         for port, virtual_hosts in hosts.items():
             if passes_through:
-                route = Route((WeightedCluster(PASSTHROUGH),), RequestMatch(path_prefix="/"))
-                virtual_hosts.append(VirtualHost(PASSTHROUGH, ("*",), (route,)))
-            table = f"destinations:{port}"
+                route = Route((WeightedCluster(PASSTHROUGH_CLUSTER),), RequestMatch(path_prefix="/"))
+                virtual_hosts.append(VirtualHost(PASSTHROUGH_CLUSTER, ("*",), (route,)))
+            table = naming.destination_routes(port)
             draft.routes[table] = RouteTable(table, tuple(virtual_hosts))
-            chains.append(FilterChain(HttpProxy(table, "http"), f"upstream.{table}", port=port))
+            chains.append(FilterChain(HttpProxy(table, "http"), naming.outbound_stats(table), port=port))
         return chains
 
     def _direct_chains(self, name: str, instances: Instances, numbers: Set[int]) -> Iterator[FilterChain]:
@@ -475,12 +483,12 @@ class _Outbound:
         There is one for each named port, and one for all others.
         """
         draft = self._draft
-        server_name = service_sni(name, draft.datacenter, self._trust_domain)
-        identity = ServiceIdentity(self._trust_domain, "default", draft.datacenter, name).uri
-        stat_prefix = f"upstream.{name}.default.default.{draft.datacenter}"
+        server_name = naming.service_sni(name, draft.datacenter, self._trust_domain)
+        identity = naming.service_uri(name, draft.datacenter, self._trust_domain)
+        stat_prefix = naming.upstream_stats(name, draft.datacenter)
         ports = {number: port for port, number in reversed(instances.direct_ports) if number in numbers}
         for number, port in ((0, ""), *ports.items()):
-            cluster = f"passthrough~{port}.{server_name}" if port else f"passthrough~{server_name}"
+            cluster = naming.direct_cluster(server_name, port)
             alpn = (port_protocol(port),) if port else ()
             tls = ClientTls(server_name, (identity,), alpn=alpn, versions=draft.tls_versions(incoming=False))
             draft.add_cluster(Cluster(cluster, name, "original-destination", tls=tls))
@@ -518,9 +526,7 @@ def _may_have_virtual_address(upstream: Upstream, datacenter: str) -> bool:
 
 def _label(upstream: Upstream, dialed: int = 0) -> str:
     """Return the name of an upstream, unique among all that a proxy may have."""
-    name = upstream.destination_name
-    if upstream.destination_type == PREPARED_QUERY:
-        name = f"{PREPARED_QUERY}:{name}"
-    chosen = {"port": upstream.destination_port.lower(), "peer": upstream.destination_peer, "dc": upstream.datacenter}
-    query = "&".join(f"{key}={value}" for key, value in (*chosen.items(), ("dialed", dialed)) if value)
-    return f"{name}?{query}" if query else name
+    is_query, peer = upstream.destination_type == PREPARED_QUERY, upstream.destination_peer
+    return naming.upstream_label(
+        upstream.destination_name, is_query, upstream.destination_port, peer, upstream.datacenter, dialed
+    )

@@ -6,8 +6,8 @@ from typing import NamedTuple, cast
 
 import msgspec
 
+from mesh import naming
 from mesh.chains import L7_PROTOCOLS, dialed_routes
-from mesh.naming import ServiceIdentity
 from mesh.services.localities import BY_LOCALITY
 from mesh.snapshot.dependencies import Chain, Endpoints, Gateways, Instances, PeerRoots
 from mesh.snapshot.draft import Draft
@@ -68,8 +68,6 @@ from model.structs.routing import (
     HashPolicy as HashPolicyConfig,
 )
 
-FAILOVER_PREFIX = "failover-target~"
-OUTSIDE_PREFIX = "outside~"
 _DEFAULT_RING_SIZE = 1024
 """Envoy's default minimum size of a hash ring."""
 
@@ -301,7 +299,7 @@ class _ChainTranslator:
         targets = (first, *(self._targets[key] for key in others))
         has_healthy = any(item.endpoints and not item.is_last_resort for item in map(self._instances, targets))
         for target in targets:
-            member = FAILOVER_PREFIX + self._cluster_name(target)
+            member = naming.failover_cluster(self._cluster_name(target))
             own_timeout = target.connect_timeout / SECOND or timeout
             self._add_cluster(member, target, own_timeout, node.load_balancer, has_failover=True)
             if has_healthy and self._instances(target).is_last_resort and member in self._draft.endpoints:
@@ -336,15 +334,14 @@ class _ChainTranslator:
 
     def _cluster_name(self, target: DiscoveryTarget) -> str:
         if target.peer:
-            name = f"{target.service}.default.{target.peer}.external.{self._trust_domain}"
+            name = naming.peer_cluster(target.service, target.peer, self._trust_domain)
         else:
             name = target.name or target.sni
         if self._options.tls is not None:  # Routes may require different TLS settings for one service.
-            name = f"{hashlib.sha256(msgspec.json.encode(self._options.tls)).hexdigest()[:12]}~{name}"
+            name = naming.cluster_variant(name, hashlib.sha256(msgspec.json.encode(self._options.tls)).hexdigest()[:12])
         if self._options.outside:
-            name = OUTSIDE_PREFIX + name
-        variant = "-".join(part for part in (self._chain.customization_hash, self._port_of(target)) if part)
-        return f"{variant}~{name}" if variant else name
+            name = naming.outside_cluster(name)
+        return naming.cluster_variant(name, self._chain.customization_hash, self._port_of(target))
 
     def _add_cluster(
         self,
@@ -386,7 +383,7 @@ class _ChainTranslator:
         port, alpn = self._port_of(target), alpn_protocols(self._protocol)[:1]
         if self._options.outside and not target.peer:
             return self._options.tls and msgspec.structs.replace(self._options.tls, alpn=alpn)
-        identity = ServiceIdentity(self._trust_domain, "default", target.datacenter, target.service).uri
+        identity = naming.service_uri(target.service, target.datacenter, self._trust_domain)
         return ClientTls(
             server_name=instances.server_name or target.sni,
             identities=instances.identities or (identity,),

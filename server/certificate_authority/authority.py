@@ -14,12 +14,20 @@ from urllib.parse import unquote
 import msgspec
 from cryptography import x509
 
+from mesh import naming
 from mesh.entries.api_gateways import hosts_of
 from mesh.identity import certificates
 from mesh.identity.allowed_names import allowed_names, requested_names
 from mesh.identity.certificates import CertificateError, IssuedCertificate
-from mesh.intentions import DEFAULT_NAMESPACE
-from mesh.naming import AgentIdentity, CaIdentity, GatewayIdentity, Identity, ServerIdentity, ServiceIdentity
+from mesh.naming import (
+    DEFAULT_NAMESPACE,
+    AgentIdentity,
+    CaIdentity,
+    GatewayIdentity,
+    Identity,
+    ServerIdentity,
+    ServiceIdentity,
+)
 from model.commands import CommandType
 from model.errors import RpcError
 from model.go.durations import SECOND
@@ -88,7 +96,7 @@ class CertificateAuthority:
     def trust_domain(self) -> str:
         """The domain of all identities; "" before the CA is set up."""
         config = self._state().config
-        return f"{config.cluster_id}.consul" if config else ""
+        return naming.trust_domain_of(config.cluster_id) if config else ""
 
     def _state(self) -> ConnectCa:
         return self._store().connect_ca

@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 from cryptography import x509
 
+from mesh import naming
 from mesh.identity import certificates
 from mesh.identity.certificates import CertificateError, IssuedCertificate, PrivateKey
 from mesh.naming import CaIdentity
@@ -37,7 +38,7 @@ class BuiltinProvider:
     name = "consul"
 
     def __init__(self, config: CAConfiguration, state: Callable[[], ConnectCa], apply: ApplyCommand) -> None:
-        self._trust_domain = f"{config.cluster_id}.consul"
+        self._trust_domain = naming.trust_domain_of(config.cluster_id)
         self._settings = parse_config(config.config)
         self.key_location = (self.name, self._settings.key_type, self._settings.key_bits)
         self._state = state

@@ -6,8 +6,9 @@ reached through our mesh gateways, which the peer treats as the service's proxie
 
 from collections.abc import Iterable, Sequence
 
+from mesh import naming
 from mesh.intentions import WILDCARD, decide, intentions_of
-from mesh.naming import GatewayIdentity, ServiceIdentity, peered_sni
+from mesh.naming import DEFAULT_NAMESPACE, GatewayIdentity, ServiceIdentity
 from mesh.services.central_defaults import PORT_PROTOCOLS, resolve_defaults
 from mesh.snapshot.endpoints import served_ports, virtual_port
 from mesh.snapshot.settings import Settings
@@ -50,7 +51,7 @@ def exported_service(
         status = min((_worst_status(row.checks or ()) for row in proxies), key=CHECK_STATUSES.index)
         defaults = resolve_defaults(store.config_entries.lookup(watch), name, []).proxy_config
         settings = Settings(defaults, name, lambda problem: None)  # Its own proxies report problems.
-        service = ServiceIdentity(trust_domain, "default", datacenter, name)
+        service = ServiceIdentity(trust_domain, DEFAULT_NAMESPACE, datacenter, name)
         ports = _named_ports(proxies, settings) if is_enabled(store, PEERED_PORTS, watch) else []
         decisions = _decide_callers(store, name, peer, default_allow, watch)
         meta = PeeringServiceMeta(
@@ -58,7 +59,7 @@ def exported_service(
             decisions=decisions,
             ports=ports or None,
             protocol=settings.string("protocol") or "tcp",
-            sni=[peered_sni(name, peer, trust_domain)],
+            sni=[naming.peered_sni(name, peer, trust_domain)],
             spiffe_id=[service.uri, GatewayIdentity(trust_domain, datacenter).uri],
         )
         gateways, _ = catalog.instances_of_kind(ServiceKind.MESH_GATEWAY, watch)

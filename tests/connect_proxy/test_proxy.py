@@ -14,7 +14,7 @@ from connect_proxy.balance import RoundRobin
 from connect_proxy.handover import Handover, inherit_sockets, socket_name
 from connect_proxy.listeners import Listeners
 from connect_proxy.metrics import render_metrics
-from mesh.naming import ServiceIdentity, parse
+from mesh.naming import ServiceIdentity, parse_identity
 from mesh.snapshot.parts import (
     ClientTls,
     Cluster,
@@ -239,4 +239,4 @@ def test_endpoints_get_their_share(weights: list[int]) -> None:
 @given(st.text(min_size=1, max_size=40).filter(lambda text: text.isprintable()))
 def test_identities_round_trip_through_their_uri(service: str) -> None:
     who = ServiceIdentity(DOMAIN, "default", "dc1", service)
-    assert parse(who.uri) == who
+    assert parse_identity(who.uri) == who

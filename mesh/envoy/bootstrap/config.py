@@ -17,25 +17,17 @@ from mesh.envoy.bootstrap import consul_tags
 from mesh.envoy.bootstrap import template as bootstrap_template
 from mesh.envoy.bootstrap.metric_tags import OWNER, SOURCE, cluster_tags, upstream_tags
 from mesh.envoy.log_format import admin_log, file_log
+from mesh.naming import AGENT_CLUSTER, DEFAULT_NAMESPACE, DEFAULT_PARTITION
 
 _TYPE = "type.googleapis.com/envoy."
-AGENT_CLUSTER = "local_agent"
-"""The cluster that leads to the agent."""
 WHOLE_HOST = "whole_host"
 """The key in `node.metadata` of an Envoy that is the proxy of all services of its host."""
 ADMIN_ADDRESS = "admin_address"
 """The key in `node.metadata` with `HOST:PORT` of the admin interface, for `mesh.envoy.admin_guard`."""
-PROXY_SEPARATOR = "~"
-"""Separates the name of a proxy from those of its resources, when one Envoy hosts several proxies."""
 
 
 class BootstrapError(ValueError):
     """An invalid setting; the message names it."""
-
-
-def name_prefix(proxy_id: str) -> str:
-    """Return the prefix of a proxy's names, in a form that metric tags can separate from the rest."""
-    return re.sub(r"[.~:]", "_", proxy_id)
 
 
 class Address(NamedTuple):
@@ -212,7 +204,7 @@ def _compose_default(bootstrap: Bootstrap) -> dict[str, Any]:
     resources: dict[str, Any] = {"clusters": clusters}
     if listeners:
         resources["listeners"] = listeners
-    metadata = {"namespace": "default", "partition": "default"}
+    metadata = {"namespace": DEFAULT_NAMESPACE, "partition": DEFAULT_PARTITION}
     if bootstrap.node:
         metadata["node_name"] = bootstrap.node
     if bootstrap.whole_host:
@@ -451,7 +443,11 @@ def _consul_tags(options: Bootstrap) -> list[dict[str, str]]:
         **{f"consul.upstream.{name}": regex for name, regex in upstream_tags(owner).items()},
         **{f"consul.{name}": regex for name, regex in legacy_tags.items() if name not in ("partition", "peer")},
     }
-    source = {"service": options.source or options.service, "namespace": "default", "partition": "default"}
+    source = {
+        "service": options.source or options.service,
+        "namespace": DEFAULT_NAMESPACE,
+        "partition": DEFAULT_PARTITION,
+    }
     fixed = {f"consul.source.{name}": value for name, value in (*source.items(), ("datacenter", options.datacenter))}
     if options.whole_host:
         del fixed["consul.source.service"]

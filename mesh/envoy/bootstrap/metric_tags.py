@@ -10,6 +10,8 @@ at each character after which it could go on in two ways. So they spell out know
 rarely there (`??`), and read no further than their tag needs.
 """
 
+from mesh.naming import NAMESPACE_PATTERN
+
 OWNER = "[^.~]+~"
 """The prefix of a proxy's names in an Envoy that hosts several proxies."""
 SOURCE = r"^(?:cluster|tcp|http)\.(([^.~]+?)(?:-sidecar-proxy)?~)"
@@ -26,19 +28,19 @@ _PART = "[^.]+"
 
 def cluster_tags(owner: str = "", prefix: str = "") -> dict[str, str]:
     """Return expressions by the name of their tag. `prefix` may precede a cluster's name and belongs to no tag."""
-    start = rf"^cluster\.{owner}"
+    start, ns = rf"^cluster\.{owner}", NAMESPACE_PATTERN
     service = f"{start}{_VARIANT}{_SUBSET}{_SERVICE}"
-    target = rf"(?:{_PART}\.)??{_PART}\.default\.{_PART}"
+    target = rf"(?:{_PART}\.)??{_PART}\.{ns}\.{_PART}"
     return {
-        "custom_hash": rf"{start}{prefix}((?:({_PART})~)??{_SUBSET}{_SERVICE}\.default)\.{_PART}{_END}",
-        "service_subset": rf"{start}{_VARIANT}((?:({_SERVICE})\.)??{_SERVICE}\.default)\.{_PART}{_END}",
-        "service": rf"{start}{_VARIANT}{_SUBSET}(({_SERVICE})\.default)\.{_PART}{_END}",
-        "namespace": rf"{service}\.(default)\.{_PART}{_END}",
-        "partition": rf"{service}\.(default())\.{_PART}\.internal\.",  # Present but empty.
-        "datacenter": rf"{service}\.default\.({_PART})\.internal\.",
-        "peer": rf"{start}{_PART}\.default\.({_PART})\.external\.",
-        "routing_type": rf"{service}\.default\.{_PART}\.((?:in|ex)ternal)\.",
-        "trust_domain": rf"{service}\.default\.{_PART}{_END}({_TRUST_DOMAIN})\.consul\.",
+        "custom_hash": rf"{start}{prefix}((?:({_PART})~)??{_SUBSET}{_SERVICE}\.{ns})\.{_PART}{_END}",
+        "service_subset": rf"{start}{_VARIANT}((?:({_SERVICE})\.)??{_SERVICE}\.{ns})\.{_PART}{_END}",
+        "service": rf"{start}{_VARIANT}{_SUBSET}(({_SERVICE})\.{ns})\.{_PART}{_END}",
+        "namespace": rf"{service}\.({ns})\.{_PART}{_END}",
+        "partition": rf"{service}\.({ns}())\.{_PART}\.internal\.",  # Present but empty.
+        "datacenter": rf"{service}\.{ns}\.({_PART})\.internal\.",
+        "peer": rf"{start}{_PART}\.{ns}\.({_PART})\.external\.",
+        "routing_type": rf"{service}\.{ns}\.{_PART}\.((?:in|ex)ternal)\.",
+        "trust_domain": rf"{service}\.{ns}\.{_PART}{_END}({_TRUST_DOMAIN})\.consul\.",
         "target": rf"{start}{prefix}({target}){_END}",
         "full_target": rf"{start}{prefix}(({target}{_END}{_TRUST_DOMAIN})\.consul\.)",
     }

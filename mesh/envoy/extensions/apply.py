@@ -18,6 +18,7 @@ from envoy.extensions.transport_sockets.tls.v3 import tls_pb2
 from envoy.extensions.wasm.v3 import wasm_pb2
 from google.protobuf import json_format, wrappers_pb2
 
+from mesh import naming
 from mesh.envoy.clusters import assignment_message
 from mesh.envoy.custom import CustomError
 from mesh.envoy.extensions import ext_authz, otel_access_log, tracing
@@ -43,6 +44,7 @@ from mesh.extensions.authorization import ExtAuthz
 from mesh.extensions.base import Arguments
 from mesh.extensions.builtin import ASSIGNMENT, Lambda, Lua, PropertyOverride, Wasm, WasmRemote
 from mesh.extensions.rules import KINDS, TRACING, version_matches
+from mesh.naming import CALLER_PARTS, CALLER_PATTERN, LOCAL_CLUSTER, PUBLIC_LISTENER
 from mesh.snapshot.parts import Cluster, Endpoint, Extension, Listener
 from mesh.snapshot.requests import RouteTable
 from model.go.durations import SECOND
@@ -64,7 +66,6 @@ class Assignment(NamedTuple):
 
 Part = Assignment | Cluster | Listener | RouteTable
 Effect = Callable[[Message, Part, Any, Extension], None]
-LOCAL_CLUSTER_PREFIX = "local_app"
 
 
 def select_by_version(extensions: Sequence[Extension], envoy_version: str) -> tuple[Extension, ...]:
@@ -118,12 +119,12 @@ def _direction(part: Part) -> str:
     if isinstance(part, Assignment):
         part = part.cluster
     if isinstance(part, Listener):
-        return part.direction if part.name.startswith("public_listener") or part.direction == "outbound" else ""
+        return part.direction if part.name.startswith(PUBLIC_LISTENER) or part.direction == "outbound" else ""
     if isinstance(part, RouteTable):
-        if part.name.startswith("exposed_path"):
+        if naming.is_exposed_routes(part.name):
             return ""
-        return "inbound" if part.name.partition(".")[0] == "public_listener" else "outbound"
-    return "outbound" if part.tls is not None else "inbound" if part.name.startswith(LOCAL_CLUSTER_PREFIX) else ""
+        return "inbound" if naming.is_public_routes(part.name) else "outbound"
+    return "outbound" if part.tls is not None else "inbound" if part.name.startswith(LOCAL_CLUSTER) else ""
 
 
 def _called_service(part: Part) -> str:
@@ -132,13 +133,10 @@ def _called_service(part: Part) -> str:
         part = part.cluster
     if isinstance(part, Listener):
         return part.upstream
-    return part.name.partition("?")[0] if isinstance(part, RouteTable) else part.service
+    return naming.upstream_in_label(part.name) if isinstance(part, RouteTable) else part.service
 
 
 # Lua
-
-_CALLER = r".*URI=spiffe://([^/]+)(?:/ap/([^/]+))?/ns/([^/]+)/dc/([^/]+)/svc/([^/;,]+).*"
-_CALLER_PARTS = ("trust-domain", "partition", "namespace", "datacenter", "service")
 
 
 def _apply_lua(message: Message, part: Part, arguments: Lua, extension: Extension) -> None:
@@ -152,10 +150,10 @@ def _apply_lua(message: Message, part: Part, arguments: Lua, extension: Extensio
                     "metadata_namespace": "consul",
                     "key": key,
                     "type": "STRING",
-                    "regex_value_rewrite": {"pattern": {"regex": _CALLER}, "substitution": rf"\{number}"},
+                    "regex_value_rewrite": {"pattern": {"regex": CALLER_PATTERN}, "substitution": rf"\{number}"},
                 },
             }
-            for number, key in enumerate(_CALLER_PARTS, 1)
+            for number, key in enumerate(CALLER_PARTS, 1)
         ]
         config = header_to_metadata_pb2.Config(request_rules=rules)
         add_http_filter(message, named_config("envoy.filters.http.header_to_metadata", config), position_before(ROUTER))
@@ -311,7 +309,7 @@ def _is_of_subset(part: Part, subset: str) -> bool:
     return (
         isinstance(part, Cluster)
         and part.tls is not None
-        and part.tls.server_name.startswith(f"{subset}.{part.service}.")
+        and naming.is_subset_sni(part.tls.server_name, part.service, subset)
     )
 
 

@@ -19,6 +19,7 @@ from envoy.extensions.filters.http.jwt_authn.v3 import config_pb2
 from jwt import PyJWK
 from jwt.exceptions import PyJWTError
 
+from mesh import naming
 from mesh.computed_headers import Claim, Pattern, parse_pattern
 from mesh.envoy.messages import ADS, Message, duration, pack
 from mesh.snapshot.parts import ClientTls, Cluster, Endpoint
@@ -135,7 +136,7 @@ def _remote_keys(name: str, keys: RemoteJWKS) -> Message:
     message = config_pb2.RemoteJwks(
         http_uri={
             "uri": keys.uri,
-            "cluster": _cluster_name(name),
+            "cluster": naming.jwks_cluster(name),
             "timeout": duration((keys.request_timeout_ms or 1000) / 1000),
         }
     )
@@ -155,10 +156,6 @@ def _remote_keys(name: str, keys: RemoteJWKS) -> Message:
     return message
 
 
-def _cluster_name(provider: str) -> str:
-    return f"jwks_cluster_{provider}"
-
-
 def key_clusters(providers: Sequence[JwtProvider]) -> Iterator[Cluster]:
     """Yield the clusters from which proxies fetch keys."""
     for provider in providers:
@@ -175,7 +172,7 @@ def key_clusters(providers: Sequence[JwtProvider]) -> Iterator[Cluster]:
         timeout = (cluster.connect_timeout if cluster is not None else 0) / SECOND
         dns_type = cluster.discovery_type if cluster is not None else ""
         yield Cluster(
-            _cluster_name(provider.name),
+            naming.jwks_cluster(provider.name),
             discovery="logical-dns" if dns_type == "LOGICAL_DNS" else "strict-dns",
             endpoints=(Endpoint(host, split.port or (443 if secure else 80)),),
             tls=_key_server_tls(host, trusted) if secure else None,

@@ -15,9 +15,9 @@ from mesh.envoy.http.route_filters import RBAC, route_settings
 from mesh.envoy.messages import Message, duration, named_config, pack
 from mesh.envoy.rbac import rbac_rules
 from mesh.envoy.tap import MARK_PREFIX, tap_rules
+from mesh.naming import NO_CLUSTER
 from mesh.snapshot.redelivery import RETRIES
 from mesh.snapshot.requests import (
-    NO_CLUSTER,
     HashPolicy,
     HeaderChanges,
     Mirror,

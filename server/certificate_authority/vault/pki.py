@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from mesh.identity import certificates
 from mesh.identity.certificates import CertificateError, IssuedCertificate
-from mesh.naming import CaIdentity
+from mesh.naming import ANY_IDENTITY_GLOB, CaIdentity
 from model.errors import RpcError
 from model.go.durations import SECOND
 from server.certificate_authority.provider import LeafRequest
@@ -224,7 +224,7 @@ class Pki:
         """Write the role, which takes names only from the signing request's parameters, never from the CSR."""
         body = {
             "allow_any_name": True,
-            "allowed_uri_sans": "spiffe://*",
+            "allowed_uri_sans": ANY_IDENTITY_GLOB,
             "basic_constraints_valid_for_non_ca": True,
             "enforce_hostnames": False,
             "key_type": "any",

@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
+from mesh import naming
 from mesh.identity import certificates
 from mesh.identity.certificates import IssuedCertificate
 from mesh.naming import CaIdentity
@@ -34,7 +35,7 @@ class VaultProvider:
         settings = parse_config(config.config)
         vault = read_settings(config.config)
         self._session = VaultSession(vault)
-        self._pki = Pki(vault, settings, CaIdentity(f"{config.cluster_id}.consul"))
+        self._pki = Pki(vault, settings, CaIdentity(naming.trust_domain_of(config.cluster_id)))
         self.key_location = (self.name, *self._pki.leaf_engine)
         self._activation = SingleFlight()
         self._issuer: x509.Certificate | None = None

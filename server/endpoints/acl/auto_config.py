@@ -4,7 +4,7 @@ import logging
 
 import msgspec
 
-from mesh.naming import AgentIdentity
+from mesh.naming import DEFAULT_PARTITION, AgentIdentity
 from model.errors import CONNECT_NOT_ENABLED, RpcError
 from model.go.text import go_quote
 from model.structs.acl import ACLNodeIdentity, ACLToken
@@ -35,7 +35,7 @@ async def initial_configuration(context: Context, args: AutoConfigRequest) -> Au
         raise RpcError(CONNECT_NOT_ENABLED)
     if not args.node:
         raise RpcError("rpc: the request names no node")
-    if args.segment or args.partition not in ("", "default"):
+    if args.segment or args.partition not in ("", DEFAULT_PARTITION):
         raise RpcError("segments and partitions belong to Consul Enterprise")
     request = {"node": args.node, "segment": args.segment, "partition": args.partition}
     try:

@@ -9,8 +9,9 @@ import time
 
 from connect_proxy.identity import load_from_memory
 from eventloop.backoff import Backoff
+from mesh import naming
 from mesh.identity import certificates
-from mesh.naming import ServerIdentity, peering_server_name
+from mesh.naming import ServerIdentity
 from model.codec.protobuf import ProtobufError
 from model.errors import RpcError
 from model.store.tables import Watch
@@ -70,7 +71,7 @@ def error_code(error: RpcError | ProtobufError) -> Code:
 async def _renew_certificate(context: Context) -> float:
     """Install a new certificate; returns the seconds after which the next one is due. Raises RpcError."""
     domain, datacenter = context.ca.trust_domain, context.datacenter
-    name = peering_server_name(datacenter, domain)
+    name = naming.peering_server_name(datacenter, domain)
     key = certificates.generate_key()
     request = CASignRequest(
         csr=certificates.create_request(key, ServerIdentity(domain, datacenter), (name,)),

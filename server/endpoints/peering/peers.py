@@ -9,10 +9,11 @@ import ssl
 
 import msgspec
 
+from mesh import naming
 from mesh.exports import EXPORTS, consuming_peers, uses_mesh_gateways
 from mesh.identity import certificates
 from mesh.identity.certificates import CertificateError
-from mesh.naming import peering_server_name
+from mesh.naming import DEFAULT_PARTITION
 from mesh.services.metadata import pairs_problem
 from mesh.snapshot.endpoints import endpoints_of
 from model.commands import CommandType
@@ -98,7 +99,7 @@ def require_peering(context: Context) -> None:
 
 def _validate_peering(name: str, partition: str, meta: dict[str, str] | None) -> None:
     """Raise RpcError unless the name and the metadata of a peering are valid."""
-    if partition not in ("", "default"):
+    if partition not in ("", DEFAULT_PARTITION):
         raise RpcError("Partitions are a Consul Enterprise feature")
     if not _NAME.fullmatch(name):
         raise RpcError(
@@ -193,7 +194,7 @@ async def generate_token(context: Context, args: PeeringTokenRequest) -> Peering
         ca=[root.root_cert for root in roots],
         manual_server_addresses=args.server_external_addresses or None,
         server_addresses=addresses,
-        server_name=peering_server_name(context.datacenter, context.ca.trust_domain),
+        server_name=naming.peering_server_name(context.datacenter, context.ca.trust_domain),
         peer_id=row.id,
         establishment_secret=secrets.establishment,
         remote=RemoteInfo(datacenter=context.datacenter),
@@ -258,7 +259,7 @@ async def establish(context: Context, args: PeeringEstablishRequest) -> None:
     authorizer(context, args.token).require("peering", "write")
     _validate_peering(args.peer_name, args.partition, args.meta)
     token = parse_token(args.peering_token)
-    if token.server_name == peering_server_name(context.datacenter, context.ca.trust_domain):
+    if token.server_name == naming.peering_server_name(context.datacenter, context.ca.trust_domain):
         raise RpcError(
             f'cannot create a peering within the same cluster "{token.server_name}". Refer to the `exported-services` '
             "documentation if you want to export between partitions without peering"

@@ -9,13 +9,14 @@ from http_client.blocking import send
 from http_client.request import Request
 from http_client.response import ExchangeError
 from mesh.envoy.bootstrap.config import BootstrapError, bind_address
+from mesh.naming import LOCAL_CLUSTER
 from model.go.durations import SECOND
 from model.go.errors import format_address
 
 QUIET_TIME = 0.5
 """Seconds without a call after which callers count as gone; until then they may use kept-alive connections."""
 POLL_INTERVAL = 0.1
-_STATS = "/stats?format=json&filter=local_app.*upstream_rq_(active|total)$"
+_STATS = f"/stats?format=json&filter={LOCAL_CLUSTER}.*upstream_rq_(active|total)$"
 
 
 def run(flags: Flags) -> int:

@@ -13,6 +13,7 @@ from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, check_argument_count
 from agent.cli.output import fail, write_bytes
 from agent.cli.output_files import write_files
+from mesh import naming
 from model.go.errors import format_address, go_text
 from rpc.contexts import trusting_context
 
@@ -146,7 +147,9 @@ def controller(flags: Flags) -> int:
     )
     scheme = "https" if ca else "http"
     urls = [f"{scheme}://{format_address(host, flags['http-port'])}" for host in flags["servers"].split(",")]
-    return _run_until_signal(_run_controller(access, urls, ca, f"server.{flags['datacenter']}.consul", token, settings))
+    return _run_until_signal(
+        _run_controller(access, urls, ca, naming.servers_name(flags["datacenter"]), token, settings)
+    )
 
 
 async def _run_controller(access: Any, urls: list[str], ca: str, server_name: str, token: str, settings: Any) -> None:

@@ -24,6 +24,7 @@ from kubernetes_controller.nodes.pod_registry import JoinRequest, PodRegistry, P
 from kubernetes_controller.nodes.proxy import ACCEPTED, DRAIN_TIME, READY, EnvoyAdmin, NodeProxy
 from kubernetes_controller.nodes.relay import XdsRelay
 from kubernetes_controller.pods.injection import USER
+from mesh import naming
 from mesh.envoy.bootstrap.config import Address, Bootstrap, compose_bootstrap
 from model.go.errors import format_address, go_text
 from rpc.addresses import has_ipv6
@@ -81,7 +82,7 @@ async def _serve(flags: Flags, node: str, state: Path) -> int:
 
     tls = trusting_context(flags["ca-file"]) if flags["ca-file"] else None
     server_addresses = [format_address(name, flags["grpc-port"]) for name in servers.names]
-    relay = XdsRelay(server_addresses, tls, f"server.{flags['datacenter']}.consul")
+    relay = XdsRelay(server_addresses, tls, naming.servers_name(flags["datacenter"]))
     networks = Path(flags["networks"])
     members = PodRegistry(state, networks, node, has_ipv6(), login)
     with tempfile.TemporaryDirectory() as temporary_directory:

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 from agent.cli.client import ApiClient
 from agent.cli.errors import ApiError, CommandError
 from agent.cli.flags import Flags
+from mesh import naming
 from model.errors import ACL_DISABLED, ACL_NOT_FOUND
 from model.go.errors import format_address
 
@@ -29,7 +30,7 @@ class ServerPool:
     def __init__(self, flags: Flags, ca_file: str) -> None:
         self.names = [name.strip() for name in flags["servers"].split(",") if name.strip()]
         self._port = flags["http-port"]
-        self._tls = {"ca-file": ca_file, "tls-server-name": f"server.{flags['datacenter']}.consul"} if ca_file else {}
+        self._tls = {"ca-file": ca_file, "tls-server-name": naming.servers_name(flags["datacenter"])} if ca_file else {}
 
     def request(self, method: str, path: str, token: str = "", body: Any = None, **query: Any) -> Any:
         """Send a request to the first available server. Raises ApiError, CommandError."""

@@ -12,7 +12,7 @@ from agent.http.routing import JSON, ApiRequest, ApiResponse, HttpError, meta_he
 from agent.proxies.unregistered_proxies import ProxyDescription, TooManyProxies
 from mesh.explain.facts import ProxyState
 from mesh.intentions import decide
-from mesh.naming import ServiceIdentity, SpiffeError, parse
+from mesh.naming import DEFAULT_NAMESPACE, ServiceIdentity, SpiffeError, parse_identity
 from mesh.snapshot.document import Document, compose_document
 from mesh.snapshot.parts import Snapshot
 from model.codec.wire import Name, Wire
@@ -118,14 +118,14 @@ async def authorize(request: ApiRequest) -> ApiResponse:
     if not body.target:
         raise HttpError(400, "Target service must be specified")
     try:
-        identity = parse(body.client_cert_uri)
+        identity = parse_identity(body.client_cert_uri)
     except SpiffeError as error:
         raise HttpError(400, f"ClientCertURI not a valid Connect identifier: {error}") from None
     if not isinstance(identity, ServiceIdentity):
         raise HttpError(400, "ClientCertURI not a valid Service identifier")
     authz = await request.authorizer()
     authz.require("service", "write", body.target)
-    entry = IntentionMatchEntry(name=body.target, namespace="default")
+    entry = IntentionMatchEntry(name=body.target, namespace=DEFAULT_NAMESPACE)
     args = IntentionQueryRequest(
         match=IntentionQueryMatch(type="destination", entries=[entry]), datacenter=request.agent.config.datacenter
     )
@@ -143,7 +143,7 @@ def _format_intention(one: Intention) -> str:
     """Return an intention in words: its level, source and destination, and its effect."""
     effect = f"Permissions: {len(one.permissions)}" if one.permissions else f"Action: {one.action.upper()}"
     id_label = f"ID: {one.id}, " if one.id else ""
-    endpoints = f"default/{one.source_name} => default/{one.destination_name}"
+    endpoints = f"{DEFAULT_NAMESPACE}/{one.source_name} => {DEFAULT_NAMESPACE}/{one.destination_name}"
     return (
         f"{'L7' if one.permissions else 'L4'} intention: {endpoints} ({id_label}Precedence: {one.precedence}, {effect})"
     )

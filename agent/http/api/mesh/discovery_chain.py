@@ -4,6 +4,7 @@ from typing import Any
 
 from agent.http.descriptions import CACHED, READ, Operation, Param
 from agent.http.routing import SMALL_BODY, ApiRequest, ApiResponse, HttpError, route
+from mesh.naming import DEFAULT_NAMESPACE, DEFAULT_PARTITION
 from model.codec.wire import ReadableDuration
 from model.go.json import JsonError, parse_json
 from model.go.weak_decode import WeakError, decode_weakly
@@ -43,8 +44,8 @@ async def read(request: ApiRequest) -> ApiResponse:
     args = DiscoveryChainRequest(
         name=request.rest,
         evaluate_in_datacenter=request.param("compile-dc"),
-        evaluate_in_namespace="default",
-        evaluate_in_partition="default",
+        evaluate_in_namespace=DEFAULT_NAMESPACE,
+        evaluate_in_partition=DEFAULT_PARTITION,
         port=request.param("port"),
         **overrides,
         **request.query_options(),

@@ -6,6 +6,7 @@ import msgspec
 
 from agent.http.descriptions import ASK, CACHED, DC, READ, ROWS, WRITE, Operation, Param
 from agent.http.routing import ApiRequest, ApiResponse, HttpError, route
+from mesh.naming import DEFAULT_NAMESPACE
 from model.errors import INTENTION_NOT_FOUND, RpcError
 from model.structs.intentions import (
     IndexedIntentionMatches,
@@ -109,9 +110,9 @@ async def get_exact(request: ApiRequest) -> ApiResponse:
     exact = IntentionQueryExact(
         source_name=source,
         source_peer=peer,
-        source_ns="default",
+        source_ns=DEFAULT_NAMESPACE,
         destination_name=destination,
-        destination_ns="default",
+        destination_ns=DEFAULT_NAMESPACE,
     )
     args = IntentionQueryRequest(exact=exact, **request.query_options())
     try:
@@ -165,7 +166,7 @@ async def match(request: ApiRequest) -> ApiResponse:
     names = request.params.get("name", [])
     if not names:
         raise HttpError(500, "required query parameter 'name' not set")
-    entries = [IntentionMatchEntry(name=own_name(name, "name"), namespace="default") for name in names]
+    entries = [IntentionMatchEntry(name=own_name(name, "name"), namespace=DEFAULT_NAMESPACE) for name in names]
     query = IntentionQueryMatch(type=by, entries=entries)
 
     def respond(reply: IndexedIntentionMatches) -> ApiResponse:
@@ -194,9 +195,9 @@ async def check(request: ApiRequest) -> Any:
         raise HttpError(500, f'unsupported SourceType: "{request.param("source-type")}"')
     query = IntentionQueryCheck(
         source_name=source,
-        source_ns="default",
+        source_ns=DEFAULT_NAMESPACE,
         destination_name=destination,
-        destination_ns="default",
+        destination_ns=DEFAULT_NAMESPACE,
         source_type="consul",
     )
     reply = await request.call("Intention.Check", IntentionQueryRequest(check=query, **request.query_options()))

@@ -5,6 +5,7 @@ from typing import Annotated, Any
 from agent.http.api.ui.summaries import Summary, summarize
 from agent.http.descriptions import PEER, READ, ROWS, NoBody, Operation, Param
 from agent.http.routing import ApiRequest, ApiResponse, HttpError, meta_fields, route
+from mesh.naming import DEFAULT_NAMESPACE
 from model.codec.bare_json import to_bare_json
 from model.codec.wire import Name, Wire
 from model.go.json import to_json
@@ -169,7 +170,7 @@ def _ingress_addresses(request: ApiRequest, link: GatewayService) -> list[str]:
 @route("GET", "/v1/internal/ui/gateway-intentions/", Operation("{name}", READ, answer=list[Intention]), prefix=True)
 async def gateway_intentions(request: ApiRequest) -> ApiResponse:
     """The intentions that concern the services behind a gateway."""
-    entry = IntentionMatchEntry(name=_gateway_name(request), namespace="default")
+    entry = IntentionMatchEntry(name=_gateway_name(request), namespace=DEFAULT_NAMESPACE)
     query = IntentionQueryMatch(type="destination", entries=[entry])
     args = IntentionQueryRequest(match=query, **request.query_options())
     return await request.answer(

@@ -1,0 +1,101 @@
+"""The mesh's names are spelled as Consul spells them, and in one module."""
+
+import ast
+import re
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from mesh import naming
+
+ROOT = Path(__file__).parents[2]
+DOMAIN = "1234.consul"
+
+
+@pytest.mark.parametrize(
+    ("name", "expected"),
+    [
+        (naming.service_uri("a/b", "dc1", DOMAIN), "spiffe://1234.consul/ns/default/dc/dc1/svc/a%2Fb"),
+        (naming.service_sni("web", "dc1", DOMAIN, subset="v2"), "v2.web.default.dc1.internal.1234.consul"),
+        (naming.destination_sni("db", "10.0.0.1", "dc1", DOMAIN), "10-0-0-1.db.default.dc1.internal.1234.consul"),
+        (naming.peered_sni("web", "west", DOMAIN), "web.default.default.west.external.1234.consul"),
+        (naming.peer_cluster("web", "west", DOMAIN), "web.default.west.external.1234.consul"),
+        (naming.peering_server_name("dc1", DOMAIN), "server.dc1.peering.1234.consul"),
+        (naming.server_node_name("s1", "dc1", "consul"), "s1.server.dc1.consul"),
+        (naming.virtual_dns_name("web", "dc1", "consul"), "web.virtual.default.ns.default.ap.dc1.dc.consul"),
+        (naming.chain_node_name("web", ""), "web.default.default:"),
+        (naming.target_id("web", "v2", "dc1", "", None), "v2.web.default.default.dc1"),
+        (naming.target_id("web", "", "dc1", "west", "admin"), "web.default.default.external.west:admin"),
+        (naming.cluster_variant("web", "", "admin"), "admin~web"),
+        (naming.cluster_variant("web", "f8", "admin"), "f8-admin~web"),
+        (naming.cluster_variant("web", "", ""), "web"),
+        (naming.direct_cluster("web", "admin"), "passthrough~admin.web"),
+        (naming.upstream_label("web", True, "Admin", "", "dc2"), "prepared_query:web?port=admin&dc=dc2"),
+        (naming.plain_routes(naming.public_routes("admin")), "public_listener.plain~public_listener.admin"),
+        (naming.exposed_listener("/a/b/", "10.0.0.1", 80), "exposed_path_a_b:10.0.0.1:80"),
+        (naming.exposed_routes("/a/b/", 80), "exposed_path_filter_a_b_80"),
+        (naming.upstream_stats("web", "dc1"), "upstream.web.default.default.dc1"),
+        (naming.peered_upstream_stats("web", "west"), "upstream_peered.web.default.west"),
+    ],
+)
+def test_names_keep_their_spelling(name, expected):
+    assert name == expected
+
+
+def test_the_namespace_takes_its_own_place_in_each_name():
+    assert naming.service_uri("web", "dc1", DOMAIN, "prod") == "spiffe://1234.consul/ns/prod/dc/dc1/svc/web"
+    assert naming.service_sni("web", "dc1", DOMAIN, "prod") == "web.prod.dc1.internal.1234.consul"
+    assert naming.peered_sni("web", "west", DOMAIN, "prod") == "web.prod.default.west.external.1234.consul"
+    assert naming.upstream_stats("web", "dc1", "prod") == "upstream.web.prod.default.dc1"
+
+
+def test_a_service_pattern_matches_only_that_service_in_its_namespace_and_trust_domain():
+    pattern = re.compile(naming.service_pattern(DOMAIN, naming.name_pattern("a.b")))
+    assert pattern.fullmatch(naming.service_uri("a.b", "dc2", DOMAIN))
+    assert not pattern.fullmatch(naming.service_uri("axb", "dc2", DOMAIN))
+    assert not pattern.fullmatch(naming.service_uri("a.b", "dc2", DOMAIN, "prod"))
+    assert not pattern.fullmatch(naming.service_uri("a.b", "dc2", "1234xconsul"))
+
+
+def test_parts_are_found_in_the_names_that_were_made_from_them():
+    assert naming.peer_in_sni(naming.peered_sni("web", "west", DOMAIN)) == "west"
+    assert naming.peer_in_sni("web.example.com") is None
+    assert naming.service_in_stats(naming.upstream_stats("web", "dc1")) == "web"
+    assert naming.listener_label(naming.listener_name("prepared_query:web", "127.0.0.1", 80)) == "prepared_query:web"
+    assert naming.upstream_in_label(naming.upstream_label("web", False, "", "west", "")) == "web"
+    assert naming.owner_of(naming.owned_name(naming.owner_name("a~b.c"), "udp~web")) == "a_b_c"
+    assert [naming.local_cluster_port(naming.local_cluster_name(port)) for port in ("", "admin")] == ["", "admin"]
+    assert naming.local_cluster_port("local_apples") is None
+
+
+_PART_OF_A_NAME = re.compile(
+    r"(\.|\\\.|/ns/)default\b|^default[./_]\{|^default\.default|spiffe://.|\}\.(in|ex)ternal\.|\}~\{|^\w+~\{"
+    r"|^(upstream|upstream_peered|server)\.\{|^(public_listener|outbound_listener|local_app|exposed_path|ingress_upstream)"
+)
+
+
+def list_texts(path: Path) -> Iterator[tuple[int, str]]:
+    """Yield the strings of a module other than docstrings, with `{}` for the fields of format strings."""
+    nodes = list(ast.walk(ast.parse(path.read_text())))
+    skipped = {node.value for node in nodes if isinstance(node, ast.Expr)}
+    for node in nodes:
+        if isinstance(node, ast.JoinedStr):
+            skipped.update(node.values)
+            yield node.lineno, "".join(part.value if isinstance(part, ast.Constant) else "{}" for part in node.values)
+        elif isinstance(node, ast.Constant) and isinstance(node.value, str) and node not in skipped:
+            yield node.lineno, node.value
+
+
+def test_no_other_module_formats_a_name():
+    folders = "mesh connect_proxy server agent/proxies agent/security agent/http agent/cli kubernetes_controller/nodes"
+    found = {
+        f"{path.relative_to(ROOT)}:{line}"
+        for folder in folders.split()
+        for path in (ROOT / folder).rglob("*.py")
+        for line, text in list_texts(path)
+        if " " not in text and _PART_OF_A_NAME.search(text)
+    }
+    own = {place for place in found if place.startswith("mesh/naming.py:")}
+    assert len(own) > 10
+    assert found - own == set()
