@@ -9,7 +9,7 @@ from mesh.extensions.base import DIRECTIONS, Arguments
 from model.codec.wire import ReadableDuration, Wire
 from model.go.weak_decode import format_errors
 from model.kinds import CONNECT_PROXY
-from model.structs.catalog import ServiceName
+from model.structs.catalog import ServiceRef
 
 _LOCAL = ("localhost", "127.0.0.1", "::1")
 _LOCATIONS = ("First", "Last", "BeforeFirstMatch", "BeforeLastMatch", "AfterFirstMatch", "AfterLastMatch")
@@ -26,7 +26,7 @@ class InsertOptions(Wire, frozen=True):
 class Target(Wire, frozen=True):
     """The authorization service: a service of the mesh, or one on the proxy's host."""
 
-    service: ServiceName = ServiceName()
+    service: ServiceRef = ServiceRef()
     timeout: ReadableDuration = 0
     uri: str = ""
 

@@ -8,7 +8,7 @@ from typing import Any
 from mesh.extensions.base import DIRECTIONS, Arguments, RetryPolicy
 from model.codec.wire import ReadableDuration, Wire
 from model.kinds import CONNECT_PROXY
-from model.structs.catalog import ServiceName
+from model.structs.catalog import ServiceRef
 
 
 class Lua(Arguments, frozen=True):
@@ -36,7 +36,7 @@ class WasmLocal(Wire, frozen=True):
 class WasmHttpUri(Wire, frozen=True):
     """The URI of remote code, which is fetched through a service of the mesh."""
 
-    service: ServiceName = ServiceName()
+    service: ServiceRef = ServiceRef()
     timeout: ReadableDuration = 0
     uri: str = ""
 
@@ -142,7 +142,7 @@ class ResourceFilter(Wire, frozen=True):
     """The resources that a patch is for."""
 
     resource_type: str = ""
-    services: list[ServiceName] | None = None
+    services: list[ServiceRef] | None = None
     traffic_direction: str = ""
 
 

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable
 
 from model.kinds import ServiceKind
-from model.structs.catalog import GatewayService, ServiceName
+from model.structs.catalog import GatewayService, ServiceRef
 from model.structs.config_entries import IngressGatewayConfigEntry, TerminatingGatewayConfigEntry
 
 WILDCARD = "*"
@@ -35,8 +35,8 @@ def _ingress_links(
             names = [name for name in covered if name not in explicit_names] if from_wildcard else [service.name]
             result.extend(
                 GatewayService(
-                    gateway=ServiceName(name=entry.name),
-                    service=ServiceName(name=name),
+                    gateway=ServiceRef(name=entry.name),
+                    service=ServiceRef(name=name),
                     gateway_kind=ServiceKind.INGRESS_GATEWAY,
                     port=listener.port,
                     protocol=listener.protocol,
@@ -56,8 +56,8 @@ def _terminating_links(entry: TerminatingGatewayConfigEntry, services: Iterable[
         names = [name for name in services if name not in explicit_names] if from_wildcard else [service.name]
         result.extend(
             GatewayService(
-                gateway=ServiceName(name=entry.name),
-                service=ServiceName(name=name),
+                gateway=ServiceRef(name=entry.name),
+                service=ServiceRef(name=name),
                 gateway_kind=ServiceKind.TERMINATING_GATEWAY,
                 ca_file=service.ca_file,
                 cert_file=service.cert_file,

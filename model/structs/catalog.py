@@ -394,10 +394,13 @@ class NodeInfo(Wire, frozen=True):
     tagged_addresses: dict[str, str] | None = None
 
 
-class ServiceName(Wire, frozen=True):
+class ServiceRef(Wire, frozen=True):
     """The name of a service, as part of other rows."""
 
     name: str = ""
+
+
+ServiceRef.__name__ = "ServiceName"  # Consul's name of the type, which decoding errors and the OpenAPI document show.
 
 
 class ServiceID(Wire, frozen=True):
@@ -422,14 +425,14 @@ class GatewayService(Wire, frozen=True):
     cert_file: Annotated[str, OMIT] = ""
     disable_auto_host_rewrite: Annotated[bool, OMIT, WIRE_OMIT] = False
     from_wildcard: Annotated[bool, OMIT] = False
-    gateway: ServiceName = ServiceName()
+    gateway: ServiceRef = ServiceRef()
     gateway_kind: str = ""
     hosts: Annotated[list[str] | None, OMIT] = None
     key_file: Annotated[str, OMIT] = ""
     port: Annotated[int, OMIT] = 0
     protocol: Annotated[str, OMIT] = ""
     sni: Annotated[str, OMIT] = ""
-    service: ServiceName = ServiceName()
+    service: ServiceRef = ServiceRef()
     service_kind: Annotated[str, OMIT] = ""
     create_index: int = 0
     modify_index: int = 0
@@ -439,7 +442,7 @@ class PeeredServiceName(Wire, frozen=True):
     """A service's name and the peer that it was imported from."""
 
     peer: str = ""
-    service_name: ServiceName = ServiceName()
+    service_name: ServiceRef = ServiceRef()
 
 
 def service_names(service: NodeService) -> list[str]:

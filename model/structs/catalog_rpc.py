@@ -16,8 +16,8 @@ from model.structs.catalog import (
     NodeServices,
     PeeredServiceName,
     ServiceInfo,
-    ServiceName,
     ServiceNode,
+    ServiceRef,
 )
 
 
@@ -155,7 +155,7 @@ class IndexedServiceList(Meta, frozen=True):
     """
 
     barred: Annotated[list[str] | None, OMIT, WIRE_OMIT] = None
-    services: list[ServiceName] | None = None
+    services: list[ServiceRef] | None = None
 
 
 class IndexedServiceNodes(Meta, frozen=True):
@@ -230,7 +230,7 @@ class IndexedPeeredServiceList(Meta, frozen=True):
 class IndexedExportedServiceList(Meta, frozen=True):
     """Reply of `Internal.ExportedPeeredServices`."""
 
-    services: dict[str, list[ServiceName] | None] | None = None
+    services: dict[str, list[ServiceRef] | None] | None = None
 
 
 class HealthSummary(Wire, frozen=True):

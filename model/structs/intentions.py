@@ -5,7 +5,7 @@ from typing import Annotated
 from model.codec.wire import HIDDEN, OMIT, WIRE_OMIT, Name, Wire
 from model.go.time import ZERO_TIME, GoTime
 from model.structs.base import Meta, Query
-from model.structs.catalog import ServiceName
+from model.structs.catalog import ServiceRef
 
 
 class IntentionHTTPHeaderPermission(Wire, frozen=True):
@@ -107,9 +107,9 @@ class SourceIntention(Wire, frozen=True):
 class IntentionMutation(Wire, frozen=True):
     """A change to one source of a service-intentions entry."""
 
-    destination: ServiceName = ServiceName()
+    destination: ServiceRef = ServiceRef()
     id: str = ""
-    source: ServiceName = ServiceName()
+    source: ServiceRef = ServiceRef()
     value: SourceIntention | None = None
 
 

@@ -9,7 +9,7 @@ import msgspec
 
 from model.commands import Command, CommandType, Record
 from model.store.tables import Indexes, Journal, Table, Watch
-from model.structs.catalog import PeeredServiceName, ServiceName
+from model.structs.catalog import PeeredServiceName, ServiceRef
 from model.structs.operator import AssignVirtualIPsRequest, AssignVirtualIPsResponse, FreeVirtualIP, ServiceVirtualIP
 
 _BASE = int(ipaddress.IPv4Address("240.0.0.0"))
@@ -115,7 +115,7 @@ class VirtualIps:
             if key not in self.assigned:
                 new.setdefault(key, service)
         for service, ip in zip(new.values(), self._allocate(len(new)), strict=False):
-            name = PeeredServiceName(peer, ServiceName(name=service))
+            name = PeeredServiceName(peer, ServiceRef(name=service))
             self.assigned.put(ServiceVirtualIP(service=name, ip=ip, create_index=index, modify_index=index))
             self._mark_changed(index, service, peer)
         rows = [self.assigned.get(key) for key in keys]

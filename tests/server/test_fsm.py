@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from model.codec.wire import pack_builtins, to_wire, unpack
 from model.commands import CommandType, encode_command
 from model.errors import RpcError
-from model.structs.catalog import ServiceName
+from model.structs.catalog import ServiceRef
 from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.config_rpc import ConfigEntryRequest
 from model.structs.coordinate import Coordinate, CoordinateVector
@@ -249,7 +249,7 @@ def test_an_intention_among_many_is_prepared_in_a_thread(monkeypatch: pytest.Mon
         entry = ServiceIntentionsConfigEntry(kind="service-intentions", name="db", sources=many)
         one.apply(CommandType.CONFIG_ENTRY, ConfigEntryRequest(op="upsert", entry=entry))
     value = SourceIntention(name="new", action="deny")
-    mutation = IntentionMutation(destination=ServiceName(name="db"), source=ServiceName(name="new"), value=value)
+    mutation = IntentionMutation(destination=ServiceRef(name="db"), source=ServiceRef(name="new"), value=value)
     change = encode_command(CommandType.INTENTION, IntentionRequest(op=op, mutation=mutation))
     assert machine.fsm.is_slow(change)
     plain_one.fsm.apply(5, 1, change)

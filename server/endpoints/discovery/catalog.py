@@ -14,8 +14,8 @@ from model.structs.catalog import (
     NodeService,
     NodeServiceList,
     NodeServices,
-    ServiceName,
     ServiceNode,
+    ServiceRef,
 )
 from model.structs.catalog_rpc import (
     DatacentersRequest,
@@ -189,7 +189,7 @@ def service_list(context: Context, args: DCSpecificRequest, watch: Watch | None)
     """Return the service names without tags."""
     store, authz = context.fsm.store, authorizer(context, args.token)
     services, index = store.catalog.for_peer(args.peer_name).service_names(watch)
-    seen = [ServiceName(name=name) for name in services if authz.service_read(name)]
+    seen = [ServiceRef(name=name) for name in services if authz.service_read(name)]
     return IndexedServiceList(services=seen, index=index, results_filtered_by_acls=len(seen) < len(services))
 
 

@@ -9,7 +9,7 @@ from model.errors import INTENTION_NOT_FOUND, PERMISSION_DENIED, RpcError
 from model.go.time import GoTime
 from model.kinds import EntryKind
 from model.store.tables import Watch
-from model.structs.catalog import ServiceName
+from model.structs.catalog import ServiceRef
 from model.structs.intentions import (
     IndexedIntentionMatches,
     IndexedIntentions,
@@ -177,7 +177,7 @@ def _create(context: Context, intention: Intention) -> IntentionMutation:
     _check_legacy(intention)
     now = GoTime.from_unix_nanoseconds(context.now_nanoseconds())
     source = _to_source(intention, legacy_id=context.uuid(), legacy_create_time=now, legacy_update_time=now)
-    return IntentionMutation(destination=ServiceName(name=intention.destination_name), value=source)
+    return IntentionMutation(destination=ServiceRef(name=intention.destination_name), value=source)
 
 
 def _update(context: Context, intention: Intention) -> IntentionMutation:
@@ -193,8 +193,8 @@ def _upsert(context: Context, intention: Intention) -> IntentionMutation:
     if intention.meta and (old is None or intention.meta != old.meta):
         raise RpcError("Meta must not be specified, or should be unchanged during an update.")
     return IntentionMutation(
-        destination=ServiceName(name=intention.destination_name),
-        source=ServiceName(name=intention.source_name),
+        destination=ServiceRef(name=intention.destination_name),
+        source=ServiceRef(name=intention.source_name),
         value=_to_source(intention, legacy_meta=None),
     )
 
@@ -203,8 +203,8 @@ def _delete(context: Context, intention: Intention) -> IntentionMutation:
     if intention.id:
         return IntentionMutation(id=intention.id)
     return IntentionMutation(
-        destination=ServiceName(name=intention.destination_name),
-        source=ServiceName(name=intention.source_name),
+        destination=ServiceRef(name=intention.destination_name),
+        source=ServiceRef(name=intention.source_name),
         value=SourceIntention(name=intention.source_name, peer=intention.source_peer),
     )
 

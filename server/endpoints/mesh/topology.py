@@ -13,7 +13,7 @@ from mesh.snapshot.endpoints import CLUSTER
 from model.errors import RpcError
 from model.kinds import CONNECT_PROXY, LINKING_KINDS, ROUTING_KINDS, EntryKind, ServiceKind
 from model.store.tables import Watch
-from model.structs.catalog import CheckServiceNode, ServiceInfo, ServiceName
+from model.structs.catalog import CheckServiceNode, ServiceInfo, ServiceRef
 from model.structs.catalog_rpc import (
     DCSpecificRequest,
     IndexedCheckServiceNodes,
@@ -190,7 +190,7 @@ def intention_upstreams(context: Context, args: ServiceSpecificRequest, watch: W
         target = (resolver.redirect.service if resolver is not None and resolver.redirect is not None else "") or name
         if topology.allows_some_calls(topology.summarize_decision(mesh, args.service_name, target)):
             reachable[name] = None
-    names = [ServiceName(name=name) for name in reachable if authz.service_read(name)]
+    names = [ServiceRef(name=name) for name in reachable if authz.service_read(name)]
     barred = _unreachable_addresses(store, reachable, authz)
     return IndexedServiceList(services=names, barred=barred, index=max(index, changed, store.config_entries.index))
 
@@ -237,7 +237,7 @@ def intention_upstreams_destination(
     mesh = topology.CallGraph(
         names, frozenset((args.service_name,)), {}, intentions, context.acl.settings.allows_connections
     )
-    upstream_names = [ServiceName(name=name) for name in topology.upstreams(mesh, args.service_name).sources]
+    upstream_names = [ServiceRef(name=name) for name in topology.upstreams(mesh, args.service_name).sources]
     return IndexedServiceList(services=upstream_names, index=max(index, changed))
 
 

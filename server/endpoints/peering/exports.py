@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from mesh.exports import EXPORTS, NEVER_EXPORTED, WILDCARD, list_exported_services
 from model.errors import RpcError
 from model.store.tables import Watch
-from model.structs.catalog import ServiceName
+from model.structs.catalog import ServiceRef
 from model.structs.catalog_rpc import (
     DCSpecificRequest,
     IndexedExportedServiceList,
@@ -100,7 +100,7 @@ def exported_services(context: Context, args: ServiceDumpRequest, watch: Watch |
     entry, index = store.config_entries.get(*EXPORTS, watch)
     services, changed = store.catalog.service_names(watch)
     names = list_exported_services(entry, args.peer_name, services)
-    seen = [ServiceName(name=name) for name in names if authz.service_read(name)]
+    seen = [ServiceRef(name=name) for name in names if authz.service_read(name)]
     hidden = len(seen) < len(names)
     return IndexedServiceList(services=seen, index=max(index, changed), results_filtered_by_acls=hidden)
 
@@ -115,9 +115,9 @@ def exported_services_by_peer(
     entry, exports_index = store.config_entries.get(*EXPORTS, watch)
     services, changed = store.catalog.service_names(watch)
     exports = {peering.name: list_exported_services(entry, peering.name, services) for peering in peerings}
-    seen: dict[str, list[ServiceName] | None] = {}
+    seen: dict[str, list[ServiceRef] | None] = {}
     for peer, names in exports.items():
-        if readable := [ServiceName(name=name) for name in names if authz.service_read(name)]:
+        if readable := [ServiceRef(name=name) for name in names if authz.service_read(name)]:
             seen[peer] = readable
     hidden = sum(map(len, exports.values())) > sum(len(names or ()) for names in seen.values())
     return IndexedExportedServiceList(

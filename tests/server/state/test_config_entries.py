@@ -8,7 +8,7 @@ import pytest
 from model.commands import CommandType, encode_command
 from model.errors import RpcError, StaleCommand
 from model.go.time import ZERO_TIME
-from model.structs.catalog import ServiceName
+from model.structs.catalog import ServiceRef
 from model.structs.config_entries import ServiceConfigEntry
 from model.structs.config_rpc import ConfigEntryRequest
 from model.structs.intentions import IntentionMutation, IntentionRequest, SourceIntention
@@ -67,7 +67,7 @@ def test_intention_commands_of_a_consul_leader_are_applied() -> None:
     machine = Machine()
     assert machine.apply(CommandType.INTENTION, IntentionRequest(op="delete-all")) is None
     value = SourceIntention(name="api", action="allow", legacy_create_time=ZERO_TIME, legacy_update_time=ZERO_TIME)
-    change = IntentionMutation(destination=ServiceName(name="web"), source=ServiceName(name="api"), value=value)
+    change = IntentionMutation(destination=ServiceRef(name="web"), source=ServiceRef(name="api"), value=value)
     machine.apply(CommandType.INTENTION, IntentionRequest(op="upsert", mutation=change))
     (source,) = machine.store.config_entries.get("service-intentions", "web")[0].sources
     assert source.legacy_create_time is None

@@ -20,7 +20,7 @@ from mesh.entries.validation import normalize_entry
 from model.commands import CommandType, encode_command
 from model.errors import RpcError
 from model.go.weak_decode import decode_weakly
-from model.structs.catalog import ConnectProxyConfig, NodeService, ServiceName, Weights
+from model.structs.catalog import ConnectProxyConfig, NodeService, ServiceRef, Weights
 from model.structs.catalog_rpc import DeregisterRequest, RegisterRequest
 from model.structs.config_rpc import CONFIG_ENTRY_KINDS, ConfigEntryRequest
 from model.structs.intentions import IntentionMutation, IntentionRequest, SourceIntention
@@ -77,7 +77,7 @@ def entry_of(raw: dict[str, Any]) -> Any:
 
 def _intention(dice: random.Random) -> IntentionRequest:
     source = SourceIntention(name=dice.choice(NAMES), action=dice.choice(("allow", "deny", "")), type="consul")
-    names = {"destination": ServiceName(name=dice.choice(NAMES)), "source": ServiceName(name=source.name)}
+    names = {"destination": ServiceRef(name=dice.choice(NAMES)), "source": ServiceRef(name=source.name)}
     op = dice.choice(("upsert", "upsert", "delete"))
     return IntentionRequest(op=op, datacenter="dc1", mutation=IntentionMutation(value=source, **names))
 
