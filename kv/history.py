@@ -12,7 +12,8 @@ from operator import attrgetter
 
 from model.budget import charge
 from model.commands import CommandType, Record
-from model.store.tables import Journal, Topic
+from model.store.tables import Journal
+from model.store.watches import Topic
 from model.structs.kv import Author, DirEntry, HistoryRecord
 from model.structs.operator import Retention
 

@@ -12,7 +12,8 @@ from kv.history import KvHistory
 from model.budget import charge
 from model.commands import Command, CommandType, Record
 from model.errors import RpcError, StaleCommand
-from model.store.tables import KEY_PREFIX, Indexes, Journal, Table, Watch
+from model.store.tables import Indexes, Journal, Table
+from model.store.watches import KEY_PREFIX, Watch
 from model.structs.kv import Author, DirEntry, ExpireKeysRequest, KVSRequest, TombstoneRequest
 
 TOMBSTONES = "tombstones"

@@ -10,7 +10,8 @@ from model.commands import Command, CommandType, Record
 from model.errors import RpcError
 from model.go.durations import SECOND
 from model.kinds import CRITICAL
-from model.store.tables import Indexes, Journal, Table, Watch
+from model.store.tables import Indexes, Journal, Table
+from model.store.watches import Watch
 from model.structs.catalog import HealthCheck
 from model.structs.session import Session, SessionRequest
 

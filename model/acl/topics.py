@@ -1,6 +1,6 @@
 """Watch topics for ACLs: replies depend on permissions as well as on rows."""
 
-from model.store.tables import Topic
+from model.store.watches import Topic
 
 ANONYMOUS_SECRET = "anonymous"
 """The secret of the token used for requests without one."""

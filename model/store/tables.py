@@ -1,156 +1,18 @@
-"""Tables of immutable rows with indexes, a journal that can undo a command, and watches on the topics of reads.
+"""Tables of immutable rows with indexes, and a journal that can undo a command.
 
 State changes only inside a command. Each table writes its changes to the one `Journal`, so a command that fails
-half-way leaves nothing behind. A read gets a `Watch` and adds the topics that it depends on; when a command that
-touched one of them is finished, the watch fires. Other changes do not wake it.
+half-way leaves nothing behind. The journal also collects the topics that the command touched, for the watches.
 """
 
-import asyncio
 from collections.abc import Callable, Container, Hashable, Iterable, Iterator
 from typing import Any, Generic, TypeVar
 from weakref import WeakValueDictionary
 
 from model.budget import charge
 from model.store.sorted_keys import Key, SortedKeys
+from model.store.watches import Topic
 
 Row = TypeVar("Row")
-Topic = tuple[str, ...]
-"""A kind and a name: `("kv", key)`, `("service", name)`. The kind "kv/" means every key that begins with the name."""
-
-
-_EVERYTHING: Topic = ("*",)
-KEY_PREFIX = "kv*"
-"""The kind of a topic that stands for many keys with a prefix."""
-
-
-def _overlaps_prefix(topic: Topic, prefix: str) -> bool:
-    """Return whether a key, or all keys below a prefix ("kv/"), may be among those that begin with `prefix`."""
-    return topic[1].startswith(prefix) or (topic[0] == "kv/" and prefix.startswith(topic[1]))
-
-
-class Watch:
-    """Collects the topics that a read depends on, then fires once when one of them changes."""
-
-    __slots__ = ("_future", "_registry", "topics")
-
-    def __init__(self) -> None:
-        self.topics: set[Topic] = set()
-        self._future: asyncio.Future[None] | None = None
-        self._registry: WatchRegistry | None = None
-
-    def track(self, *topics: Topic) -> None:
-        """Add topics that the read depends on."""
-        self.topics.update(topics)
-
-    def fire(self) -> None:
-        """Wake the waiting read."""
-        if self._future is not None and not self._future.done():
-            self._future.set_result(None)
-
-    async def wait(self, watches: "WatchRegistry", seconds: float) -> bool:
-        """Wait for a change; returns False if there was none within `seconds`.
-
-        Must be called in the same iteration of the event loop as the read.
-        """
-        self._future = asyncio.get_running_loop().create_future()
-        watches.add(self)
-        watches.waiting_reads += 1
-        try:
-            async with asyncio.timeout(seconds):
-                await self._future
-        except TimeoutError:
-            return False
-        finally:
-            watches.waiting_reads -= 1
-            watches.discard(self)
-            self._future = None
-        return True
-
-
-class WatchRegistry:
-    """All waiting watches by their topics."""
-
-    def __init__(self) -> None:
-        self.records: list[set[Topic]] = []
-        """Sets that collect the changed topics."""
-        self._by_topic: dict[Topic, dict[Watch, None]] = {}
-        """Watches in the order of registration."""
-        self._prefixes = 0
-        self.waiting_reads = 0
-        """Number of waiting blocking reads."""
-
-    def add(self, watch: Watch) -> None:
-        """Register a watch."""
-        for topic in watch.topics:
-            self._by_topic.setdefault(topic, {})[watch] = None
-            self._prefixes += topic[0] == "kv/"
-
-    def discard(self, watch: Watch) -> None:
-        """Unregister a watch."""
-        for topic in watch.topics:
-            watches = self._by_topic.get(topic)
-            if watches is not None and watch in watches:
-                del watches[watch]
-                self._prefixes -= topic[0] == "kv/"
-                if not watches:
-                    del self._by_topic[topic]
-
-    def fire(self, topics: Iterable[Topic]) -> None:
-        """Wake all watches of these topics."""
-        for record in self.records:
-            record.update(topics)
-        if not self._by_topic:
-            return
-        for topic in topics:
-            for watch in self._by_topic.get(topic, ()):
-                watch.fire()
-            if topic[0] == KEY_PREFIX:
-                for waiting_topic in list(self._by_topic):
-                    if waiting_topic[0] in ("kv", "kv/") and _overlaps_prefix(waiting_topic, topic[1]):
-                        for watch in self._by_topic.get(waiting_topic, ()):
-                            watch.fire()
-            elif topic[0] == "kv" and self._prefixes:
-                key = topic[1]
-                for end in range(len(key) + 1):
-                    for watch in self._by_topic.get(("kv/", key[:end]), ()):
-                        watch.fire()
-
-    def fire_all(self) -> None:
-        """Wake all watches: the whole state was replaced."""
-        for record in self.records:
-            record.add(_EVERYTHING)
-        for watches in list(self._by_topic.values()):
-            for watch in watches:
-                watch.fire()
-
-
-class ChangesDuringRead:
-    """Records the changes made between a read and the moment its watch starts waiting."""
-
-    def __init__(self, watches: WatchRegistry) -> None:
-        self._watches = watches
-        self._topics: set[Topic] | None = None
-
-    def begin(self) -> None:
-        """Start recording: the read sees the state of this iteration of the event loop."""
-        self._topics = set()
-        self._watches.records.append(self._topics)
-
-    def end(self) -> None:
-        """Stop recording: the watch begins to wait in this iteration."""
-        if self._topics is not None:
-            self._watches.records = [record for record in self._watches.records if record is not self._topics]
-
-    def affects(self, watch: Watch) -> bool:
-        """Return whether a recorded change affects `watch`."""
-        if not self._topics:
-            return False
-        if any(topic[0] in (_EVERYTHING[0], KEY_PREFIX) for topic in self._topics):
-            return True
-        if not watch.topics.isdisjoint(self._topics):
-            return True
-        prefixes = tuple(topic[1] for topic in watch.topics if topic[0] == "kv/")
-        return bool(prefixes) and any(topic[0] == "kv" and topic[1].startswith(prefixes) for topic in self._topics)
 
 
 class Journal:

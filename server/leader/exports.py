@@ -14,7 +14,7 @@ from mesh.snapshot.endpoints import served_ports, virtual_port
 from mesh.snapshot.settings import Settings
 from model.feature_gates import PEERED_PORTS
 from model.kinds import CHECK_STATUSES, CONNECT_PROXY, CRITICAL, PASSING, EntryKind, ServiceKind
-from model.store.tables import Watch
+from model.store.watches import Watch
 from model.structs.catalog import (
     CheckServiceNode,
     ConnectProxyConfig,

@@ -12,7 +12,7 @@ from model.commands import CommandType
 from model.errors import RpcError
 from model.go.time import GoTime
 from model.kinds import ServiceKind
-from model.store.tables import Watch
+from model.store.watches import Watch
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.config_rpc import FederationState, FederationStateRequest, IndexedFederationStates
 from rpc.long_poll import Follower, PollSettings

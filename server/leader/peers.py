@@ -15,7 +15,7 @@ from eventloop.tasks import Tasks
 from model.codec.protobuf import ProtobufError
 from model.commands import CommandType
 from model.errors import RpcError
-from model.store.tables import Watch
+from model.store.watches import Watch
 from model.structs.peer_stream import Nothing, Open, PeerMessage, decode, encode
 from model.structs.peering import (
     ACTIVE,

@@ -7,7 +7,7 @@ import logging
 
 from kv.sessions import SESSIONS
 from model.errors import RpcError
-from model.store.tables import Watch
+from model.store.watches import Watch
 from server.endpoints.kv.session_checks import has_session, update_check
 from server.query.context import Context
 from server.raft.errors import RaftError

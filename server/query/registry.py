@@ -11,7 +11,7 @@ There are three kinds of endpoints:
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, TypeVar
 
-from model.store.tables import Watch
+from model.store.watches import Watch
 from server.query.context import Context
 from server.query.selection import Selection
 

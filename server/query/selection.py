@@ -14,7 +14,7 @@ from model.codec.wire import Wire
 from model.errors import RpcError
 from model.filter import BAD_FILTER, FilterError, compile_filter
 from model.kinds import PROXY_KINDS
-from model.store.tables import Watch
+from model.store.watches import Watch
 from model.structs.base import Meta
 from model.structs.catalog import NodeService
 from model.structs.catalog_rpc import QuerySource, ServiceSpecificRequest

@@ -26,7 +26,8 @@ from model.acl.topics import RIGHTS_TOPIC, token_topic
 from model.errors import RpcError
 from model.go.durations import SECOND
 from model.store.clock_cache import OVERHEAD, ClockCache
-from model.store.tables import ChangesDuringRead, IndexRead, Topic, Watch
+from model.store.tables import IndexRead
+from model.store.watches import ChangesDuringRead, Topic, Watch
 from model.structs.base import Meta, Query, index_of
 from rpc.replies import QUERIES, Encoder, T, WouldBlock, bare_query, key_of, size_of
 from server.query.barrier import SharedReadBarrier

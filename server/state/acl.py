@@ -13,7 +13,8 @@ from model.commands import Command, CommandType, Record
 from model.errors import BOOTSTRAP_NOT_ALLOWED, RpcError
 from model.go.durations import SECOND
 from model.go.text import go_quote
-from model.store.tables import Indexes, Journal, Table, Watch
+from model.store.tables import Indexes, Journal, Table
+from model.store.watches import Watch
 from model.structs.acl import (
     ACLAuthMethod,
     ACLAuthMethodBatchDeleteRequest,

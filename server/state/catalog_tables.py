@@ -15,7 +15,8 @@ from collections.abc import Iterable
 import msgspec
 
 from model.kinds import CONNECT_PROXY
-from model.store.tables import Indexes, Journal, Table, Watch
+from model.store.tables import Indexes, Journal, Table
+from model.store.watches import Watch
 from model.structs.catalog import CheckServiceNode, HealthCheck, Node, NodeService, ServiceNode, Weights
 
 LOCAL = "peer.~:"

@@ -4,7 +4,8 @@ import msgspec
 
 from model.commands import Command, CommandType, Record
 from model.errors import RpcError
-from model.store.tables import Indexes, Journal, Table, Watch
+from model.store.tables import Indexes, Journal, Table
+from model.store.watches import Watch
 from model.structs.connect import CAConfiguration, CAConsulProviderState, CALeafRequest, CARequest, CARoot
 
 ROOTS = "connect-ca-roots"

@@ -5,7 +5,8 @@ import msgspec
 from model.codec.wire import to_wire
 from model.commands import Command, CommandType, Record
 from model.errors import RpcError
-from model.store.tables import Indexes, Journal, Table, Watch
+from model.store.tables import Indexes, Journal, Table
+from model.store.watches import Watch
 from model.structs.config_rpc import FederationState, FederationStateRequest
 
 INDEX = "federation-states"

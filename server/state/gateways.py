@@ -11,7 +11,8 @@ import msgspec
 
 from mesh.gateways.links import WILDCARD, compose_links
 from model.kinds import LINKING_KINDS, EntryKind, ServiceKind
-from model.store.tables import Indexes, Journal, Table, Watch
+from model.store.tables import Indexes, Journal, Table
+from model.store.watches import Watch
 from model.structs.catalog import GatewayService
 from model.structs.config_entries import TerminatingGatewayConfigEntry
 from server.compat.releases import SERVERS

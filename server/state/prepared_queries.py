@@ -6,7 +6,8 @@ import msgspec
 
 from model.commands import Command, CommandType, Record
 from model.errors import RpcError
-from model.store.tables import Indexes, Journal, Table, Watch
+from model.store.tables import Indexes, Journal, Table
+from model.store.watches import Watch
 from model.structs.queries import PreparedQuery, PreparedQueryRequest
 from server.state import query_templates
 

@@ -9,7 +9,8 @@ from model.codec.wire import to_wire
 from model.commands import Command, CommandType, Record
 from model.errors import RpcError
 from model.go.json import JsonError, decode_json
-from model.store.tables import Indexes, Journal, Table, Watch
+from model.store.tables import Indexes, Journal, Table
+from model.store.watches import Watch
 from model.structs.coordinate import Coordinate
 from model.structs.operator import (
     AutopilotConfig,

@@ -7,7 +7,8 @@ from typing import Any
 from kv.keys import KvTable
 from kv.sessions import Sessions
 from model.commands import StatePart
-from model.store.tables import Indexes, Journal, WatchRegistry
+from model.store.tables import Indexes, Journal
+from model.store.watches import WatchRegistry
 from server.state.acl import Acl
 from server.state.catalog import Catalog
 from server.state.config_entries import ConfigEntries

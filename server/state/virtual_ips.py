@@ -8,7 +8,8 @@ from collections.abc import Sequence
 import msgspec
 
 from model.commands import Command, CommandType, Record
-from model.store.tables import Indexes, Journal, Table, Watch
+from model.store.tables import Indexes, Journal, Table
+from model.store.watches import Watch
 from model.structs.catalog import PeeredServiceName, ServiceRef
 from model.structs.operator import AssignVirtualIPsRequest, AssignVirtualIPsResponse, FreeVirtualIP, ServiceVirtualIP
 

@@ -8,7 +8,7 @@ from model.commands import CommandType
 from model.errors import RpcError
 from model.go.durations import format_duration
 from model.go.text import go_quote
-from model.store.tables import Watch
+from model.store.watches import Watch
 from model.structs.acl import (
     ACLAuthMethod,
     ACLAuthMethodBatchDeleteRequest,

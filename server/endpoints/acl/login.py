@@ -11,7 +11,7 @@ from model.commands import CommandType
 from model.errors import ACL_NOT_FOUND, PERMISSION_DENIED, RpcError
 from model.go.json import encode_json
 from model.go.text import go_quote
-from model.store.tables import Watch
+from model.store.watches import Watch
 from model.structs.acl import (
     ACLAuthMethod,
     ACLAuthMethodListRequest,

@@ -12,7 +12,7 @@ from model.acl.rules import RulesError, parse_rules
 from model.commands import CommandType
 from model.errors import RpcError
 from model.go.text import go_quote
-from model.store.tables import Watch
+from model.store.watches import Watch
 from model.structs.acl import (
     ACLAuthorizationResponse,
     ACLPolicy,

@@ -7,7 +7,7 @@ from model.acl.templates import templated_policies
 from model.commands import CommandType
 from model.errors import RpcError
 from model.go.text import go_quote
-from model.store.tables import Watch
+from model.store.watches import Watch
 from model.structs.acl import (
     ACLRole,
     ACLRoleBatchDeleteRequest,

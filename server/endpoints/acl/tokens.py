@@ -13,7 +13,7 @@ from model.commands import CommandType
 from model.errors import BOOTSTRAP_NOT_ALLOWED, TOKEN_NOT_FOUND, RpcError
 from model.go.durations import SECOND, format_duration
 from model.go.time import GoTime
-from model.store.tables import Watch
+from model.store.watches import Watch
 from model.structs.acl import (
     ACLInitialTokenBootstrapRequest,
     ACLReplicationStatus,

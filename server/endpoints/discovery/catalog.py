@@ -7,7 +7,7 @@ import msgspec
 from model.commands import CommandType
 from model.errors import RpcError
 from model.go.ip import is_same_ip
-from model.store.tables import Watch
+from model.store.watches import Watch
 from model.structs.base import Empty, Meta
 from model.structs.catalog import (
     Node,

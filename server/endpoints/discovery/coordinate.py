@@ -1,7 +1,7 @@
 """Coordinate: network coordinates of nodes."""
 
 from model.errors import RpcError
-from model.store.tables import Watch
+from model.store.watches import Watch
 from model.structs.base import Empty
 from model.structs.catalog_rpc import DCSpecificRequest, NodeSpecificRequest
 from model.structs.coordinate import (

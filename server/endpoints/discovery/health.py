@@ -4,7 +4,7 @@ from collections.abc import Mapping
 
 from model.errors import RpcError
 from model.kinds import EntryKind
-from model.store.tables import Watch
+from model.store.watches import Watch
 from model.structs.catalog import CheckServiceNode, HealthCheck
 from model.structs.catalog_rpc import (
     ChecksInStateRequest,

@@ -7,7 +7,7 @@ from mesh.explain.facts import MAX_AGENTS, PROXY_QUERY, ProxyQuery
 from model.codec.wire import pack
 from model.errors import PERMISSION_DENIED, RpcError
 from model.kinds import CRITICAL, LINKING_KINDS, PASSING, WARNING
-from model.store.tables import Watch
+from model.store.watches import Watch
 from model.structs.catalog import CheckServiceNode, GatewayService, Node, NodeInfo
 from model.structs.catalog_rpc import (
     CatalogSummary,

@@ -10,7 +10,7 @@ from model.errors import PERMISSION_DENIED, QUERY_NOT_FOUND, RpcError
 from model.go.durations import DurationError, parse_duration
 from model.go.ip import is_same_ip
 from model.kinds import CRITICAL, PASSING
-from model.store.tables import Watch
+from model.store.watches import Watch
 from model.structs.catalog import CheckServiceNode
 from model.structs.catalog_rpc import DCSpecificRequest, QuerySource
 from model.structs.queries import (

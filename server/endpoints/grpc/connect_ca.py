@@ -3,7 +3,7 @@
 from model.codec.protobuf import bytes_field, int_field, repeated_string_field, string_field
 from model.errors import RpcError
 from model.go.time import GoTime
-from model.store.tables import Watch
+from model.store.watches import Watch
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.connect import CARoot, CASignRequest, IndexedCARoots
 from rpc.grpc.server import Method

@@ -9,7 +9,7 @@ from mesh.envoy.log_format import admin_log
 from model.codec.protobuf import bytes_field, int_field, repeated_string_field, string_field, struct_field
 from model.errors import RpcError
 from model.kinds import CONNECT_PROXY, CRITICAL, PROXY_KINDS, ServiceKind
-from model.store.tables import Watch
+from model.store.watches import Watch
 from model.structs.catalog import AccessLogsConfig, CheckServiceNode, Node, NodeService
 from model.uuids import UUID
 from rpc.grpc.server import Method

@@ -15,7 +15,7 @@ from model.errors import (
     NO_LEADER,
     RpcError,
 )
-from model.store.tables import Watch
+from model.store.watches import Watch
 from rpc.grpc.server import Call, Method, coroutine
 from rpc.grpc.status import CallError, Code
 from rpc.grpc.unary import Request, call_error

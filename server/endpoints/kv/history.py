@@ -5,7 +5,7 @@ from itertools import islice
 from kv.history import HISTORY, KvHistory
 from kv.keys import KEYS, TOMBSTONES
 from model.errors import HISTORY_UNAVAILABLE, RpcError
-from model.store.tables import Watch
+from model.store.watches import Watch
 from model.structs.kv import Author, DirEntry, IndexedDirEntries, IndexedKeyChanges, KeyChange, KeyHistoryRequest
 from server.endpoints.kv.keys import check_list_policy
 from server.query.authorizer import Authorizer, authorizer

@@ -9,7 +9,7 @@ from model.errors import RpcError, StaleCommand
 from model.go.durations import SECOND
 from model.go.time import GoTime
 from model.load import USAGE
-from model.store.tables import Watch
+from model.store.watches import Watch
 from model.structs.kv import Author, DirEntry, IndexedDirEntries, IndexedKeyList, KeyListRequest, KeyRequest, KVSRequest
 from server.compat.older_servers import find_older_servers, require_current_servers
 from server.query.authorizer import Authorizer, authorizer

@@ -6,7 +6,7 @@ from kv.session_ttl import MAX_TTL
 from model.commands import CommandType
 from model.errors import RpcError
 from model.go.durations import SECOND, DurationError, format_duration, parse_duration
-from model.store.tables import Watch
+from model.store.watches import Watch
 from model.structs.catalog_rpc import NodeSpecificRequest
 from model.structs.session import IndexedSessions, Session, SessionRequest, SessionSpecificRequest
 from server.endpoints.discovery.catalog_rights import stored_node_name

@@ -7,7 +7,7 @@ import msgspec
 
 from model.commands import CommandType
 from model.errors import RpcError, StaleCommand
-from model.store.tables import Watch
+from model.store.watches import Watch
 from model.structs.txn import (
     TxnError,
     TxnOp,

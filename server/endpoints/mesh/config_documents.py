@@ -31,7 +31,7 @@ from mesh.entries.plan import Change, Key, format_entry, key_of
 from model.commands import CommandType
 from model.errors import PERMISSION_DENIED, RpcError
 from model.kinds import EntryKind
-from model.store.tables import Watch
+from model.store.watches import Watch
 from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.config_rpc import (
     ConfigDocument,

@@ -15,7 +15,7 @@ from mesh.services import central_defaults
 from model.errors import RpcError
 from model.go.weak_decode import format_errors
 from model.kinds import EntryKind
-from model.store.tables import Watch
+from model.store.watches import Watch
 from model.structs.config_entries import GlobalRateLimitConfigEntry, ProxyConfigEntry, ServiceConfigEntry
 from model.structs.config_rpc import (
     KINDS_TO_READ,

@@ -4,7 +4,7 @@ import msgspec
 
 from mesh.naming import AgentIdentity, GatewayIdentity, ServiceIdentity
 from model.errors import CONNECT_NOT_ENABLED, RpcError
-from model.store.tables import Watch
+from model.store.watches import Watch
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.connect import CAConfiguration, CARequest, CASignRequest, IndexedCARoots, IssuedCert
 from server.certificate_authority.authority import LeafIdentity

@@ -4,7 +4,7 @@ import msgspec
 
 from mesh.chains import Overrides, compile_chain
 from model.errors import CONNECT_NOT_ENABLED, RpcError
-from model.store.tables import Watch
+from model.store.watches import Watch
 from model.structs.discovery_chain import DiscoveryChainRequest, DiscoveryChainResponse
 from server.query.authorizer import authorizer
 from server.query.context import Context

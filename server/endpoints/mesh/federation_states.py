@@ -5,7 +5,7 @@ import msgspec
 from model.commands import CommandType
 from model.errors import RpcError
 from model.go.time import GoTime
-from model.store.tables import Watch
+from model.store.watches import Watch
 from model.structs.catalog import CheckServiceNode
 from model.structs.catalog_rpc import DatacenterIndexedCheckServiceNodes, DCSpecificRequest
 from model.structs.config_rpc import (

@@ -4,7 +4,7 @@ import msgspec
 
 from mesh.chains import protocol_of
 from model.kinds import EntryKind, ServiceKind
-from model.store.tables import Watch
+from model.store.watches import Watch
 from model.structs.catalog import GatewayService
 from server.state.catalog_tables import Instance
 from server.state.store import Store

@@ -8,7 +8,7 @@ from mesh.intention_changes import find
 from model.errors import INTENTION_NOT_FOUND, PERMISSION_DENIED, RpcError
 from model.go.time import GoTime
 from model.kinds import EntryKind
-from model.store.tables import Watch
+from model.store.watches import Watch
 from model.structs.catalog import ServiceRef
 from model.structs.intentions import (
     IndexedIntentionMatches,

@@ -12,7 +12,7 @@ from mesh.services.central_defaults import TRANSPARENT
 from mesh.snapshot.endpoints import CLUSTER
 from model.errors import RpcError
 from model.kinds import CONNECT_PROXY, LINKING_KINDS, ROUTING_KINDS, EntryKind, ServiceKind
-from model.store.tables import Watch
+from model.store.watches import Watch
 from model.structs.catalog import CheckServiceNode, ServiceInfo, ServiceRef
 from model.structs.catalog_rpc import (
     DCSpecificRequest,

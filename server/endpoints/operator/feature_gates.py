@@ -9,7 +9,7 @@ from typing import Final
 from model.commands import CommandType
 from model.errors import RpcError
 from model.feature_gates import FEATURES
-from model.store.tables import Watch
+from model.store.watches import Watch
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.operator import (
     FeatureGate,

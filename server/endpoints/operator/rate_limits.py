@@ -7,7 +7,7 @@ from model.errors import RpcError
 from model.go.durations import SECOND
 from model.kinds import EntryKind
 from model.load import USAGE
-from model.store.tables import Watch
+from model.store.watches import Watch
 from model.structs.config_entries import GlobalRateLimitConfigEntry
 from model.structs.config_rpc import ConfigEntryRequest
 from server.endpoints.mesh.entry_changes import copy_entry

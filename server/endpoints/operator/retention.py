@@ -6,7 +6,7 @@ from model.commands import CommandType
 from model.errors import RpcError
 from model.go.durations import SECOND, format_duration
 from model.go.json import encode_json
-from model.store.tables import Watch
+from model.store.watches import Watch
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.operator import (
     IndexedRetention,

@@ -5,7 +5,7 @@ import msgspec
 from model.commands import CommandType
 from model.errors import RpcError
 from model.kinds import CONNECT_PROXY, GATEWAY_KINDS
-from model.store.tables import Watch
+from model.store.watches import Watch
 from model.structs.base import Empty
 from model.structs.catalog_rpc import DCSpecificRequest
 from model.structs.operator import (

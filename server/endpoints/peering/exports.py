@@ -4,7 +4,7 @@ from collections.abc import Iterable
 
 from mesh.exports import EXPORTS, NEVER_EXPORTED, WILDCARD, list_exported_services
 from model.errors import RpcError
-from model.store.tables import Watch
+from model.store.watches import Watch
 from model.structs.catalog import ServiceRef
 from model.structs.catalog_rpc import (
     DCSpecificRequest,

@@ -14,7 +14,7 @@ from mesh.identity import certificates
 from mesh.naming import ServerIdentity
 from model.codec.protobuf import ProtobufError
 from model.errors import RpcError
-from model.store.tables import Watch
+from model.store.watches import Watch
 from model.structs.connect import CASignRequest, IssuedCert
 from model.structs.peer_stream import decode, encode
 from model.structs.peering import ExchangeSecretRequest

@@ -21,7 +21,7 @@ from model.errors import PEERING_DISABLED, RpcError
 from model.go.errors import format_address
 from model.go.json import JsonError, decode_base64, decode_json, encode_json
 from model.kinds import EntryKind, ServiceKind
-from model.store.tables import Watch
+from model.store.watches import Watch
 from model.structs.peer_stream import decode, encode
 from model.structs.peering import (
     ACTIVE,

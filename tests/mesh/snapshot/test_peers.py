@@ -10,7 +10,7 @@ from mesh.snapshot import sidecar
 from mesh.snapshot.parts import Endpoint
 from model.commands import CommandType, encode_command
 from model.feature_gates import LOCALIZED_DNS
-from model.store.tables import Watch
+from model.store.watches import Watch
 from model.structs.peering import Peering, PeeringTrustBundle, PeeringWrite
 from server.leader.exports import exported_service
 from server.leader.imports import diff_service

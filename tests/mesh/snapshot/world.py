@@ -12,7 +12,7 @@ from mesh.snapshot.parts import Cluster, Endpoint, Leaf, Listener, Snapshot, Tru
 from mesh.snapshot.requests import RouteTable
 from model.errors import RpcError
 from model.go.weak_decode import decode_weakly
-from model.store.tables import Watch
+from model.store.watches import Watch
 from model.structs.catalog import Node, NodeService, ServiceID
 from model.structs.config_rpc import CONFIG_ENTRY_KINDS
 from model.structs.operator import SystemMetadataEntry, SystemMetadataRequest

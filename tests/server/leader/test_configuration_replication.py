@@ -9,7 +9,7 @@ import pytest
 
 from model.commands import CommandType
 from model.errors import RpcError
-from model.store.tables import Watch
+from model.store.watches import Watch
 from model.structs.api_gateway import APIGatewayConfigEntry, APIGatewayListener
 from model.structs.config_entries import MeshConfigEntry, ProxyConfigEntry, ServiceConfigEntry
 from model.structs.config_rpc import ConfigEntryRequest, IndexedGenericConfigEntries

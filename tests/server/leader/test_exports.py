@@ -12,7 +12,7 @@ from eventloop import offload
 from model.codec.wire import Wire
 from model.commands import CommandType
 from model.feature_gates import PEERED_PORTS
-from model.store.tables import Watch
+from model.store.watches import Watch
 from model.structs.catalog import (
     CheckServiceNode,
     ConnectProxyConfig,

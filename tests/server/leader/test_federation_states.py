@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from model.store.tables import Watch
+from model.store.watches import Watch
 from model.structs.catalog import NodeService
 from server.leader.federation_states import FederationStateReplication
 from tests.server.endpoints.fake import FakeServer

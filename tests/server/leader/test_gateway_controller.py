@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from eventloop.offload import BudgetExceeded
-from model.store.tables import Watch
+from model.store.watches import Watch
 from model.structs.api_gateway import APIGatewayConfigEntry, APIGatewayListener
 from server.leader import gateway_controller as module
 from server.leader.gateway_controller import GatewayController

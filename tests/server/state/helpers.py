@@ -7,7 +7,7 @@ import msgspec
 
 from model.codec.wire import Wire
 from model.commands import CommandType, encode_command
-from model.store.tables import Watch
+from model.store.watches import Watch
 from model.structs.catalog import HealthCheck, NodeService
 from model.structs.catalog_rpc import DeregisterRequest, RegisterRequest
 from model.structs.kv import DirEntry, KVSRequest

@@ -12,7 +12,7 @@ from model.codec.wire import pack, to_wire
 from model.commands import CommandType
 from model.errors import RpcError
 from model.go.time import GoTime
-from model.store.tables import Topic
+from model.store.watches import Topic
 from model.structs.acl import (
     ACLAuthMethod,
     ACLAuthMethodBatchDeleteRequest,

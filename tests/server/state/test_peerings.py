@@ -12,7 +12,7 @@ from model.codec.protobuf import bytes_field
 from model.codec.wire import WireError
 from model.commands import CommandType, encode_command
 from model.errors import RpcError
-from model.store.tables import Watch
+from model.store.watches import Watch
 from model.structs.catalog import NodeService
 from model.structs.catalog_rpc import RegisterRequest
 from model.structs.peering import (

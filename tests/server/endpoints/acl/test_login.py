@@ -9,7 +9,7 @@ import pytest
 from model.codec.wire import pack_builtins, unpack
 from model.errors import RpcError
 from model.go.durations import SECOND
-from model.store.tables import Watch
+from model.store.watches import Watch
 from model.structs.acl import (
     ACLAuthMethod,
     ACLBindingRule,

@@ -8,7 +8,7 @@ import pytest
 
 from model.codec.protobuf import string_field
 from model.errors import ACL_NOT_FOUND, NO_LEADER, RpcError
-from model.store.tables import Watch, WatchRegistry
+from model.store.watches import Watch, WatchRegistry
 from model.structs.acl import ACLToken
 from rpc.grpc.server import Call, Handler, Method
 from rpc.grpc.status import CallError, Code

@@ -6,7 +6,7 @@ import pytest
 
 from model.budget import BudgetExceeded, run_within_budget
 from model.commands import CommandType, encode_command
-from model.store.tables import Watch
+from model.store.watches import Watch
 from model.structs.config_entries import ServiceIntentionsConfigEntry
 from model.structs.config_rpc import ConfigEntryRequest
 from model.structs.intentions import (
