@@ -38,7 +38,7 @@ def _update_leader_gauges(server: Server, metrics: Metrics) -> None:
     catalog = store.catalog
     for name, count in (
         ("nodes", len(catalog.nodes)),
-        ("services", len(catalog.instances.index_values("name"))),
+        ("services", catalog.service_count),
         ("service_instances", len(catalog.instances)),
         ("kv_entries", len(store.kv.entries)),
     ):

@@ -12,12 +12,11 @@ from operator import attrgetter
 
 from model.budget import charge
 from model.commands import CommandType, Record
+from model.store import topics
 from model.store.tables import Journal
-from model.store.watches import Topic
 from model.structs.kv import Author, DirEntry, HistoryRecord
 from model.structs.operator import Retention
 
-HISTORY: Topic = ("kv-history",)
 ROW_BYTES = 400
 """Approximate memory of a history entry in bytes, excluding its key and value."""
 _KEY = attrgetter("key")
@@ -44,7 +43,7 @@ class KvHistory:
         if prefixes != self.prefixes or not 0 < self.max_bytes <= settings.key_history_bytes:
             self._clear(index)
         self.prefixes, self.max_bytes = prefixes, settings.key_history_bytes
-        self._journal.touch(HISTORY)
+        self._journal.touch(topics.KEY_HISTORY)
 
     def resume(self, index: int, settings: Retention) -> None:
         """Resume after a snapshot was loaded. An archive has no history, which then begins at `index`."""
@@ -78,7 +77,7 @@ class KvHistory:
         if not before:
             return
         record = HistoryRecord(index=index, before=before, author=self._author[1] if self._author[0] == index else None)
-        self._journal.touch(HISTORY)
+        self._journal.touch(topics.KEY_HISTORY)
         size = _size_of(record)
         if size > self.max_bytes:
             self._clear(index)

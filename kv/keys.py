@@ -5,6 +5,7 @@ the leader reaps them after a while.
 """
 
 from collections.abc import Callable
+from operator import attrgetter
 
 import msgspec
 
@@ -12,8 +13,9 @@ from kv.history import KvHistory
 from model.budget import charge
 from model.commands import Command, CommandType, Record
 from model.errors import RpcError, StaleCommand
+from model.store import topics
 from model.store.tables import Indexes, Journal, Table
-from model.store.watches import KEY_PREFIX, Watch
+from model.store.watches import Watch
 from model.structs.kv import Author, DirEntry, ExpireKeysRequest, KVSRequest, TombstoneRequest
 
 TOMBSTONES = "tombstones"
@@ -21,6 +23,7 @@ KEYS = "kvs"
 _PRUNE_DELAYS_AT = 1024
 _MAX_SINGLE_WAKEUPS = 1000
 """Up to this many deleted keys, only the watches on those keys are woken."""
+_key_of = attrgetter("key")
 
 
 class KvTable:
@@ -36,16 +39,15 @@ class KvTable:
         self._session_exists = session_exists
         self._clock = clock
         self._prune_delays_at = _PRUNE_DELAYS_AT
-        self.entries: Table[DirEntry] = Table(
-            journal,
-            lambda row: row.key,
-            session=lambda row: (row.session,) if row.session else (),
-            expiry=lambda row: (row.expiration_time.seconds,) if row.expiration_time else (),
+        self.entries: Table[str, DirEntry] = Table(journal, _key_of)
+        self._by_session = self.entries.add_index(lambda row: (row.session,) if row.session else ())
+        self._by_expiry = self.entries.add_index(
+            lambda row: (row.expiration_time.seconds,) if row.expiration_time else ()
         )
-        self._expiries: Table[int] = Table(journal, lambda second: second)
+        self._expiries: Table[int, int] = Table(journal, lambda second: second)
         """The Unix seconds at which keys expire, in order; may include those of keys deleted with their tree."""
         self.history = KvHistory(journal)
-        self.tombstones: Table[DirEntry] = Table(journal, lambda row: row.key)
+        self.tombstones: Table[str, DirEntry] = Table(journal, _key_of)
         self.lock_delays: dict[str, float] = {}
         """The ends of lock delays by key, in seconds of the caller's clock."""
 
@@ -111,7 +113,7 @@ class KvTable:
         self.history.attribute(index, Author(time=request.time, is_expiry=True))
         remaining = request.limit
         while remaining > 0 and (second := self.next_expiry) is not None and second <= request.time.seconds:
-            entries = self.entries.find_by("expiry", second)[:remaining]
+            entries = self._by_expiry.find(second)[:remaining]
             if not entries:
                 self._expiries.delete(second)
             for entry in entries:
@@ -121,7 +123,7 @@ class KvTable:
     def _update_expiries(self, *entries: DirEntry | None) -> None:
         for entry in entries:
             if entry is not None and entry.expiration_time is not None:
-                if self.entries.exists_by("expiry", second := entry.expiration_time.seconds):
+                if (second := entry.expiration_time.seconds) in self._by_expiry:
                     self._expiries.put(second)
                 else:
                     self._expiries.delete(second)
@@ -136,7 +138,7 @@ class KvTable:
     def get(self, key: str, watch: Watch | None = None) -> tuple[DirEntry | None, int]:
         """Return the entry and its index (of the whole table when the key is missing)."""
         if watch is not None:
-            watch.track(("kv", key))
+            watch.track(topics.key(key))
         entry = self.entries.get(key)
         return entry, entry.modify_index if entry else self._indexes.get(KEYS, TOMBSTONES)
 
@@ -148,7 +150,7 @@ class KvTable:
         With `may_read`, both are computed as if only the keys that it accepts existed.
         """
         if watch is not None:
-            watch.track(("kv/", prefix))
+            watch.track(topics.prefix(prefix))
         entries = list(self.entries.with_prefix(prefix))
         deleted = self.tombstones.with_prefix(prefix)
         if may_read is not None:
@@ -157,7 +159,7 @@ class KvTable:
         charge(sum(len(entry.value or b"") for entry in entries) / 1024)
         if not entries or not prefix:
             if may_read is not None and watch is not None:
-                watch.track(("kv/", ""))  # Waking for hidden keys alone would reveal that there are some.
+                watch.track(topics.prefix(""))  # Waking for hidden keys alone would reveal that there are some.
             return entries, self._indexes.get(KEYS, TOMBSTONES)
         index = max(entry.modify_index for entry in entries)
         return entries, max(index, max((row.modify_index for row in deleted), default=0))
@@ -182,7 +184,7 @@ class KvTable:
         if self.history.max_bytes:
             self.history.add(index, [old or DirEntry(key=new.key)])
         self._indexes.set(index, KEYS)
-        self._journal.touched.add(("kv", entry.key))
+        self._journal.touched.add(topics.key(entry.key))
         return new
 
     def set_cas(self, index: int, entry: DirEntry) -> DirEntry | None:
@@ -199,7 +201,7 @@ class KvTable:
             if self.history.max_bytes:
                 self.history.add(index, [old])
             self._put_tombstone(index, key)
-            self._journal.touch(("kv", key))
+            self._journal.touch(topics.key(key))
 
     def delete_cas(self, index: int, key: str, modify_index: int) -> bool:
         """Delete a key if its modify index is the given one; a missing key counts as deleted."""
@@ -215,9 +217,9 @@ class KvTable:
         """Delete all keys that begin with `prefix`."""
         deleted = self.entries.delete_prefix(prefix)
         if len(deleted) > _MAX_SINGLE_WAKEUPS:
-            self._journal.touch((KEY_PREFIX, prefix))
+            self._journal.touch(topics.tree(prefix))
         else:
-            self._journal.touch(*(("kv", entry.key) for entry in deleted))
+            self._journal.touch(*(topics.key(entry.key) for entry in deleted))
         if deleted:
             self._put_tombstone(index, prefix)
             if self.history.max_bytes:
@@ -268,7 +270,7 @@ class KvTable:
 
     def release_session(self, index: int, session_id: str, delete: bool, lock_until: float) -> None:
         """Release (or delete) the keys of a session that ended, and refuse new locks until `lock_until`."""
-        for entry in self.entries.find_by("session", session_id):
+        for entry in self._by_session.find(session_id):
             if delete:
                 self.delete(index, entry.key)
             else:

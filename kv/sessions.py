@@ -10,6 +10,11 @@ from model.commands import Command, CommandType, Record
 from model.errors import RpcError
 from model.go.durations import SECOND
 from model.kinds import CRITICAL
+from model.names import NodeName
+from model.store import topics
+from model.store.row_keys import (
+    check_key,
+)
 from model.store.tables import Indexes, Journal, Table
 from model.store.watches import Watch
 from model.structs.catalog import HealthCheck
@@ -42,12 +47,9 @@ class Sessions:
         self._keys = keys
         self._clock = clock
         self.on_destroy: list[Callable[[int, str], None]] = []
-        self.rows: Table[Session] = Table(
-            journal,
-            lambda row: row.id,
-            node=lambda row: (row.node.lower(),),
-            check=lambda row: [(row.node.lower(), check_id) for check_id in check_ids_of(row)],
-        )
+        self.rows: Table[str, Session] = Table(journal, lambda row: row.id)
+        self._by_node = self.rows.add_index(lambda row: (NodeName(row.node),))
+        self._by_check = self.rows.add_index(lambda row: [check_key(row.node, check) for check in check_ids_of(row)])
 
     def commands(self) -> list[Command]:
         """Return the command that creates and destroys sessions."""
@@ -73,21 +75,21 @@ class Sessions:
     def get(self, session_id: str, watch: Watch | None = None) -> tuple[Session | None, int]:
         """Return a session and the index to wait from."""
         if watch is not None:
-            watch.track(("session", session_id))
+            watch.track(topics.session(session_id))
         row = self.rows.get(session_id)
         return row, row.modify_index if row else self._indexes.get(SESSIONS)
 
     def all(self, watch: Watch | None = None) -> tuple[list[Session], int]:
         """Return all sessions and their index."""
         if watch is not None:
-            watch.track((SESSIONS,))
+            watch.track(topics.SESSIONS)
         return self.rows.rows(), self._indexes.get(SESSIONS)
 
     def for_node(self, node: str, watch: Watch | None = None) -> tuple[list[Session], int]:
         """Return the sessions of a node and their index."""
         if watch is not None:
-            watch.track(("node-sessions", node.lower()))
-        return self.rows.find_by("node", node.lower()), self._indexes.get(SESSIONS)
+            watch.track(topics.node_sessions(NodeName(node)))
+        return self._by_node.find(NodeName(node)), self._indexes.get(SESSIONS)
 
     def create(self, index: int, session: Session) -> str:
         """Create a session and return its ID. Raises RpcError when one of its checks is not healthy."""
@@ -124,17 +126,17 @@ class Sessions:
 
     def destroy_for_node(self, index: int, node: str) -> None:
         """Destroy the sessions of a node."""
-        for row in self.rows.find_by("node", node.lower()):
+        for row in self._by_node.find(NodeName(node)):
             self.destroy(index, row.id)
 
     def destroy_for_check(self, index: int, node: str, check_id: str) -> None:
         """Destroy the sessions that depend on a check, which turned critical or was removed."""
-        for row in self.rows.find_by("check", (node.lower(), check_id)):
+        for row in self._by_check.find(check_key(node, check_id)):
             self.destroy(index, row.id)
 
     def _touch(self, index: int, row: Session) -> None:
         self._indexes.set(index, SESSIONS)
-        self._journal.touch((SESSIONS,), ("session", row.id), ("node-sessions", row.node.lower()))
+        self._journal.touch(topics.SESSIONS, topics.session(row.id), topics.node_sessions(NodeName(row.node)))
 
 
 def check_ids_of(session: Session) -> list[str]:

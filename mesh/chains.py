@@ -6,12 +6,12 @@ look-up function, and a chain that cannot be compiled raises RpcError with the r
 Source: recorded chains and error texts of Consul 1.16.
 """
 
-from collections.abc import Callable
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 
 from mesh import naming
+from mesh.lookup import Lookup
 from mesh.naming import DEFAULT_NAMESPACE, DEFAULT_PARTITION
 from mesh.services.localities import NEAR_FIRST
 from model.errors import RpcError
@@ -44,9 +44,6 @@ from model.structs.routing import (
     ServiceSplit,
     ServiceSplitterConfigEntry,
 )
-
-Lookup = Callable[[str, str], Any]
-"""Finds an entry by kind and name; None when there is none."""
 
 L7_PROTOCOLS = frozenset(("http", "http2", "grpc"))
 DEFAULT_PROTOCOL = "tcp"

@@ -16,6 +16,7 @@ from model.errors import RATE_LIMITED, RETRY_IN, TOO_MANY_READS, TOO_MANY_WRITES
 from model.go.durations import SECOND
 from model.kinds import EntryKind
 from model.metrics import METRICS
+from model.names import ServiceName
 from model.structs.config_entries import GlobalRateLimitConfig, GlobalRateLimitConfigEntry, RateLimitMatch
 from model.structs.config_rpc import ConfigEntryQuery, ConfigEntryRequest
 from model.targets import find_keys, find_prefixes, find_service
@@ -62,7 +63,7 @@ class EntryLimit:
             and method not in self._excluded
             and match.method in ("", method, method.partition(".")[0])
             and (not match.key or self._concerns_keys(method, args))
-            and (not match.service or match.service.lower() == find_service(args).lower())
+            and (not match.service or ServiceName(match.service) == ServiceName(find_service(args)))
         )
 
     def _concerns_keys(self, method: str, args: Any) -> bool:

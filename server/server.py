@@ -27,6 +27,9 @@ from model.durable_files import sync_directory
 from model.errors import NO_LEADER, NO_PATH_TO_DATACENTER, RpcError
 from model.load import USAGE
 from model.metrics import METRICS
+from model.store.row_keys import (
+    CoordinateKey,
+)
 from model.structs.coordinate import Coordinate
 from model.structs.operator import SnapshotRequest, SnapshotResponse
 from model.structs.peering import StreamStatus
@@ -112,7 +115,7 @@ class Server(GossipPools):
         self.entry_edits = asyncio.Lock()
         self.session_timers = SessionTimers(time.monotonic)
         self.autopilot = Autopilot(config.autopilot)
-        self.coordinate_updates: dict[tuple[str, str], Coordinate] = {}
+        self.coordinate_updates: dict[CoordinateKey, Coordinate] = {}
         self.ca = CertificateAuthority(
             config.datacenter,
             lambda: self.fsm.store,

@@ -15,9 +15,8 @@ from agent.cluster.wan_addresses import translate_addresses
 from agent.http.context import AgentContext
 from agent.http.descriptions import Operation
 from eventloop.offload import BUDGET, run_or_offload
-from model.acl.authorizer import Authorizer
+from model.acl.authorizer import ANONYMOUS_SECRET, Authorizer
 from model.acl.rules import NAMED_RESOURCES
-from model.acl.topics import ANONYMOUS_SECRET
 from model.codec.wire import Wire
 from model.errors import (
     PERMISSION_DENIED,

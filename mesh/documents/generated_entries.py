@@ -3,12 +3,12 @@
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
-from mesh.chains import Lookup
 from mesh.documents.access import Baseline
 from mesh.documents.recorded_names import ConfiguredNames, RecordedNames
 from mesh.documents.state import DocumentId, StoredDocument, SubmissionProblem
 from mesh.documents.translation import Entry, SourceDocument, Translation, translate_all
 from mesh.entries.plan import Key
+from mesh.lookup import Lookup
 from model.kinds import EntryKind
 
 

@@ -10,8 +10,9 @@ from typing import Any
 
 import msgspec
 
-from mesh.chains import L7_PROTOCOLS, Lookup, find_protocol_source, protocol_of
+from mesh.chains import L7_PROTOCOLS, find_protocol_source, protocol_of
 from mesh.documents.names import ACCOUNT_PATTERN, NOT_FOUND, Callers, Names, Part, Place, Port, Selection, Unresolved
+from mesh.lookup import Lookup
 from model.kinds import EntryKind
 
 RecordedResults = dict[str, Any]

@@ -6,8 +6,9 @@ Source: error texts as recorded from Consul 1.16.
 from collections.abc import Iterable
 from typing import Any
 
-from mesh.chains import Lookup, compile_chain
+from mesh.chains import compile_chain
 from mesh.exports import EXPORTS, WILDCARD
+from mesh.lookup import Lookup
 from model.errors import RpcError
 from model.structs.config_entries import ExportedServicesConfigEntry
 from model.structs.discovery_chain import CompiledDiscoveryChain

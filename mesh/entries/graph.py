@@ -8,11 +8,12 @@ a name.
 from collections.abc import Iterable
 from typing import Any
 
-from mesh.chains import L7_PROTOCOLS, Lookup, common_protocol, compile_chain, match_of
+from mesh.chains import L7_PROTOCOLS, common_protocol, compile_chain, match_of
 from mesh.entries.defaults import PERMISSIVE
 from mesh.entries.exports import check_exports
 from mesh.entries.jwt_providers import check_links
 from mesh.entries.permissions import check_protocols
+from mesh.lookup import Lookup
 from model.errors import RpcError
 from model.kinds import CHAIN_KINDS, LINKING_KINDS, EntryKind
 from model.structs.config_entries import (

@@ -8,9 +8,9 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from mesh.chains import Lookup
 from mesh.entries.headers import line_problem
 from mesh.entries.numbers import count_problem
+from mesh.lookup import Lookup
 from model.errors import RpcError
 from model.go.durations import MILLISECOND, SECOND
 from model.go.json import decode_base64

@@ -8,7 +8,8 @@ from typing import Any
 
 import msgspec
 
-from mesh.chains import Lookup, find_protocol_source
+from mesh.chains import find_protocol_source
+from mesh.lookup import Lookup
 from mesh.naming import DEFAULT_NAMESPACE, DEFAULT_PARTITION
 from mesh.proxy_code import is_marked, mark_service
 from model.go.json import to_json

@@ -2,6 +2,9 @@
 
 from typing import Protocol
 
+ANONYMOUS_SECRET = "anonymous"
+"""The secret of the token that stands in when a request has none."""
+
 
 class Authorizer(Protocol):
     """Checks one token's permissions. Every method takes a resource's name and returns whether access is allowed."""

@@ -1,1 +1,1 @@
-"""In-memory storage: indexed tables with a journal and watches, sorted keys, and a bounded cache."""
+"""In-memory storage: indexed tables with a journal, the keys of their rows, watches and their topics, a cache."""

@@ -4,15 +4,17 @@ State changes only inside a command. Each table writes its changes to the one `J
 half-way leaves nothing behind. The journal also collects the topics that the command touched, for the watches.
 """
 
-from collections.abc import Callable, Container, Hashable, Iterable, Iterator
+from collections.abc import Callable, Hashable, Iterable, Iterator
 from typing import Any, Generic, TypeVar
 from weakref import WeakValueDictionary
 
 from model.budget import charge
-from model.store.sorted_keys import Key, SortedKeys
-from model.store.watches import Topic
+from model.store.sorted_keys import SortedKeys
+from model.store.topics import Topic
 
+Key = TypeVar("Key", bound=Hashable)
 Row = TypeVar("Row")
+Value = TypeVar("Value", bound=Hashable)
 
 
 class Journal:
@@ -69,7 +71,7 @@ def _common_length(first: str, second: str) -> int:
 class TableSnapshot(Generic[Row]):
     """The rows of a table at one moment; `keys` are sorted, `rows` need not be."""
 
-    def __init__(self, key_of: Callable[[Row], Key], keys: list[Key], rows: list[Row]) -> None:
+    def __init__(self, key_of: Callable[[Row], Any], keys: list[Any], rows: list[Row]) -> None:
         self._key_of = key_of
         self._keys = keys
         self._rows = rows
@@ -87,24 +89,69 @@ _CHARGE_THRESHOLD = 8
 """Index lookups of up to this many rows are too cheap to charge for."""
 
 
-class Table(Generic[Row]):
-    """Rows by key, sorted by their keys.
+class SecondaryIndex(Generic[Value, Row]):
+    """Finds the rows of a table by values that are derived from them; made by `Table.add_index`."""
 
-    `key_of` returns a row's key; `indexes` are functions from a row to its keys in the index of that name.
-    """
+    __slots__ = ("_rows", "keys", "values_of")
 
-    def __init__(
-        self,
-        journal: Journal,
-        key_of: Callable[[Row], Key],
-        **indexes: Callable[[Row], Iterable[Hashable]],
-    ) -> None:
+    def __init__(self, rows: dict[Any, Row], values_of: Callable[[Row], Iterable[Value]]) -> None:
+        self._rows = rows
+        self.values_of = values_of
+        self.keys: dict[Value, dict[Any, None]] = {}
+        """The keys of the rows with each value, never empty. Only the table changes them."""
+
+    def __contains__(self, value: Value) -> bool:
+        return value in self.keys
+
+    def __len__(self) -> int:
+        """Return the number of distinct values."""
+        return len(self.keys)
+
+    def values(self) -> list[Value]:
+        """Return the distinct values, in no order."""
+        charge(len(self.keys))
+        return list(self.keys)
+
+    def find(self, value: Value) -> list[Row]:
+        """Return the rows with a value, sorted by their keys."""
+        keys = self.keys.get(value)
+        if keys is None:
+            return []
+        if len(keys) > _CHARGE_THRESHOLD:
+            charge(len(keys))
+        return list(map(self._rows.__getitem__, sorted(keys)))
+
+    def first(self, value: Value) -> Row | None:
+        """Return one row with a value, in constant time; not the same one on every server."""
+        keys = self.keys.get(value)
+        return self._rows[next(iter(keys))] if keys else None
+
+    def discard(self, value: Value, key: Any) -> None:
+        """Remove the key of a row that no longer has a value."""
+        keys = self.keys[value]
+        keys.pop(key, None)
+        if not keys:
+            del self.keys[value]
+
+
+class Table(Generic[Key, Row]):
+    """Rows by key, sorted by their keys; `key_of` returns a row's key."""
+
+    def __init__(self, journal: Journal, key_of: Callable[[Row], Key]) -> None:
         self._journal = journal
-        self._key_of = key_of
+        self.key_of = key_of
         self._rows: dict[Key, Row] = {}
         self._keys = SortedKeys()
-        self._index_of = indexes
-        self._indexes: dict[str, dict[Hashable, dict[Key, None]]] = {name: {} for name in indexes}
+        self._indexes: list[SecondaryIndex[Any, Row]] = []
+        self.get: Callable[[Key], Row | None] = self._rows.get
+        """Returns the row with a key, or None."""
+
+    def add_index(self, values_of: Callable[[Row], Iterable[Value]]) -> SecondaryIndex[Value, Row]:
+        """Return a new index, in which each row is found by its `values_of`. The table must still be empty."""
+        assert not self._rows
+        index = SecondaryIndex(self._rows, values_of)
+        self._indexes.append(index)
+        return index
 
     def __len__(self) -> int:
         return len(self._rows)
@@ -116,11 +163,6 @@ class Table(Generic[Row]):
     def __contains__(self, key: Key) -> bool:
         return key in self._rows
 
-    def get(self, key: Key) -> Row | None:
-        """Return the row with a key."""
-        row: Row | None = self._rows.get(key)
-        return row
-
     def rows(self) -> list[Row]:
         """Return all rows sorted by their keys; a copy that later changes do not affect."""
         charge(len(self._rows))
@@ -131,7 +173,7 @@ class Table(Generic[Row]):
 
         Costs the caller two plain copies, 25 ms for a million rows; `rows` takes thirty times as long.
         """
-        return TableSnapshot(self._key_of, list(self._keys), list(self._rows.values()))
+        return TableSnapshot(self.key_of, list(self._keys), list(self._rows.values()))
 
     def by_key(self) -> dict[Key, Row]:
         """Return a copy for lookups in a thread, in no order; costs the caller 10 ms for a million rows."""
@@ -141,56 +183,31 @@ class Table(Generic[Row]):
         """Yield the rows whose keys are at or after `start` (and at or before `inclusive_end`), in order."""
         return map(self._rows.__getitem__, self._keys.between(start, inclusive_end, with_end=True))
 
-    def with_prefix(self, prefix: str) -> Iterator[Row]:
+    def with_prefix(self: "Table[str, Row]", prefix: str) -> Iterator[Row]:
         """Yield the rows whose string keys begin with `prefix`, in order."""
         start, end = prefix or None, _prefix_end(prefix)
         charge(self._keys.count_between(start, end))
         return map(self._rows.__getitem__, self._keys.between(start, end))
 
-    def longest_common_prefix(self, text: str) -> str:
+    def longest_common_prefix(self: "Table[str, Row]", text: str) -> str:
         """Return the longest prefix that a string has in common with any string key."""
         return text[: max((_common_length(text, key) for key in self._keys.neighbours(text)), default=0)]
 
-    def find_by(self, index: str, value: Hashable) -> list[Row]:
-        """Return the rows with a value in an index, sorted by their keys."""
-        keys = self._indexes[index].get(value)
-        if keys is not None and len(keys) > _CHARGE_THRESHOLD:
-            charge(len(keys))
-        return [self._rows[key] for key in sorted(keys)] if keys else []
-
-    def first_by(self, index: str, value: Hashable) -> Row | None:
-        """Return one row with a value in an index, in constant time; not the same one on every server."""
-        keys = self._indexes[index].get(value)
-        return self._rows[next(iter(keys))] if keys else None
-
-    def exists_by(self, index: str, value: Hashable) -> bool:
-        """Return whether an index has rows with a value."""
-        return value in self._indexes[index]
-
-    def index(self, index: str) -> Container[Hashable]:
-        """Return the values of an index, for membership tests."""
-        return self._indexes[index]
-
-    def index_values(self, index: str) -> list[Any]:
-        """Return all values of an index."""
-        charge(len(self._indexes[index]))
-        return list(self._indexes[index])
-
     def put(self, row: Row) -> None:
         """Insert a row, or replace the one under its key."""
-        key = self._key_of(row)
+        key = self.key_of(row)
         self._journal.undo.append((self._set, key, self._rows.get(key)))
         self._set(key, row)
 
     def delete(self, key: Key) -> Row | None:
         """Delete the row with a key and return it."""
-        old: Row | None = self._rows.get(key)
+        old = self._rows.get(key)
         if old is not None:
             self._journal.undo.append((self._set, key, old))
             self._set(key, None)
         return old
 
-    def delete_prefix(self, prefix: str) -> list[Row]:
+    def delete_prefix(self: "Table[str, Row]", prefix: str) -> list[Row]:
         """Delete the rows whose string keys begin with `prefix`, and return them.
 
         A hundred thousand rows take about 30 ms, as the work is done in bulk wherever possible.
@@ -201,11 +218,10 @@ class Table(Generic[Row]):
         keys = list(self._keys.between(start, end))
         deleted = list(map(self._rows.pop, keys))
         self._keys.remove_between(start, end)
-        for name, index_of in self._index_of.items():
-            index = self._indexes[name]
-            for key, row in zip(keys, deleted, strict=True) if index else ():
-                for value in index_of(row):
-                    self._remove_from_index(index, value, key)
+        for index in self._indexes:
+            for key, row in zip(keys, deleted, strict=True) if index.keys else ():
+                for value in index.values_of(row):
+                    index.discard(value, key)
         self._journal.undo.append((self._restore, keys, deleted))
         self._journal.discarded.append(deleted)
         return deleted
@@ -214,23 +230,16 @@ class Table(Generic[Row]):
         for key, row in zip(keys, rows, strict=True):
             self._set(key, row)
 
-    @staticmethod
-    def _remove_from_index(index: dict[Hashable, dict[Key, None]], value: Hashable, key: Key) -> None:
-        keys = index[value]
-        keys.pop(key, None)
-        if not keys:
-            del index[value]
-
     def _set(self, key: Key, row: Row | None) -> None:
         old = self._rows.get(key)
-        for name, index_of in self._index_of.items():
-            index = self._indexes[name]
+        for index in self._indexes:
+            values_of = index.values_of
             if old is not None:
-                for value in index_of(old):
-                    self._remove_from_index(index, value, key)
+                for value in values_of(old):
+                    index.discard(value, key)
             if row is not None:
-                for value in index_of(row):
-                    index.setdefault(value, {})[key] = None
+                for value in values_of(row):
+                    index.keys.setdefault(value, {})[key] = None
         if row is not None:
             self._rows[key] = row
             if old is None:
@@ -268,7 +277,10 @@ class Indexes:
 
     def get(self, *names: str) -> int:
         """Return the highest index of these parts; 0 when none of them ever changed."""
-        highest = max([self._values.get(name, 0) for name in names], default=0)
+        highest = 0
+        for name in names:
+            if (value := self._values.get(name, 0)) > highest:
+                highest = value
         if self._journal.index_reads is not None:
             self._journal.index_reads.append((self, names, highest))
         return highest

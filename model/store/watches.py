@@ -3,18 +3,8 @@
 import asyncio
 from collections.abc import Iterable
 
-Topic = tuple[str, ...]
-"""A kind and a name: `("kv", key)`, `("service", name)`. The kind "kv/" means every key that begins with the name."""
-
-
-_EVERYTHING: Topic = ("*",)
-KEY_PREFIX = "kv*"
-"""The kind of a topic that stands for many keys with a prefix."""
-
-
-def _overlaps_prefix(topic: Topic, prefix: str) -> bool:
-    """Return whether a key, or all keys below a prefix ("kv/"), may be among those that begin with `prefix`."""
-    return topic[1].startswith(prefix) or (topic[0] == "kv/" and prefix.startswith(topic[1]))
+from model.store import topics
+from model.store.topics import Topic
 
 
 class Watch:
@@ -27,9 +17,9 @@ class Watch:
         self._future: asyncio.Future[None] | None = None
         self._registry: WatchRegistry | None = None
 
-    def track(self, *topics: Topic) -> None:
+    def track(self, *tracked: Topic) -> None:
         """Add topics that the read depends on."""
-        self.topics.update(topics)
+        self.topics.update(tracked)
 
     def fire(self) -> None:
         """Wake the waiting read."""
@@ -72,7 +62,7 @@ class WatchRegistry:
         """Register a watch."""
         for topic in watch.topics:
             self._by_topic.setdefault(topic, {})[watch] = None
-            self._prefixes += topic[0] == "kv/"
+            self._prefixes += topics.is_prefix(topic)
 
     def discard(self, watch: Watch) -> None:
         """Unregister a watch."""
@@ -80,34 +70,29 @@ class WatchRegistry:
             watches = self._by_topic.get(topic)
             if watches is not None and watch in watches:
                 del watches[watch]
-                self._prefixes -= topic[0] == "kv/"
+                self._prefixes -= topics.is_prefix(topic)
                 if not watches:
                     del self._by_topic[topic]
 
-    def fire(self, topics: Iterable[Topic]) -> None:
-        """Wake all watches of these topics."""
+    def fire(self, touched: Iterable[Topic]) -> None:
+        """Wake all watches that these topics affect."""
         for record in self.records:
-            record.update(topics)
-        if not self._by_topic:
+            record.update(touched)
+        by_topic = self._by_topic
+        if not by_topic:
             return
-        for topic in topics:
-            for watch in self._by_topic.get(topic, ()):
-                watch.fire()
-            if topic[0] == KEY_PREFIX:
-                for waiting_topic in list(self._by_topic):
-                    if waiting_topic[0] in ("kv", "kv/") and _overlaps_prefix(waiting_topic, topic[1]):
-                        for watch in self._by_topic.get(waiting_topic, ()):
-                            watch.fire()
-            elif topic[0] == "kv" and self._prefixes:
-                key = topic[1]
-                for end in range(len(key) + 1):
-                    for watch in self._by_topic.get(("kv/", key[:end]), ()):
-                        watch.fire()
+        for topic in touched:
+            affected = topics.enclosing_prefixes(topic) if self._prefixes else ()
+            if topics.is_tree(topic):
+                affected = [tracked for tracked in by_topic if topics.overlaps_tree(tracked, topic)]
+            for tracked in (topic, *affected):
+                for watch in by_topic.get(tracked, ()):
+                    watch.fire()
 
     def fire_all(self) -> None:
         """Wake all watches: the whole state was replaced."""
         for record in self.records:
-            record.add(_EVERYTHING)
+            record.add(topics.EVERYTHING)
         for watches in list(self._by_topic.values()):
             for watch in watches:
                 watch.fire()
@@ -134,9 +119,6 @@ class ChangesDuringRead:
         """Return whether a recorded change affects `watch`."""
         if not self._topics:
             return False
-        if any(topic[0] in (_EVERYTHING[0], KEY_PREFIX) for topic in self._topics):
+        if topics.EVERYTHING in self._topics or any(map(topics.is_tree, self._topics)):
             return True
-        if not watch.topics.isdisjoint(self._topics):
-            return True
-        prefixes = tuple(topic[1] for topic in watch.topics if topic[0] == "kv/")
-        return bool(prefixes) and any(topic[0] == "kv" and topic[1].startswith(prefixes) for topic in self._topics)
+        return not watch.topics.isdisjoint(self._topics) or topics.has_key_below(watch.topics, self._topics)

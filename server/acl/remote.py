@@ -8,9 +8,9 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 
+from model.acl.authorizer import ANONYMOUS_SECRET
 from model.acl.identities import ANONYMOUS_ID
 from model.acl.rules import empty_rules, merge_rules
-from model.acl.topics import ANONYMOUS_SECRET
 from model.errors import ACL_NOT_FOUND, RpcError
 from model.structs.acl import ACLTokenGetRequest, ACLTokenResponse
 from server.acl.resolver import TokenAuthorizer, applicable_rules

@@ -6,11 +6,11 @@ from functools import lru_cache, partial
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from eventloop.offload import Unanswered, run_or_offload
+from model.acl.authorizer import ANONYMOUS_SECRET
 from model.acl.decisions import RuleEvaluator
 from model.acl.identities import ANONYMOUS_ID, MANAGEMENT_RULES, node_policy, service_policy
 from model.acl.rules import NAMED_RESOURCES, Level, Rules, RulesError, merge_rules, parse_rules, parse_stored_rules
 from model.acl.templates import templated_policy
-from model.acl.topics import ANONYMOUS_SECRET
 from model.errors import ACL_NOT_FOUND, NOT_BOOTSTRAPPED, PERMISSION_DENIED, RpcError
 from model.go.durations import SECOND
 from model.go.text import go_quote
@@ -238,7 +238,7 @@ class Resolver:
         store = self._store()
         if secret and secret == store.metadata.value(MANAGEMENT_SECRET_KEY):
             return False
-        return not store.acl.tokens.exists_by("secret", secret or ANONYMOUS_SECRET)
+        return (secret or ANONYMOUS_SECRET) not in store.acl.tokens_by_secret
 
     def is_local(self, secret: str) -> bool:
         """Return whether the local state is enough to resolve a token."""

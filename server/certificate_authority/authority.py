@@ -33,6 +33,7 @@ from model.errors import RpcError
 from model.go.durations import SECOND
 from model.go.time import GoTime
 from model.kinds import EntryKind, ServiceKind
+from model.names import NodeName
 from model.structs.api_gateway import APIGatewayConfigEntry, HTTPRouteConfigEntry
 from model.structs.config_entries import IngressGatewayConfigEntry
 from model.structs.connect import CAConfiguration, CALeafRequest, CARequest, CARoot, IndexedCARoots, IssuedCert
@@ -435,7 +436,7 @@ class CertificateAuthority:
             return []
         if isinstance(identity, AgentIdentity):
             nodes, _ = store.catalog.list_nodes(None)
-            own_addresses = {node.address for node in nodes if node.node.lower() == identity.node.lower()}
+            own_addresses = {node.address for node in nodes if NodeName(node.node) == NodeName(identity.node)}
             other_addresses = {node.address for node in nodes if node.address not in own_addresses}
             names = allowed_names(identity, dns_names, addresses, self._domain, other_addresses.__contains__)
         else:

@@ -6,9 +6,10 @@ release that wrote them, so a log keeps its meaning whatever rules come later. F
 nothing whose rules may change.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import Any, NamedTuple
 
+from mesh.lookup import Lookup
 from model.errors import RpcError
 from model.go.regexp import RegexpError, compile_regexp
 from model.kinds import EntryKind
@@ -28,9 +29,6 @@ from model.structs.routing import (
     ServiceSplitterConfigEntry,
 )
 from server.compat.releases import Release
-
-Lookup = Callable[[str, str], Any]
-"""Finds an entry by kind and name."""
 
 _CHAIN_KINDS = frozenset(
     (EntryKind.SERVICE_DEFAULTS, EntryKind.SERVICE_ROUTER, EntryKind.SERVICE_SPLITTER, EntryKind.SERVICE_RESOLVER)

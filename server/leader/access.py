@@ -6,9 +6,9 @@ import logging
 
 import msgspec
 
+from model.acl.authorizer import ANONYMOUS_SECRET
 from model.acl.hashes import policy_hash, token_hash
 from model.acl.identities import ANONYMOUS_ID, BUILTIN_POLICIES, management_token
-from model.acl.topics import ANONYMOUS_SECRET
 from model.commands import CommandType
 from model.go.time import GoTime
 from model.structs.acl import (

@@ -64,7 +64,7 @@ class AutopilotLoop:
         context.autopilot.observe(context.raft.servers, members, stats, leader.id, self._config, now, clock)
 
     def _describe(self, row: ServerMember) -> Member:
-        node = self._context.fsm.store.catalog.nodes.get(row.name.lower())
+        node = self._context.fsm.store.catalog.node(row.name)
         meta = {RELEASE_TAG: row.release, **((node and node.meta) or {})}
         config = self._config
         zone, version = (meta.get(tag, "") for tag in (config.redundancy_zone_tag, config.upgrade_version_tag))

@@ -9,7 +9,8 @@ from model.budget import charge
 from model.errors import RpcError
 from model.go.time import GoTime
 from model.kinds import EntryKind
-from model.store.watches import ChangesDuringRead, Topic, Watch
+from model.store.topics import Topic
+from model.store.watches import ChangesDuringRead, Watch
 from model.structs.api_gateway import BoundAPIGatewayConfigEntry
 from model.structs.config_rpc import ConfigEntryRequest
 from server.endpoints.mesh.entry_changes import copy_entry

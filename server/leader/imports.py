@@ -11,6 +11,10 @@ from mesh.services.ports import MAX_PORTS, is_port_name
 from model.commands import CommandType
 from model.errors import RpcError
 from model.kinds import CONNECT_PROXY
+from model.names import ServiceName
+from model.store.row_keys import (
+    instance_key,
+)
 from model.structs.catalog import VIRTUAL_TAG, CheckServiceNode, NodeService, PeeringServiceMeta, ServiceAddress
 from model.structs.catalog_rpc import DeregisterRequest, RegisterRequest
 from server.endpoints.discovery.registration import prepare_registration
@@ -47,11 +51,11 @@ def diff_service(catalog: Catalog, peer: str, name: str, rows: Sequence[CheckSer
             yield None
         request = _registration(peer, name, row)
         assert request.service is not None
-        exported.add((request.node.lower(), request.service.id))
+        exported.add(instance_key(request.node, request.service.id))
         if _is_changed(catalog, request):
             yield CommandType.REGISTER, request
     for instance in catalog.service_instances(name)[0]:
-        if (instance.node.lower(), instance.service.id) not in exported:
+        if instance_key(instance.node, instance.service.id) not in exported:
             removal = DeregisterRequest(node=instance.node, service_id=instance.service.id, peer_name=peer)
             yield CommandType.DEREGISTER, removal
 
@@ -63,9 +67,9 @@ def is_exported(name: str, services: Container[str]) -> bool:
 
 def remove_all_but(catalog: CatalogTables, peer: str, services: Iterable[str]) -> Iterator[Change]:
     """Yield the removals of all instances but those of these services."""
-    exported = {name.lower() for service in services for name in (service, service + PROXY_SUFFIX)}
+    exported = {ServiceName(name) for service in services for name in (service, service + PROXY_SUFFIX)}
     for instance in catalog.all_instances()[0]:
-        if instance.service.service.lower() not in exported:
+        if ServiceName(instance.service.service) not in exported:
             removal = DeregisterRequest(node=instance.node, service_id=instance.service.id, peer_name=peer)
             yield CommandType.DEREGISTER, removal
 
@@ -73,7 +77,7 @@ def remove_all_but(catalog: CatalogTables, peer: str, services: Iterable[str]) -
 def remove_empty_nodes(catalog: CatalogTables, peer: str) -> Iterator[Change]:
     """Yield the removals of nodes without services."""
     for node in catalog.nodes.rows():
-        if not catalog.instances.exists_by("node", node.node.lower()):
+        if not catalog.has_instances_on(node.node):
             yield CommandType.DEREGISTER, DeregisterRequest(node=node.node, peer_name=peer)
 
 
@@ -133,7 +137,7 @@ def _peer_tagged_addresses(service: NodeService) -> dict[str, ServiceAddress] | 
 def _is_changed(catalog: Catalog, request: RegisterRequest) -> bool:
     """Return whether a registration changes the catalog, or gives an instance the virtual address that it lacks."""
     assert request.service is not None
-    node, instance = catalog.nodes.get(request.node.lower()), catalog.instance(request.node, request.service.id)
+    node, instance = catalog.node(request.node), catalog.instance(request.node, request.service.id)
     if (
         node is None
         or instance is None
@@ -144,5 +148,5 @@ def _is_changed(catalog: Catalog, request: RegisterRequest) -> bool:
     old = msgspec.structs.replace(
         instance.service, tagged_addresses=_peer_tagged_addresses(instance.service), create_index=0, modify_index=0
     )
-    checks = {check.check_id: check.status for check in catalog.checks.find_by("instance", (node.node.lower(), old.id))}
+    checks = {check.check_id: check.status for check in catalog.instance_checks(node.node, old.id)}
     return old != request.service or checks != {check.check_id: check.status for check in request.checks or ()}

@@ -26,7 +26,8 @@ from model.codec.wire import Wire
 from model.commands import CommandType
 from model.errors import RpcError
 from model.go.time import GoTime
-from model.store.watches import ChangesDuringRead, Topic, Watch
+from model.store.topics import Topic
+from model.store.watches import ChangesDuringRead, Watch
 from model.structs.catalog import CheckServiceNode
 from model.structs.connect import CARoot
 from model.structs.peer_stream import (

@@ -12,6 +12,7 @@ from model.dead_services import NodeState, is_in_maintenance, removal_timeout
 from model.errors import RpcError
 from model.go.durations import SECOND
 from model.kinds import CRITICAL
+from model.names import NodeName
 from model.structs.catalog import HealthCheck, NodeService
 from model.structs.catalog_rpc import DeregisterRequest
 from model.structs.operator import Retention
@@ -35,14 +36,14 @@ def find_timeout(catalog: Catalog, check: HealthCheck, settings: Retention) -> i
         return 0
     agent = catalog.check(node, SERF_CHECK_ID)
     if not check.service_id:
-        checks = [agent] if agent is not None else catalog.checks.find_by("instance", (node.lower(), ""))
+        checks = [agent] if agent is not None else catalog.instance_checks(node, "")
         return settings.dead_node_timeout if checks and all(map(_is_critical, checks)) else 0
 
     def find_service(service_id: str) -> NodeService | None:
         instance = catalog.instance(node, service_id)
         return instance.service if instance is not None else None
 
-    state = NodeState((node.lower(),), lambda check_id: catalog.check(node, check_id) is not None, find_service)
+    state = NodeState((NodeName(node),), lambda check_id: catalog.check(node, check_id) is not None, find_service)
     service = find_service(check.service_id)
     if (
         agent is not None
@@ -80,7 +81,7 @@ class Reaper:
         store = self._context.fsm.store
         settings = store.metadata.retention()
         is_enabled = settings.dead_node_timeout or settings.dead_service_timeout
-        critical = store.catalog.checks.find_by("status", CRITICAL) if is_enabled else []
+        critical = store.catalog.checks_in_state(CRITICAL)[0] if is_enabled else []
         dead_since = {}
         for number, listed in enumerate(critical, 1):
             check = store.catalog.check(listed.node, listed.check_id)  # It may have changed during this sweep.

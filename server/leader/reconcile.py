@@ -19,6 +19,7 @@ from mesh.services import stopped_agents
 from model.commands import CommandType
 from model.errors import RpcError
 from model.kinds import CRITICAL, PASSING
+from model.names import NodeName
 from model.structs.base import Empty
 from model.structs.catalog import HealthCheck, NodeService, Weights
 from model.structs.catalog_rpc import DeregisterRequest, RegisterRequest
@@ -90,12 +91,11 @@ def consul_service(member: Member, server: ServerInfo) -> NodeService:
 def missing_registration(store: Store, member: Member, datacenter: str) -> RegisterRequest | None:
     """Return the registration for a member that is alive or failed; None when the catalog has it already."""
     alive = member.status is Status.ALIVE
-    key = member.name.lower()
-    node = store.catalog.nodes.get(key)
+    node = store.catalog.node(member.name)
     check = store.catalog.check(member.name, SERF_CHECK_ID)
     server = parse_server(member)
     service = consul_service(member, server) if server is not None and alive else None
-    instance = store.catalog.instances.get((key, "consul")) if service is not None else None
+    instance = store.catalog.instance(member.name, "consul") if service is not None else None
     same_service = service is None or (
         instance is not None and (instance.service.port, instance.service.meta) == (service.port, service.meta)
     )
@@ -126,7 +126,7 @@ def _independent_batches(members: Iterable[Member]) -> Iterator[list[Member]]:
     """Yield members in groups without two of one name, or two servers: Raft changes one member at a time."""
     batch: dict[str | None, Member] = {}
     for member in members:
-        key = None if member.tags.get("role") == SERVER_ROLE else member.name.lower()
+        key = None if member.tags.get("role") == SERVER_ROLE else NodeName(member.name)
         if key in batch or len(batch) >= BATCH_SIZE:
             yield list(batch.values())
             batch = {}
@@ -225,9 +225,9 @@ class Reconciler:
         A pool has one live member per name, so the agent with the old ID is gone, and with it what it had
         registered. Where only the state has an old ID, it was restored, and what belongs to the node is still needed.
         """
-        key, node_id = member.name.lower(), member.tags.get("id", "").lower()
+        key, node_id = NodeName(member.name), member.tags.get("id", "").lower()
         before, self._ids[key] = self._ids.get(key, node_id), node_id
-        node = self._context.fsm.store.catalog.nodes.get(key)
+        node = self._context.fsm.store.catalog.node(member.name)
         if node is not None and before and node.id.lower() == before != node_id:
             log.info("deregistering member: member=%s reason=lost its data", member.name)
             request = DeregisterRequest(datacenter=self._context.datacenter, node=member.name)
@@ -287,7 +287,7 @@ class Reconciler:
         if not is_reaped and await self._keep_for_proxies(member):
             return
         self._removals.pop(member.name, None)
-        if store.catalog.nodes.get(member.name.lower()) is not None:
+        if store.catalog.has_node(member.name):
             log.info("deregistering member: member=%s reason=left", member.name)
             request = DeregisterRequest(datacenter=self._context.datacenter, node=member.name)
             await propose(self._context, CommandType.DEREGISTER, request)
@@ -298,7 +298,7 @@ class Reconciler:
         Its check fails at once, which ends its sessions and frees its name.
         """
         catalog, node, now = self._context.fsm.store.catalog, member.name, self._clock()
-        row, current = catalog.nodes.get(node.lower()), catalog.check(node, SERF_CHECK_ID)
+        row, current = catalog.node(node), catalog.check(node, SERF_CHECK_ID)
         if row is None or catalog.check(node, stopped_agents.CHECK_ID) is None:
             return False
         if self._removals.setdefault(node, (now + stopped_agents.GRACE_PERIOD, member))[0] <= now:
@@ -320,10 +320,10 @@ class Reconciler:
     async def reconcile_all(self, members: list[Member]) -> None:
         """Reconcile all members, and remove nodes that are no longer in the pool. Raises RaftError, RpcError."""
         await self.reconcile(members)
-        member_names = {member.name.lower() for member in members}
+        member_names = {NodeName(member.name) for member in members}
         self._ids = {name: node_id for name, node_id in self._ids.items() if name in member_names}
         catalog, now = self._context.fsm.store.catalog, self._clock()
-        nodes = (node.node for node in catalog.nodes if node.node.lower() not in member_names)
+        nodes = (node.node for node in catalog.nodes if NodeName(node.node) not in member_names)
         self._absent = {node: self._absent.get(node, now) for node in nodes if catalog.check(node, SERF_CHECK_ID)}
         for node, since in self._absent.items():
             if now - since >= ABSENCE_TIMEOUT:

@@ -5,8 +5,8 @@ They monitor consul-esm when it runs without a local agent.
 
 import logging
 
-from kv.sessions import SESSIONS
 from model.errors import RpcError
+from model.store import topics
 from model.store.watches import Watch
 from server.endpoints.kv.session_checks import has_session, update_check
 from server.query.context import Context
@@ -29,7 +29,7 @@ class SessionChecks:
         watches = self._context.fsm.store.watches
         while True:
             watch = Watch()
-            watch.track((SESSIONS,))
+            watch.track(topics.SESSIONS)
             try:
                 await self.update_all()
                 await watch.wait(watches, PERIOD)
@@ -39,7 +39,7 @@ class SessionChecks:
 
     async def update_all(self) -> None:
         """Update all such checks."""
-        checks = self._context.fsm.store.catalog.checks
-        for name in checks.index_values("session"):
-            for check in checks.find_by("session", name):
+        checks = self._context.fsm.store.catalog.checks_by_session
+        for name in checks.values():
+            for check in checks.find(name):
                 await update_check(self._context, check, has_session(self._context, check))

@@ -8,6 +8,9 @@ from gossip.consul import LOG_FORMAT
 from gossip.serf.key_queries import KeyReport
 from kv.session_ttl import SessionTimers
 from model.codec.wire import Wire
+from model.store.row_keys import (
+    CoordinateKey,
+)
 from model.structs.coordinate import Coordinate, CoordinateVector
 from model.structs.peering import StreamStatus
 from rpc.messages import NOT_FORWARDED, ForwardingInfo
@@ -214,7 +217,7 @@ class Context(Protocol):
         """The health of the servers; filled while this server leads."""
 
     @property
-    def coordinate_updates(self) -> MutableMapping[tuple[str, str], Coordinate]:
+    def coordinate_updates(self) -> MutableMapping[CoordinateKey, Coordinate]:
         """Coordinates by (node in lower case, segment) that are queued for the next batch of the leader's loop."""
 
     @property

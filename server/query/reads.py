@@ -13,7 +13,7 @@ import msgspec
 from eventloop.fairness import checkpoint
 from eventloop.offload import BudgetExceeded, run_or_offload, run_within_budget
 from eventloop.offload import Unanswered as Unanswerable
-from model.acl.topics import ANONYMOUS_SECRET
+from model.acl.authorizer import ANONYMOUS_SECRET
 from model.errors import RpcError
 from model.go.durations import SECOND
 from model.metrics import METRICS

@@ -110,7 +110,7 @@ def node_matches_meta(catalog: CatalogTables, name: str, meta: Mapping[str, str]
     """Return whether a node has the given metadata."""
     if not meta:
         return True
-    node = catalog.nodes.get(name.lower())
+    node = catalog.node(name)
     return node is not None and matches_meta(node.meta, meta)
 
 

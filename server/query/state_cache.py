@@ -22,12 +22,12 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
-from model.acl.topics import RIGHTS_TOPIC, token_topic
 from model.errors import RpcError
 from model.go.durations import SECOND
 from model.store.clock_cache import OVERHEAD, ClockCache
 from model.store.tables import IndexRead
-from model.store.watches import ChangesDuringRead, Topic, Watch
+from model.store.topics import RIGHTS, Topic, token_rights
+from model.store.watches import ChangesDuringRead, Watch
 from model.structs.base import Meta, Query, index_of
 from rpc.replies import QUERIES, Encoder, T, WouldBlock, bare_query, key_of, size_of
 from server.query.barrier import SharedReadBarrier
@@ -79,7 +79,7 @@ class StateReply(Watch):
         self.track(*topics)
         self.blocks = bool(self.topics) and self.has_meta
         """Whether the read depends on anything that can be waited for."""
-        self.track(RIGHTS_TOPIC, token_topic(query.args.token))
+        self.track(RIGHTS, token_rights(query.args.token))
         self.encoded: dict[Any, Any] = {}
         self.looked_up: list[IndexRead] | None = None
         """Index values that the read looked up; None if unknown."""

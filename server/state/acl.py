@@ -1,19 +1,22 @@
 """The tables of the ACL system: tokens, policies, roles, auth methods and binding rules.
 
 Links are stored by ID; readers get them with current names, and without links to deleted rows. Every change of a
-token's permissions touches `token_topic(secret)` or, when it can concern many tokens, `RIGHTS_TOPIC`.
+token's permissions touches `topics.token_rights` or, when it can concern many tokens, `topics.RIGHTS`.
 """
 
+from collections.abc import Callable, Hashable
 from typing import Any, TypeVar
 
 import msgspec
 
-from model.acl.topics import RIGHTS_TOPIC, token_topic
 from model.commands import Command, CommandType, Record
 from model.errors import BOOTSTRAP_NOT_ALLOWED, RpcError
 from model.go.durations import SECOND
 from model.go.text import go_quote
-from model.store.tables import Indexes, Journal, Table
+from model.names import AclName
+from model.store import topics
+from model.store.tables import Indexes, Journal, SecondaryIndex, Table
+from model.store.topics import Topic
 from model.store.watches import Watch
 from model.structs.acl import (
     ACLAuthMethod,
@@ -37,17 +40,30 @@ from model.structs.acl import (
 )
 from model.uuids import UUID, UUID_LENGTH
 
-TOKENS = "acl-tokens"
-POLICIES = "acl-policies"
-ROLES = "acl-roles"
-METHODS = "acl-auth-methods"
-RULES = "acl-binding-rules"
 BOOTSTRAP = "acl-token-bootstrap"
-"""Names of the parts' indexes, as Consul's snapshots have them."""
+"""The name of the bootstrap's index row, as Consul's snapshots have it."""
 
 WRONG_RESET_INDEX = "Invalid bootstrap reset index"
 
+Key = TypeVar("Key", bound=Hashable)
+Row = TypeVar("Row", bound=ACLToken | ACLPolicy | ACLRole | ACLAuthMethod | ACLBindingRule)
 Named = TypeVar("Named", ACLPolicy, ACLRole)
+
+
+class AclTable(Table[Key, Row]):
+    """One table of the ACL system.
+
+    `part` names its index row, as Consul's snapshots do. Each change touches the topics in `touches`, and a read of
+    its rows tracks those in `tracks`, which include the tables that their links point to.
+    """
+
+    def __init__(
+        self, journal: Journal, key_of: Callable[[Row], Key], part: str, touches: list[Topic], tracks: list[Topic]
+    ) -> None:
+        super().__init__(journal, key_of)
+        self.part = part
+        self.touches = touches
+        self.tracks = tracks
 
 
 class Acl:
@@ -57,26 +73,33 @@ class Acl:
         self._journal = journal
         self._indexes = indexes
         self.version = 0
-        self.tokens: Table[ACLToken] = Table(
+        self.tokens: AclTable[str, ACLToken] = AclTable(
             journal,
             lambda row: row.accessor_id,
-            secret=lambda row: (row.secret_id,),
-            method=lambda row: (row.auth_method.lower(),) if row.auth_method else (),
-            policy=lambda row: {link.id for link in row.policies or ()},
-            role=lambda row: {link.id for link in row.roles or ()},
-            expiring=lambda row: ("",) if row.expiration_time is not None else (),
+            "acl-tokens",
+            [topics.TOKENS],
+            [topics.TOKENS, topics.POLICIES, topics.ROLES],
         )
-        self.policies: Table[ACLPolicy] = Table(journal, lambda row: row.id, name=lambda row: (row.name.lower(),))
-        self.roles: Table[ACLRole] = Table(
-            journal,
-            lambda row: row.id,
-            name=lambda row: (row.name.lower(),),
-            policy=lambda row: {link.id for link in row.policies or ()},
+        self.policies: AclTable[str, ACLPolicy] = AclTable(
+            journal, lambda row: row.id, "acl-policies", [topics.POLICIES, topics.RIGHTS], [topics.POLICIES]
         )
-        self.methods: Table[ACLAuthMethod] = Table(journal, lambda row: row.name.lower())
-        self.rules: Table[ACLBindingRule] = Table(
-            journal, lambda row: row.id, method=lambda row: (row.auth_method.lower(),)
+        self.roles: AclTable[str, ACLRole] = AclTable(
+            journal, lambda row: row.id, "acl-roles", [topics.ROLES, topics.RIGHTS], [topics.ROLES, topics.POLICIES]
         )
+        self.methods: AclTable[AclName, ACLAuthMethod] = AclTable(
+            journal, lambda row: AclName(row.name), "acl-auth-methods", [topics.AUTH_METHODS], [topics.AUTH_METHODS]
+        )
+        self.rules: AclTable[str, ACLBindingRule] = AclTable(
+            journal, lambda row: row.id, "acl-binding-rules", [topics.BINDING_RULES], [topics.BINDING_RULES]
+        )
+        self.tokens_by_secret = self.tokens.add_index(lambda row: (row.secret_id,))
+        self._tokens_by_method = self.tokens.add_index(
+            lambda row: (AclName(row.auth_method),) if row.auth_method else ()
+        )
+        self._tokens_by_expires = self.tokens.add_index(lambda row: (True,) if row.expiration_time is not None else ())
+        self._policies_by_name = self.policies.add_index(lambda row: (AclName(row.name),))
+        self._roles_by_name = self.roles.add_index(lambda row: (AclName(row.name),))
+        self._rules_by_method = self.rules.add_index(lambda row: (AclName(row.auth_method),))
 
     def commands(self) -> list[Command]:
         """The commands that write and delete each table's rows, and the bootstrap."""
@@ -97,11 +120,11 @@ class Acl:
     def records(self) -> list[Record]:
         """The records of each table's rows."""
 
-        def record(kind: CommandType, cls: Any, table: Table[Any], name: str) -> Record:
+        def record(kind: CommandType, cls: Any, table: AclTable[Any, Any]) -> Record:
             def load(row: Any) -> None:
                 table.put(row)
                 self.version += 1
-                self._indexes.raise_to(row.modify_index, name)
+                self._indexes.raise_to(row.modify_index, table.part)
 
             return Record(kind, cls, table.snapshot, load)
 
@@ -110,17 +133,34 @@ class Acl:
 
         return [
             Record(CommandType.ACL_BOOTSTRAP, ACLBootstrapRecord, list, load_bootstrap),
-            record(CommandType.ACL_TOKEN, ACLToken, self.tokens, TOKENS),
-            record(CommandType.ACL_POLICY, ACLPolicy, self.policies, POLICIES),
-            record(CommandType.ACL_ROLE, ACLRole, self.roles, ROLES),
-            record(CommandType.ACL_AUTH_METHOD, ACLAuthMethod, self.methods, METHODS),
-            record(CommandType.ACL_BINDING_RULE, ACLBindingRule, self.rules, RULES),
+            record(CommandType.ACL_TOKEN, ACLToken, self.tokens),
+            record(CommandType.ACL_POLICY, ACLPolicy, self.policies),
+            record(CommandType.ACL_ROLE, ACLRole, self.roles),
+            record(CommandType.ACL_AUTH_METHOD, ACLAuthMethod, self.methods),
+            record(CommandType.ACL_BINDING_RULE, ACLBindingRule, self.rules),
         ]
 
-    def _mark_changed(self, index: int, *names: str) -> None:
+    def _put(self, index: int, table: AclTable[Any, Row], row: Row) -> None:
+        old = table.get(table.key_of(row))
+        table.put(msgspec.structs.replace(row, create_index=old.create_index if old else index, modify_index=index))
+        self._mark_changed(index, table)
+
+    def _delete(self, index: int, table: AclTable[Key, Row], key: Key) -> Row | None:
+        old = table.delete(key)
+        if old is not None:
+            self._mark_changed(index, table)
+        return old
+
+    def _mark_changed(self, index: int, table: AclTable[Any, Any]) -> None:
         self.version += 1
-        self._indexes.set(index, *names)
-        self._journal.touch(*((name,) for name in names))
+        self._indexes.set(index, table.part)
+        self._journal.touch(*table.touches)
+
+    def _track(self, table: AclTable[Any, Any], watch: Watch | None) -> int:
+        """Track a read of a table on the watch, and return the index to wait from."""
+        if watch is not None:
+            watch.track(*table.tracks)
+        return self._indexes.get(table.part)
 
     # Tokens
 
@@ -147,26 +187,17 @@ class Acl:
             raise RpcError("missing value for field SecretID")
         if not token.accessor_id:
             raise RpcError("missing value for field AccessorID")
-        if any(row.accessor_id != token.accessor_id for row in self.tokens.find_by("secret", token.secret_id)):
+        if any(row.accessor_id != token.accessor_id for row in self.tokens_by_secret.find(token.secret_id)):
             raise RpcError("the token's SecretID is in use by another one")
-        if token.auth_method and not from_replication and token.auth_method.lower() not in self.methods:
+        if token.auth_method and not from_replication and AclName(token.auth_method) not in self.methods:
             raise RpcError(f"No such ACL auth method with name {go_quote(token.auth_method)}")
         old = self.tokens.get(token.accessor_id)
         policies = _validate_links(token.policies, self.policies, "policy", allow_missing_links)
         roles = _validate_links(token.roles, self.roles, "role", allow_missing_links)
         if old is not None:
-            self._journal.touch(token_topic(old.secret_id))
-        self.tokens.put(
-            msgspec.structs.replace(
-                token,
-                policies=policies,
-                roles=roles,
-                create_index=old.create_index if old else index,
-                modify_index=index,
-            )
-        )
-        self._journal.touch(token_topic(token.secret_id), ("acl-token", token.accessor_id))
-        self._mark_changed(index, TOKENS)
+            self._journal.touch(topics.token_rights(old.secret_id))
+        self._put(index, self.tokens, msgspec.structs.replace(token, policies=policies, roles=roles))
+        self._journal.touch(topics.token_rights(token.secret_id), topics.token(token.accessor_id))
 
     def delete_tokens(self, index: int, request: ACLTokenBatchDeleteRequest) -> None:
         """Delete tokens, ignoring those that do not exist."""
@@ -174,10 +205,9 @@ class Acl:
             self._delete_token(index, accessor)
 
     def _delete_token(self, index: int, accessor: str) -> None:
-        old = self.tokens.delete(accessor)
+        old = self._delete(index, self.tokens, accessor)
         if old is not None:
-            self._journal.touch(token_topic(old.secret_id), ("acl-token", accessor))
-            self._mark_changed(index, TOKENS)
+            self._journal.touch(topics.token_rights(old.secret_id), topics.token(accessor))
 
     def bootstrap(self, index: int, request: ACLTokenBootstrapRequest) -> ACLToken:
         """Write the first management token, once; again only with the index of the last bootstrap. Raises RpcError."""
@@ -198,25 +228,23 @@ class Acl:
 
     def token_by_secret(self, secret: str) -> ACLToken | None:
         """Return the token with a secret, with current links."""
-        matches = self.tokens.find_by("secret", secret)
+        matches = self.tokens_by_secret.find(secret)
         return self._resolve_links(matches[0]) if matches else None
 
     def token(self, accessor: str, watch: Watch | None = None) -> tuple[ACLToken | None, int]:
         """Return a token by its accessor, and the index to wait from."""
         if watch is not None:
-            watch.track(("acl-token", accessor), (POLICIES,), (ROLES,))
+            watch.track(topics.token(accessor), topics.POLICIES, topics.ROLES)
         row = self.tokens.get(accessor)
-        return (self._resolve_links(row) if row else None), self._indexes.get(TOKENS)
+        return (self._resolve_links(row) if row else None), self._indexes.get(self.tokens.part)
 
     def all_tokens(self, watch: Watch | None = None) -> tuple[list[ACLToken], int]:
         """Return all tokens, sorted by accessor, and the index to wait from."""
-        if watch is not None:
-            watch.track((TOKENS,), (POLICIES,), (ROLES,))
-        return [self._resolve_links(row) for row in self.tokens], self._indexes.get(TOKENS)
+        return [self._resolve_links(row) for row in self.tokens], self._track(self.tokens, watch)
 
     def expired_tokens(self, now: int) -> list[ACLToken]:
         """Return the tokens that have expired at `now` (nanoseconds since the epoch)."""
-        return [row for row in self.tokens.find_by("expiring", "") if is_expired(row, now)]
+        return [row for row in self._tokens_by_expires.find(True) if is_expired(row, now)]
 
     def _resolve_links(self, token: ACLToken) -> ACLToken:
         policies = _current_links(token.policies, self.policies)
@@ -230,78 +258,54 @@ class Acl:
     def put_policies(self, index: int, request: ACLPolicyBatchSetRequest) -> None:
         """Write policies. Raises RpcError."""
         for policy in request.policies or ():
-            _require_free_name(policy, self.policies, "policy")
-            old = self.policies.get(policy.id)
-            created = old.create_index if old else index
-            self.policies.put(msgspec.structs.replace(policy, create_index=created, modify_index=index))
-            self._journal.touch(RIGHTS_TOPIC)
-            self._mark_changed(index, POLICIES)
+            _require_free_name(policy, self._policies_by_name, "policy")
+            self._put(index, self.policies, policy)
 
     def delete_policies(self, index: int, request: ACLPolicyBatchDeleteRequest) -> None:
         """Delete policies, ignoring those that do not exist."""
         for policy_id in request.policy_ids or ():
-            if self.policies.delete(policy_id) is not None:
-                self._journal.touch(RIGHTS_TOPIC)
-                self._mark_changed(index, POLICIES)
+            self._delete(index, self.policies, policy_id)
 
     def policy(self, policy_id: str, watch: Watch | None = None) -> tuple[ACLPolicy | None, int]:
         """Return a policy by its ID, and the index to wait from."""
-        if watch is not None:
-            watch.track((POLICIES,))
-        return self.policies.get(policy_id), self._indexes.get(POLICIES)
+        return self.policies.get(policy_id), self._track(self.policies, watch)
 
     def policy_by_name(self, name: str, watch: Watch | None = None) -> tuple[ACLPolicy | None, int]:
         """Return a policy by its name, ignoring case, and the index to wait from."""
-        if watch is not None:
-            watch.track((POLICIES,))
-        matches = self.policies.find_by("name", name.lower())
-        return (matches[0] if matches else None), self._indexes.get(POLICIES)
+        matches = self._policies_by_name.find(AclName(name))
+        return (matches[0] if matches else None), self._track(self.policies, watch)
 
     def all_policies(self, watch: Watch | None = None) -> tuple[list[ACLPolicy], int]:
         """Return all policies, sorted by ID, and the index to wait from."""
-        if watch is not None:
-            watch.track((POLICIES,))
-        return self.policies.rows(), self._indexes.get(POLICIES)
+        return self.policies.rows(), self._track(self.policies, watch)
 
     # Roles
 
     def put_roles(self, index: int, request: ACLRoleBatchSetRequest) -> None:
         """Write roles. Raises RpcError."""
         for role in request.roles or ():
-            _require_free_name(role, self.roles, "role")
-            old = self.roles.get(role.id)
+            _require_free_name(role, self._roles_by_name, "role")
             policies = _validate_links(role.policies, self.policies, "policy", request.allow_missing_links)
-            created = old.create_index if old else index
-            self.roles.put(msgspec.structs.replace(role, policies=policies, create_index=created, modify_index=index))
-            self._journal.touch(RIGHTS_TOPIC)
-            self._mark_changed(index, ROLES)
+            self._put(index, self.roles, msgspec.structs.replace(role, policies=policies))
 
     def delete_roles(self, index: int, request: ACLRoleBatchDeleteRequest) -> None:
         """Delete roles, ignoring those that do not exist."""
         for role_id in request.role_ids or ():
-            if self.roles.delete(role_id) is not None:
-                self._journal.touch(RIGHTS_TOPIC)
-                self._mark_changed(index, ROLES)
+            self._delete(index, self.roles, role_id)
 
     def role(self, role_id: str, watch: Watch | None = None) -> tuple[ACLRole | None, int]:
         """Return a role by its ID, and the index to wait from."""
-        if watch is not None:
-            watch.track((ROLES,), (POLICIES,))
         row = self.roles.get(role_id)
-        return (self._resolve_role_links(row) if row else None), self._indexes.get(ROLES)
+        return (self._resolve_role_links(row) if row else None), self._track(self.roles, watch)
 
     def role_by_name(self, name: str, watch: Watch | None = None) -> tuple[ACLRole | None, int]:
         """Return a role by its name, ignoring case, and the index to wait from."""
-        if watch is not None:
-            watch.track((ROLES,), (POLICIES,))
-        matches = self.roles.find_by("name", name.lower())
-        return (self._resolve_role_links(matches[0]) if matches else None), self._indexes.get(ROLES)
+        matches = self._roles_by_name.find(AclName(name))
+        return (self._resolve_role_links(matches[0]) if matches else None), self._track(self.roles, watch)
 
     def all_roles(self, watch: Watch | None = None) -> tuple[list[ACLRole], int]:
         """Return all roles, sorted by ID, and the index to wait from."""
-        if watch is not None:
-            watch.track((ROLES,), (POLICIES,))
-        return [self._resolve_role_links(row) for row in self.roles], self._indexes.get(ROLES)
+        return [self._resolve_role_links(row) for row in self.roles], self._track(self.roles, watch)
 
     def _resolve_role_links(self, role: ACLRole) -> ACLRole:
         policies = _current_links(role.policies, self.policies)
@@ -312,66 +316,46 @@ class Acl:
     def put_methods(self, index: int, request: ACLAuthMethodBatchSetRequest) -> None:
         """Write auth methods."""
         for method in request.auth_methods or ():
-            old = self.methods.get(method.name.lower())
-            created = old.create_index if old else index
-            self.methods.put(msgspec.structs.replace(method, create_index=created, modify_index=index))
-            self._mark_changed(index, METHODS)
+            self._put(index, self.methods, method)
 
     def delete_methods(self, index: int, request: ACLAuthMethodBatchDeleteRequest) -> None:
         """Delete auth methods, and with each its binding rules and the tokens that it issued."""
-        for name in request.auth_method_names or ():
-            if self.methods.delete(name.lower()) is None:
-                continue
-            for token in self.tokens.find_by("method", name.lower()):
-                self._delete_token(index, token.accessor_id)
-            for rule in self.rules.find_by("method", name.lower()):
-                self._delete_rule(index, rule.id)
-            self._mark_changed(index, METHODS)
+        for name in map(AclName, request.auth_method_names or ()):
+            if self._delete(index, self.methods, name) is not None:
+                for token in self._tokens_by_method.find(name):
+                    self._delete_token(index, token.accessor_id)
+                for rule in self._rules_by_method.find(name):
+                    self._delete(index, self.rules, rule.id)
 
     def method(self, name: str, watch: Watch | None = None) -> tuple[ACLAuthMethod | None, int]:
         """Return an auth method by its name, ignoring case, and the index to wait from."""
-        if watch is not None:
-            watch.track((METHODS,))
-        return self.methods.get(name.lower()), self._indexes.get(METHODS)
+        return self.methods.get(AclName(name)), self._track(self.methods, watch)
 
     def all_methods(self, watch: Watch | None = None) -> tuple[list[ACLAuthMethod], int]:
         """Return all auth methods, sorted by name, and the index to wait from."""
-        if watch is not None:
-            watch.track((METHODS,))
-        return self.methods.rows(), self._indexes.get(METHODS)
+        return self.methods.rows(), self._track(self.methods, watch)
 
     def put_rules(self, index: int, request: ACLBindingRuleBatchSetRequest) -> None:
         """Write binding rules. Raises RpcError when a rule's auth method does not exist."""
         for rule in request.binding_rules or ():
-            if rule.auth_method.lower() not in self.methods:
+            if AclName(rule.auth_method) not in self.methods:
                 missing = go_quote(rule.auth_method)
                 raise RpcError(f"failed inserting acl binding rule: auth method {missing} not found")
-            old = self.rules.get(rule.id)
-            created = old.create_index if old else index
-            self.rules.put(msgspec.structs.replace(rule, create_index=created, modify_index=index))
-            self._mark_changed(index, RULES)
+            self._put(index, self.rules, rule)
 
     def delete_rules(self, index: int, request: ACLBindingRuleBatchDeleteRequest) -> None:
         """Delete binding rules, ignoring those that do not exist."""
         for rule_id in request.binding_rule_ids or ():
-            self._delete_rule(index, rule_id)
-
-    def _delete_rule(self, index: int, rule_id: str) -> None:
-        if self.rules.delete(rule_id) is not None:
-            self._mark_changed(index, RULES)
+            self._delete(index, self.rules, rule_id)
 
     def binding_rule(self, rule_id: str, watch: Watch | None = None) -> tuple[ACLBindingRule | None, int]:
         """Return a binding rule by its ID, and the index to wait from."""
-        if watch is not None:
-            watch.track((RULES,))
-        return self.rules.get(rule_id), self._indexes.get(RULES)
+        return self.rules.get(rule_id), self._track(self.rules, watch)
 
     def binding_rules(self, method: str = "", watch: Watch | None = None) -> tuple[list[ACLBindingRule], int]:
         """Return the binding rules of an auth method, or all, sorted by ID, and the index to wait from."""
-        if watch is not None:
-            watch.track((RULES,))
-        rules = self.rules.find_by("method", method.lower()) if method else self.rules.rows()
-        return rules, self._indexes.get(RULES)
+        rules = self._rules_by_method.find(AclName(method)) if method else self.rules.rows()
+        return rules, self._track(self.rules, watch)
 
 
 def check_uuid(identifier: str, kind: str) -> None:
@@ -394,7 +378,7 @@ def _has_privileges(token: ACLToken) -> bool:
 
 
 def _validate_links(
-    links: list[ACLLink] | None, table: Table[Named], kind: str, allow_missing: bool
+    links: list[ACLLink] | None, table: Table[str, Named], kind: str, allow_missing: bool
 ) -> list[ACLLink] | None:
     """Return links as they are stored: without duplicates, each to an existing row. Raises RpcError."""
     links_by_id: dict[str, ACLLink] = {}
@@ -410,7 +394,7 @@ def _validate_links(
     return list(links_by_id.values()) or None
 
 
-def _current_links(links: list[ACLLink] | None, table: Table[Named]) -> list[ACLLink] | None:
+def _current_links(links: list[ACLLink] | None, table: Table[str, Named]) -> list[ACLLink] | None:
     """Return links with current names, without those to deleted rows; the same list when nothing differs."""
     if not links:
         return links
@@ -421,6 +405,6 @@ def _current_links(links: list[ACLLink] | None, table: Table[Named]) -> list[ACL
     return current or None
 
 
-def _require_free_name(row: Named, table: Table[Named], kind: str) -> None:
-    if any(other.id != row.id for other in table.find_by("name", row.name.lower())):
+def _require_free_name(row: Named, by_name: SecondaryIndex[AclName, Named], kind: str) -> None:
+    if any(other.id != row.id for other in by_name.find(AclName(row.name))):
         raise RpcError(f"Invalid {kind.title()}: A {kind} with name {go_quote(row.name)} already exists")

@@ -9,6 +9,12 @@ from model.codec.wire import to_wire
 from model.commands import Command, CommandType, Record
 from model.errors import RpcError
 from model.kinds import CRITICAL
+from model.names import NodeName, ServiceName
+from model.store import topics
+from model.store.row_keys import (
+    check_key,
+    instance_key,
+)
 from model.store.tables import Indexes, Journal
 from model.structs.catalog import VIRTUAL_TAG, HealthCheck, Node, NodeService, ServiceAddress, Weights
 from model.structs.catalog_rpc import DeregisterRequest, RegisterRequest
@@ -22,6 +28,8 @@ from server.state.catalog_tables import (
     PeerIndexes,
     connect_name,
     kind_name,
+    node_part,
+    service_part,
 )
 from server.state.virtual_ips import VirtualIps
 
@@ -93,7 +101,7 @@ class Catalog(CatalogTables):
         if request.peer_name != self.peer:
             self._writable_catalog(request.peer_name).register(index, request)
             return
-        if not request.skip_node_update or request.node.lower() not in self.nodes:
+        if not request.skip_node_update or not self.has_node(request.node):
             self.put_node(index, _to_node(request))
         if request.service is not None:
             self.put_service(index, request.node, request.service)
@@ -102,7 +110,7 @@ class Catalog(CatalogTables):
             self.put_check(index, check)
 
     def _validate_check(self, node: str, check: HealthCheck) -> None:
-        if check.node.lower() != node.lower():
+        if NodeName(check.node) != NodeName(node):
             raise RpcError(
                 f"Node '{check.node}' for check '{check.check_id}' doesn't match register request node '{node}'"
             )
@@ -133,13 +141,13 @@ class Catalog(CatalogTables):
 
         Raises RpcError when another node, which is alive, has the name.
         """
-        old = self.nodes.get(node.node.lower())
+        old = self.node(node.node)
         if node.id:
-            same_id = self.nodes.find_by("id", node.id.lower())
+            same_id = self.nodes_with_id(node.id)
             registered = same_id[0] if same_id else None
             if old is not None and old.id.lower() != node.id.lower():
                 self._require_free_name(node, old, renaming=registered is not None)
-            if registered is not None and registered.node.lower() != node.node.lower():
+            if registered is not None and NodeName(registered.node) != NodeName(node.node):
                 self.delete_node(index, registered.node)
                 old = registered if old is None else old
         if old is not None:
@@ -156,9 +164,9 @@ class Catalog(CatalogTables):
             node = msgspec.structs.replace(node, create_index=index, modify_index=index)
         self.nodes.put(node)
         self._indexes.set(index, "nodes", f"{LOCAL}nodes")
-        self._journal.touch(("nodes",))
+        self._journal.touch(topics.NODES)
         self._touch_node(index, node.node)
-        for instance in self.instances.find_by("node", node.node.lower()):
+        for instance in self.instances_on(node.node):
             self._touch_service(index, instance.service)
 
     def _require_free_name(self, node: Node, owner: Node, renaming: bool) -> None:
@@ -174,19 +182,19 @@ class Catalog(CatalogTables):
 
     def delete_node(self, index: int, node: str) -> None:
         """Remove a node, if it exists, with its services, checks, sessions and coordinates."""
-        key = node.lower()
+        key = NodeName(node)
         if key not in self.nodes:
             return
-        for instance in self.instances.find_by("node", key):
+        for instance in self.instances_on(node):
             self.delete_service(index, node, instance.service.id)
-        for check in self.checks.find_by("node", key):
+        for check in self.checks_on(node):
             self.delete_check(index, node, check.check_id)
         for hook in self.on_node_deleted:
             hook(index, node)
         self.nodes.delete(key)
         self._indexes.set(index, "nodes", f"{LOCAL}nodes", NODE_EXTINCTION)
-        self._indexes.drop(f"{LOCAL}node.{key}")
-        self._journal.touch(("nodes",), ("node", key))
+        self._indexes.drop(node_part(key))
+        self._journal.touch(topics.NODES, topics.node(key))
         if self.sessions is not None:
             self.sessions.destroy_for_node(index, node)
 
@@ -194,9 +202,9 @@ class Catalog(CatalogTables):
 
     def put_service(self, index: int, node: str, service: NodeService) -> None:
         """Write an instance. Raises RpcError when its node is not registered."""
-        if node.lower() not in self.nodes:
+        if not self.has_node(node):
             raise RpcError("Missing node registration")
-        key = (node.lower(), service.id)
+        key = instance_key(node, service.id)
         old = self.instances.get(key)
         if service.weights is None:
             service = msgspec.structs.replace(service, weights=Weights(passing=1, warning=1))
@@ -212,7 +220,7 @@ class Catalog(CatalogTables):
             service = msgspec.structs.replace(updated, modify_index=index)
         else:
             service = msgspec.structs.replace(service, create_index=index, modify_index=index)
-        if not self.instances.exists_by("kind_name", (service.kind, service.service.lower())):
+        if not self.has_instances(service.kind, service.service):
             self._indexes.set(index, f"kind_service_names.{kind_name(service.kind)}")
         before = self._presence(service) | (self._presence(old.service) if old is not None else {})
         self.instances.put(Instance(node, service))
@@ -220,7 +228,7 @@ class Catalog(CatalogTables):
         if old is not None:
             self._release_references(index, old.service, service)
             if old.service.service != service.service:
-                for check in self.checks.find_by("instance", key):
+                for check in self._checks_by_instance.find(key):
                     self.put_check(index, check)
         self._mark_services_changed(index, node)
         self._touch_service(index, service)
@@ -235,13 +243,13 @@ class Catalog(CatalogTables):
         """Return the release whose rules apply to the log now: the first release until a server is registered."""
         if self.peer:
             return Release.SECOND  # The first one had no peers.
-        is_known = self.instances.exists_by("kind_name", ("", SERVERS))
+        is_known = self.has_instances("", SERVERS)
         return Release.SECOND if is_known and not self.has_first_release else Release.FIRST
 
     @property
     def has_first_release(self) -> bool:
         """True if a server of the first release is registered."""
-        servers = self.instances.find_by("kind_name", ("", SERVERS))
+        servers = self.named_instances("", SERVERS)
         return any((row.service.meta or {}).get(VERSION) == FIRST_VERSION for row in servers)
 
     def _with_virtual_ip(self, index: int, service: NodeService) -> NodeService:
@@ -267,17 +275,17 @@ class Catalog(CatalogTables):
 
     def keeps_virtual_ip(self, service: str) -> bool:
         """Return whether a service has instances or is in the mesh, or something else needs its virtual address."""
-        key = service.lower()
-        is_registered = self.instances.exists_by("name", key) or self.instances.exists_by("connect", key)
+        key = ServiceName(service)
+        is_registered = key in self._instances_by_name or key in self._instances_by_connect_name
         return is_registered or any(needs_address(service) for needs_address in self.needs_virtual_ip)
 
     def delete_service(self, index: int, node: str, service_id: str) -> None:
         """Remove an instance, if it exists, with its checks."""
-        key = (node.lower(), service_id)
+        key = instance_key(node, service_id)
         row = self.instances.get(key)
         if row is None:
             return
-        for check in self.checks.find_by("instance", key):
+        for check in self._checks_by_instance.find(key):
             self.delete_check(index, node, check.check_id)
         before = self._presence(row.service)
         self.instances.delete(key)
@@ -293,8 +301,7 @@ class Catalog(CatalogTables):
         return {name: self._presence_of(name) for name in names if name}
 
     def _presence_of(self, name: str) -> tuple[bool, bool]:
-        key = name.lower()
-        return self.instances.exists_by("kind_name", ("", key)), self.instances.exists_by("connect", key)
+        return self.has_instances("", name), self.is_in_mesh(name)
 
     def _notify_presence_change(self, index: int, before: dict[str, tuple[bool, bool]]) -> None:
         for name, presence in before.items():
@@ -304,30 +311,31 @@ class Catalog(CatalogTables):
 
     def _mark_services_changed(self, index: int, node: str) -> None:
         self._indexes.set(index, "services", f"{LOCAL}services")
-        self._journal.touch(("services",))
+        self._journal.touch(topics.SERVICES)
         self._touch_node(index, node)
 
     def _release_references(self, index: int, old: NodeService, new: NodeService | None) -> None:
         """Drop indexes and addresses that were only there for an instance that is gone or has changed."""
-        name, served_name = old.service.lower(), connect_name(old)
-        if new is None or new.service.lower() != name or new.kind != old.kind:
+        name, served_name = ServiceName(old.service), ServiceName(connect_name(old))
+        if new is None or ServiceName(new.service) != name or new.kind != old.kind:
             self._touch_service(index, old)
-            if not self.instances.exists_by("kind_name", (old.kind, name)):
+            if not self.has_instances(old.kind, old.service):
                 self._indexes.set(index, f"kind_service_names.{kind_name(old.kind)}")
-        if not self.instances.exists_by("name", name):
-            self._indexes.drop(f"{LOCAL}service.{name}")
+        if name not in self._instances_by_name:
+            self._indexes.drop(service_part(name))
             self._indexes.set(index, SERVICE_EXTINCTION)
-        if served_name and (new is None or connect_name(new).lower() != served_name.lower()):
-            self._connect_indexes.set(index, served_name.lower())
-            self._journal.touch(("connect", served_name.lower()))
-            if not self.instances.exists_by("connect", served_name.lower()):
-                self._connect_indexes.drop(served_name.lower())
+        if served_name and (new is None or ServiceName(connect_name(new)) != served_name):
+            self._connect_indexes.set(index, served_name)
+            self._journal.touch(topics.connect(served_name))
+            if served_name not in self._instances_by_connect_name:
+                self._connect_indexes.drop(served_name)
                 self._indexes.set(index, SERVICE_EXTINCTION)
-        for unused in dict.fromkeys((name, served_name.lower())):
+        for unused in dict.fromkeys((name, served_name)):
+            # The folded name is passed on purpose: an entry with capitals has never kept an address here.
             if (
                 unused
                 and not self.keeps_virtual_ip(unused)
-                and (unused == served_name.lower() or self.release() > Release.FIRST)
+                and (unused == served_name or self.release() > Release.FIRST)
             ):
                 self.virtual_ips.release(index, unused, self.peer)
 
@@ -338,7 +346,7 @@ class Catalog(CatalogTables):
 
         Raises RpcError when its node or service is not registered.
         """
-        node = self.nodes.get(check.node.lower())
+        node = self.node(check.node)
         if node is None:
             raise RpcError("Missing node registration")
         check = msgspec.structs.replace(check, node=node.node, status=check.status or CRITICAL)
@@ -366,7 +374,7 @@ class Catalog(CatalogTables):
 
     def delete_check(self, index: int, node: str, check_id: str) -> None:
         """Remove a check, if it exists; sessions that depend on it end."""
-        row = self.checks.delete((node.lower(), check_id))
+        row = self.checks.delete(check_key(node, check_id))
         if row is None:
             return
         self._mark_check_changed(index, row)
@@ -375,35 +383,36 @@ class Catalog(CatalogTables):
 
     def _mark_check_changed(self, index: int, check: HealthCheck) -> None:
         self._indexes.set(index, "checks", f"{LOCAL}checks")
-        self._journal.touch(("checks",))
+        self._journal.touch(topics.CHECKS)
         self._touch_node(index, check.node)
         if check.service_id:
             instance = self.instance(check.node, check.service_id)
             instances = [instance] if instance is not None else []
         else:
-            instances = self.instances.find_by("node", check.node.lower())
+            instances = self.instances_on(check.node)
         for instance in instances:
             self._touch_service(index, instance.service)
         if check.service_name:
-            name = check.service_name.lower()
-            self._journal.touch(("service", name))
-            if self.instances.exists_by("name", name):
-                self._indexes.set(index, f"{LOCAL}service.{name}")
+            name = ServiceName(check.service_name)
+            self._journal.touch(topics.service(name))
+            if name in self._instances_by_name:
+                self._indexes.set(index, service_part(name))
 
     # Change notifications
 
     def _touch_node(self, index: int, node: str) -> None:
-        self._indexes.set(index, f"{LOCAL}node.{node.lower()}")
-        self._journal.touch(("node", node.lower()))
+        name = NodeName(node)
+        self._indexes.set(index, node_part(name))
+        self._journal.touch(topics.node(name))
 
     def _touch_service(self, index: int, service: NodeService) -> None:
-        name, kind = service.service.lower(), kind_name(service.kind)
-        self._indexes.set(index, f"{LOCAL}service.{name}", f"{LOCAL}service_kind.{kind}", f"service_kind.{kind}")
-        self._journal.touch(("service", name), ("kind", service.kind))
-        served_name = connect_name(service).lower()
+        name, kind = ServiceName(service.service), kind_name(service.kind)
+        self._indexes.set(index, service_part(name), f"{LOCAL}service_kind.{kind}", f"service_kind.{kind}")
+        self._journal.touch(topics.service(name), topics.service_kind(service.kind))
+        served_name = ServiceName(connect_name(service))
         if served_name:
             self._connect_indexes.set(index, served_name)
-            self._journal.touch(("connect", served_name))
+            self._journal.touch(topics.connect(served_name))
 
     # Snapshots
 
@@ -418,24 +427,24 @@ class Catalog(CatalogTables):
         node = msgspec.structs.replace(
             _to_node(request), create_index=request.create_index, modify_index=request.modify_index
         )
-        key = node.node.lower()
+        key = NodeName(node.node)
         self.nodes.put(node)
-        self._indexes.raise_to(node.modify_index, "nodes", f"{LOCAL}nodes", f"{LOCAL}node.{key}")
+        self._indexes.raise_to(node.modify_index, "nodes", f"{LOCAL}nodes", node_part(key))
         if request.service is not None:
             self._load_service(request.node, request.service)
         for check in _list_checks(request):
             if check.service_id and self.instance(request.node, check.service_id) is None:
                 raise RpcError(f"check {check.check_id!r} is of service {check.service_id!r}, which is not registered")
             self.checks.put(check)
-            parts = ["checks", f"{LOCAL}checks", f"{LOCAL}node.{key}"]
+            parts = ["checks", f"{LOCAL}checks", node_part(key)]
             if check.service_name:
-                parts.append(f"{LOCAL}service.{check.service_name.lower()}")
+                parts.append(service_part(ServiceName(check.service_name)))
             self._indexes.raise_to(check.modify_index, *parts)
 
     def _load_service(self, node: str, service: NodeService) -> None:
         self.instances.put(Instance(node, service))
-        name, kind = service.service.lower(), kind_name(service.kind)
-        parts = ("services", f"{LOCAL}services", f"{LOCAL}node.{node.lower()}", f"{LOCAL}service.{name}")
+        name, kind = ServiceName(service.service), kind_name(service.kind)
+        parts = ("services", f"{LOCAL}services", node_part(NodeName(node)), service_part(name))
         kinds = (f"{LOCAL}service_kind.{kind}", f"service_kind.{kind}", f"kind_service_names.{kind}")
         self._indexes.raise_to(service.modify_index, *parts, *kinds)
 
@@ -469,14 +478,14 @@ class _Captured:
     def __iter__(self) -> Iterator[tuple[Node, NodeService | None, HealthCheck | None]]:
         for imported in self._imported:
             yield from imported
-        parts: dict[str, list[tuple[NodeService | None, HealthCheck | None]]] = {}
+        parts: dict[NodeName, list[tuple[NodeService | None, HealthCheck | None]]] = {}
         for instance in self._instances:
-            parts.setdefault(instance.node.lower(), []).append((instance.service, None))
+            parts.setdefault(NodeName(instance.node), []).append((instance.service, None))
         for check in self._checks:
-            parts.setdefault(check.node.lower(), []).append((None, check))
+            parts.setdefault(NodeName(check.node), []).append((None, check))
         for node in self._nodes:
             yield node, None, None
-            for service, node_check in parts.pop(node.node.lower(), ()):
+            for service, node_check in parts.pop(NodeName(node.node), ()):
                 yield node, service, node_check
 
 

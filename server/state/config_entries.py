@@ -5,16 +5,19 @@ The leader checks that an entry is consistent with the others, before the log (`
 
 from collections.abc import Callable, Hashable, Iterable
 from hashlib import blake2b
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 
 from mesh.intention_changes import apply_change, skip_check
 from mesh.intentions import WILDCARD
+from mesh.lookup import Lookup, bind_lookup
 from model.codec.wire import pack_builtins, to_wire
 from model.commands import Command, CommandType, Record
 from model.errors import RpcError
 from model.kinds import EntryKind
+from model.names import EntryKey, ServiceName
+from model.store import topics
 from model.store.tables import Indexes, Journal, Table
 from model.store.watches import Watch
 from model.structs.api_gateway import BoundAPIGatewayConfigEntry
@@ -27,6 +30,8 @@ from server.compat.releases import Release
 INDEX = "config-entries"
 MANY_INTENTIONS = 100
 """From this many intentions of one service, changes are prepared in a thread: with 1,000 it takes 40 ms."""
+
+Value = TypeVar("Value", bound=Hashable)
 
 
 def entry_name(entry: ConfigEntry) -> str:
@@ -49,13 +54,16 @@ def with_hash(entry: ConfigEntry) -> ConfigEntry:
     return msgspec.structs.replace(entry, hash=content_hash(entry))
 
 
-def _intention_keys(entry: Any) -> list[Hashable]:
-    """Return the index keys of intentions: their destination in lower case, their IDs, and whether there are many."""
-    if not isinstance(entry, ServiceIntentionsConfigEntry):
-        return []
-    sources = entry.sources or ()
-    ids = {source.legacy_id for source in sources} - {""}
-    return [("to", entry.name.lower()), ("many", len(sources) >= MANY_INTENTIONS), *ids]
+def entry_key(entry: ConfigEntry) -> EntryKey:
+    """Return the key under which an entry is stored."""
+    return EntryKey(kind_of(entry), entry_name(entry))
+
+
+def _index_intentions(
+    values_of: Callable[[ServiceIntentionsConfigEntry], Iterable[Value]],
+) -> Callable[[Any], Iterable[Value]]:
+    """Return the function of an index that only has `service-intentions` entries."""
+    return lambda entry: values_of(entry) if isinstance(entry, ServiceIntentionsConfigEntry) else ()
 
 
 class ConfigEntries:
@@ -71,11 +79,14 @@ class ConfigEntries:
         """An entry and its hash."""
         self.on_change: list[Callable[[int, str, str], None]] = []
         """Called with index, kind and name of an entry that was written or removed."""
-        self.rows: Table[Any] = Table(
-            journal,
-            lambda row: (kind_of(row), entry_name(row)),
-            kind=lambda r: (kind_of(r),),
-            intention=_intention_keys,
+        self.rows: Table[EntryKey, Any] = Table(journal, entry_key)
+        self._by_kind = self.rows.add_index(lambda row: (kind_of(row),))
+        self._by_destination = self.rows.add_index(_index_intentions(lambda row: (ServiceName(row.name),)))
+        self._by_intention_id = self.rows.add_index(
+            _index_intentions(lambda row: {source.legacy_id for source in row.sources or ()} - {""})
+        )
+        self._by_is_large = self.rows.add_index(
+            _index_intentions(lambda row: (len(row.sources or ()) >= MANY_INTENTIONS,))
         )
 
     def commands(self) -> list[Command]:
@@ -115,14 +126,22 @@ class ConfigEntries:
 
     def get(self, kind: str, name: str, watch: Watch | None = None) -> tuple[Any, int]:
         """Return the entry or None, and the index to wait from."""
+        key = EntryKey(kind, name)
         if watch is not None:
-            watch.track(("config", kind, name))
-        entry = self.rows.get((kind, name))
+            watch.track(topics.entry(key))
+        entry = self.rows.get(key)
         return entry, entry.modify_index if entry else self._indexes.get(INDEX)
 
-    def lookup(self, watch: Watch | None = None) -> Callable[[str, str], Any]:
-        """Return a function that finds entries by kind and name; it notes its reads on the watch."""
-        return lambda kind, name: self.get(kind, name, watch)[0]
+    def lookup(self, watch: Watch | None = None) -> Lookup:
+        """Return a function that finds entries by kind and name; it tracks its reads on the watch."""
+        if watch is None:
+            return bind_lookup(self.rows.get)
+
+        def find(key: EntryKey) -> Any:
+            watch.track(topics.entry(key))
+            return self.rows.get(key)
+
+        return bind_lookup(find)
 
     @property
     def index(self) -> int:
@@ -132,25 +151,25 @@ class ConfigEntries:
     def list_kind(self, kind: str = "", watch: Watch | None = None) -> tuple[list[Any], int]:
         """Return the entries of a kind, or of all kinds, and the index to wait from."""
         if watch is not None:
-            watch.track(("config", kind) if kind else ("config",))
-        return self.rows.find_by("kind", kind) if kind else self.rows.rows(), self._indexes.get(INDEX)
+            watch.track(topics.entries_of_kind(kind) if kind else topics.ENTRIES)
+        return self._by_kind.find(kind) if kind else self.rows.rows(), self._indexes.get(INDEX)
 
     def intentions_to(self, names: Iterable[str], watch: Watch | None = None) -> list[ServiceIntentionsConfigEntry]:
         """Return the entries with the intentions to some services, ignoring case, and to the wildcard."""
-        folded = dict.fromkeys((WILDCARD, *(name.lower() for name in names)))
+        folded = dict.fromkeys(map(ServiceName, (WILDCARD, *names)))
         if watch is not None:
-            watch.track(*(("intentions", name) for name in folded))
-        return [entry for name in folded for entry in self.rows.find_by("intention", ("to", name))]
+            watch.track(*map(topics.intentions_to, folded))
+        return [entry for name in folded for entry in self._by_destination.find(name)]
 
     def intentions_with_id(self, identifier: str) -> list[ServiceIntentionsConfigEntry]:
         """Return the entries that have an intention with this ID."""
-        return self.rows.find_by("intention", identifier)
+        return self._by_intention_id.find(identifier)
 
     def changed_by(self, change: IntentionMutation) -> list[ServiceIntentionsConfigEntry]:
         """Return the entries that a change of an intention can affect, by name."""
         entries = (
             *self.intentions_with_id(change.id),
-            self.rows.get((EntryKind.SERVICE_INTENTIONS, change.destination.name)),
+            self.rows.get(EntryKey(EntryKind.SERVICE_INTENTIONS, change.destination.name)),
         )
         return sorted(filter(None, entries), key=entry_name)
 
@@ -196,13 +215,10 @@ class ConfigEntries:
         return ConfigEntryRequest("upsert" if entry.sources else "delete", request.datacenter, entry, request.judged_at)
 
     def _check_by_earlier_rules(self, kind: str, name: str, entry: Any, datacenter: str) -> None:
-        def lookup(wanted_kind: str, wanted_name: str) -> Any:
-            return self.rows.get((wanted_kind, wanted_name))
-
-        earlier_rules.check_change(self._release(), lookup, self.rows.rows(), kind, name, entry, datacenter)
+        earlier_rules.check_change(self._release(), self.lookup(), self.rows.rows(), kind, name, entry, datacenter)
 
     def _has_large_entry(self) -> bool:
-        return self.rows.exists_by("intention", ("many", True))
+        return True in self._by_is_large
 
     def _prepare_change(self, request: IntentionRequest) -> None:
         """Prepare `change_intention` in a thread, while nothing else is written."""
@@ -218,7 +234,8 @@ class ConfigEntries:
 
     def put(self, index: int, entry: Any) -> None:
         """Write an entry; an existing one with the same content changes nothing and wakes no watch."""
-        old = self.rows.get((kind_of(entry), entry_name(entry)))
+        key = entry_key(entry)
+        old = self.rows.get(key)
         created = old.create_index if old else index
         if old is not None:
             # Servers that got the old entry from a Consul snapshot have a different hash for it.
@@ -232,17 +249,18 @@ class ConfigEntries:
             number = prepared[1] if prepared is not None and prepared[0] is entry else content_hash(entry)
             entry = msgspec.structs.replace(entry, hash=number)
         self.rows.put(msgspec.structs.replace(entry, create_index=created, modify_index=index))
-        self._mark_changed(index, kind_of(entry), entry_name(entry))
+        self._mark_changed(index, key)
 
     def delete(self, index: int, kind: str, name: str) -> None:
         """Remove an entry, if it exists."""
-        if self.rows.delete((kind, name)) is not None:
-            self._mark_changed(index, kind, name)
+        key = EntryKey(kind, name)
+        if self.rows.delete(key) is not None:
+            self._mark_changed(index, key)
 
-    def _mark_changed(self, index: int, kind: str, name: str) -> None:
+    def _mark_changed(self, index: int, key: EntryKey) -> None:
         self._indexes.set(index, INDEX)
-        self._journal.touch(("config",), ("config", kind), ("config", kind, name))
-        if kind == EntryKind.SERVICE_INTENTIONS:
-            self._journal.touch(("intentions", name.lower()))
+        self._journal.touch(topics.ENTRIES, topics.entries_of_kind(key.kind), topics.entry(key))
+        if key.kind == EntryKind.SERVICE_INTENTIONS:
+            self._journal.touch(topics.intentions_to(ServiceName(key.name)))
         for hook in self.on_change:
-            hook(index, kind, name)
+            hook(index, key.kind, key.name)

@@ -4,6 +4,7 @@ import msgspec
 
 from model.commands import Command, CommandType, Record
 from model.errors import RpcError
+from model.store import topics
 from model.store.tables import Indexes, Journal, Table
 from model.store.watches import Watch
 from model.structs.connect import CAConfiguration, CAConsulProviderState, CALeafRequest, CARequest, CARoot
@@ -21,9 +22,9 @@ class ConnectCa:
     def __init__(self, journal: Journal, indexes: Indexes) -> None:
         self._journal = journal
         self._indexes = indexes
-        self.roots: Table[CARoot] = Table(journal, lambda row: row.id)
-        self.configs: Table[CAConfiguration] = Table(journal, lambda row: "")
-        self.provider_states: Table[CAConsulProviderState] = Table(journal, lambda row: row.id)
+        self.roots: Table[str, CARoot] = Table(journal, lambda row: row.id)
+        self.configs: Table[str, CAConfiguration] = Table(journal, lambda row: "")
+        self.provider_states: Table[str, CAConsulProviderState] = Table(journal, lambda row: row.id)
 
     def commands(self) -> list[Command]:
         """The commands that change the CA, and the one that records an issued leaf."""
@@ -61,7 +62,7 @@ class ConnectCa:
     def list_roots(self, watch: Watch | None = None) -> tuple[list[CARoot], int]:
         """Return all roots, and the index to wait from."""
         if watch is not None:
-            watch.track((ROOTS,))
+            watch.track(topics.CA_ROOTS)
         return self.roots.rows(), self._indexes.get(ROOTS)
 
     def active_root(self) -> CARoot | None:
@@ -129,7 +130,7 @@ class ConnectCa:
         )
         self.configs.put(new)
         self._indexes.set(index, CONFIG)
-        self._journal.touch((CONFIG,), (ROOTS,))
+        self._journal.touch(topics.CA_ROOTS)
         return True
 
     def _set_roots(self, index: int, expected: int, roots: list[CARoot]) -> bool:
@@ -147,7 +148,7 @@ class ConnectCa:
             created = old.create_index if old is not None else index
             self.roots.put(msgspec.structs.replace(root, create_index=created, modify_index=index))
         self._indexes.set(index, ROOTS)
-        self._journal.touch((ROOTS,))
+        self._journal.touch(topics.CA_ROOTS)
         return True
 
     def put_provider_state(self, index: int, state: CAConsulProviderState) -> None:

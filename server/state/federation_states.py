@@ -5,6 +5,7 @@ import msgspec
 from model.codec.wire import to_wire
 from model.commands import Command, CommandType, Record
 from model.errors import RpcError
+from model.store import topics
 from model.store.tables import Indexes, Journal, Table
 from model.store.watches import Watch
 from model.structs.config_rpc import FederationState, FederationStateRequest
@@ -18,7 +19,7 @@ class FederationStates:
     def __init__(self, journal: Journal, indexes: Indexes) -> None:
         self._journal = journal
         self._indexes = indexes
-        self.rows: Table[FederationState] = Table(journal, lambda row: row.datacenter)
+        self.rows: Table[str, FederationState] = Table(journal, lambda row: row.datacenter)
 
     def commands(self) -> list[Command]:
         """The command that writes and deletes rows."""
@@ -44,7 +45,7 @@ class FederationStates:
     def list_all(self, watch: Watch | None = None) -> tuple[list[FederationState], int]:
         """Return all rows, sorted by datacenter, and the index to wait from."""
         if watch is not None:
-            watch.track((INDEX,))
+            watch.track(topics.FEDERATION_STATES)
         return self.rows.rows(), self._indexes.get(INDEX)
 
     def apply(self, index: int, request: FederationStateRequest) -> bool:
@@ -67,5 +68,5 @@ class FederationStates:
         else:
             raise RpcError(f"invalid federation state operation type: {request.op}")
         self._indexes.set(index, INDEX)
-        self._journal.touch((INDEX,))
+        self._journal.touch(topics.FEDERATION_STATES)
         return True

@@ -11,6 +11,12 @@ import msgspec
 
 from mesh.gateways.links import WILDCARD, compose_links
 from model.kinds import LINKING_KINDS, EntryKind, ServiceKind
+from model.names import ServiceName
+from model.store import topics
+from model.store.row_keys import (
+    LinkKey,
+    link_key,
+)
 from model.store.tables import Indexes, Journal, Table
 from model.store.watches import Watch
 from model.structs.catalog import GatewayService
@@ -20,7 +26,6 @@ from server.state.catalog import Catalog
 from server.state.config_entries import ConfigEntries
 
 INDEX = "gateway-services"
-_TOPIC = (INDEX,)
 DESTINATION = "destination"
 
 
@@ -32,33 +37,32 @@ class Gateways:
         self._indexes = indexes
         self._catalog = catalog
         self._entries = entries
-        self.rows: Table[GatewayService] = Table(
-            journal,
-            lambda row: (row.gateway.name, row.service.name, row.port),
-            gateway=lambda row: (row.gateway.name,),
-            service=lambda row: (row.service.name.lower(),),
+        self.rows: Table[LinkKey, GatewayService] = Table(
+            journal, lambda row: link_key(row.gateway.name, row.service.name, row.port)
         )
+        self._by_gateway = self.rows.add_index(lambda row: (row.gateway.name,))
+        self._by_service = self.rows.add_index(lambda row: (ServiceName(row.service.name),))
         catalog.on_service_change.append(self._on_service_change)
         entries.on_change.append(self._on_entry_change)
 
     def list_services(self, name: str, watch: Watch | None = None) -> tuple[list[GatewayService], int]:
         """Return the services behind a gateway, and the index to wait from."""
         if watch is not None:
-            watch.track(_TOPIC)
-        return self.rows.find_by("gateway", name), self._indexes.get(INDEX)
+            watch.track(topics.GATEWAY_LINKS)
+        return self._by_gateway.find(name), self._indexes.get(INDEX)
 
     def list_gateways(self, name: str, watch: Watch | None = None) -> list[GatewayService]:
         """Return the gateways in front of a service."""
         if watch is not None:
-            watch.track(_TOPIC)
-        return self.rows.find_by("service", name.lower())
+            watch.track(topics.GATEWAY_LINKS)
+        return self._by_service.find(ServiceName(name))
 
     def rebuild(self) -> None:
         """Rebuild all links after a restore; they get the indexes of their sources."""
         for kind in LINKING_KINDS:
             for entry in self._entries.list_kind(kind)[0]:
                 self._replace_links(entry.modify_index, entry.name, self._compute_links(entry))
-                for row in self.rows.find_by("gateway", entry.name):
+                for row in self._by_gateway.find(entry.name):
                     if not row.service_kind and self._appeared_after(row.service.name, entry.create_index):
                         self.rows.put(msgspec.structs.replace(row, service_kind="service"))
         for entry in self._entries.list_kind(EntryKind.SERVICE_DEFAULTS)[0]:
@@ -66,7 +70,7 @@ class Gateways:
 
     def _appeared_after(self, name: str, index: int) -> bool:
         """Return whether a service appeared after its gateway: then the link was labelled with its kind."""
-        instances = self._catalog.instances.find_by("kind_name", ("", name.lower()))
+        instances = self._catalog.named_instances("", name)
         return any(instance.service.create_index > index for instance in instances)
 
     def _on_entry_change(self, index: int, kind: str, name: str) -> None:
@@ -89,7 +93,7 @@ class Gateways:
     def _compute_links(self, entry: Any) -> list[GatewayService]:
         """Return the links of a gateway; those that a terminating gateway names explicitly get their kind at once."""
         destinations = self._external_destinations() if isinstance(entry, TerminatingGatewayConfigEntry) else set()
-        rows = compose_links(entry, sorted(self._plain_services() | destinations), self._in_mesh)
+        rows = compose_links(entry, sorted(self._plain_services() | destinations), self._catalog.is_in_mesh)
         return [
             msgspec.structs.replace(row, service_kind=self._kind_of(row.service.name))
             if row.gateway_kind == ServiceKind.TERMINATING_GATEWAY
@@ -109,7 +113,7 @@ class Gateways:
                 candidates = [name] if is_covered and name != SERVERS else []
                 new_links = [
                     msgspec.structs.replace(row, service_kind=kind_now)
-                    for row in compose_links(entry, candidates, self._in_mesh)
+                    for row in compose_links(entry, candidates, self._catalog.is_in_mesh)
                     if row.service.name == name
                 ]
                 if self._replace_links(index, entry.name, new_links, name):
@@ -119,10 +123,10 @@ class Gateways:
         self, index: int, gateway: str, new_links: Iterable[GatewayService], service_name: str = ""
     ) -> bool:
         """Replace the links of a gateway (and of one service, if named); return whether any changed."""
-        existing = {(row.service.name, row.port): row for row in self.rows.find_by("gateway", gateway)}
+        existing = {self.rows.key_of(row): row for row in self._by_gateway.find(gateway)}
         changed = False
         for row in new_links:
-            old = existing.pop((row.service.name, row.port), None)
+            old = existing.pop(self.rows.key_of(row), None)
             if old is None:
                 self.rows.put(msgspec.structs.replace(row, create_index=index, modify_index=index))
                 changed = True
@@ -134,18 +138,18 @@ class Gateways:
             if row != old:
                 self.rows.put(msgspec.structs.replace(row, modify_index=index))
                 changed = True
-        for (service, port), _ in existing.items():
-            if not service_name or service == service_name:
-                self.rows.delete((gateway, service, port))
+        for key, row in existing.items():
+            if not service_name or row.service.name == service_name:
+                self.rows.delete(key)
                 changed = True
         return changed
 
     def _mark_changed(self, index: int) -> None:
         self._indexes.set(index, INDEX)
-        self._journal.touch(_TOPIC)
+        self._journal.touch(topics.GATEWAY_LINKS)
 
     def _is_registered(self, name: str) -> bool:
-        return self._catalog.instances.exists_by("kind_name", ("", name.lower()))
+        return self._catalog.has_instances("", name)
 
     def _kind_of(self, name: str) -> str:
         """Return the kind of a name according to the catalog or an entry."""
@@ -157,7 +161,7 @@ class Gateways:
     def _label_destination(self, index: int, name: str) -> bool:
         """Mark on a service's links whether it is an external destination; return whether any changed."""
         kind = self._kind_of(name)
-        stale = [row for row in self.rows.find_by("service", name.lower()) if row.service_kind != kind]
+        stale = [row for row in self._by_service.find(ServiceName(name)) if row.service_kind != kind]
         stale = [row for row in stale if DESTINATION in (kind, row.service_kind)]
         for row in stale:
             self.rows.put(msgspec.structs.replace(row, service_kind=kind, modify_index=index))
@@ -166,7 +170,7 @@ class Gateways:
     def _link_destination(self, index: int, name: str) -> bool:
         """Update the wildcard links of terminating gateways to an external destination; return whether any changed."""
         is_destination = self._kind_of(name) == DESTINATION
-        was_destination = any(row.service_kind == DESTINATION for row in self.rows.find_by("service", name.lower()))
+        was_destination = any(row.service_kind == DESTINATION for row in self._by_service.find(ServiceName(name)))
         if self._is_registered(name) or not (is_destination or was_destination):
             return False  # Catalog services are linked as services.
         changed = False
@@ -174,7 +178,11 @@ class Gateways:
         for entry in self._entries.list_kind(EntryKind.TERMINATING_GATEWAY)[0]:
             listed_names = {service.name for service in entry.services or ()}
             if WILDCARD in listed_names and name not in listed_names:
-                rows = [row for row in compose_links(entry, candidates, self._in_mesh) if row.service.name == name]
+                rows = [
+                    row
+                    for row in compose_links(entry, candidates, self._catalog.is_in_mesh)
+                    if row.service.name == name
+                ]
                 new_links = [msgspec.structs.replace(row, service_kind=DESTINATION) for row in rows]
                 changed = self._replace_links(index, entry.name, new_links, name) or changed
         return changed
@@ -187,8 +195,5 @@ class Gateways:
             if entry.destination is not None
         }
 
-    def _in_mesh(self, name: str) -> bool:
-        return self._catalog.instances.exists_by("connect", name.lower())
-
     def _plain_services(self) -> set[str]:
-        return {row.service.service for row in self._catalog.instances.find_by("kind", "")} - {SERVERS}
+        return {row.service.service for row in self._catalog.instances_of_kind("")[0]} - {SERVERS}

@@ -9,6 +9,7 @@ import msgspec
 
 from model.commands import Command, CommandType, Record
 from model.errors import RpcError
+from model.store import topics
 from model.store.tables import Indexes, Journal, Table
 from model.store.watches import Watch
 from model.structs.peering import (
@@ -45,9 +46,10 @@ class Peerings:
         self._indexes = indexes
         self.on_removed: list[Callable[[int, str], None]] = []
         """Called with index and name of a peer that was deleted, or has ended the peering."""
-        self.rows: Table[Peering] = Table(journal, lambda row: row.id, name=lambda row: (row.name,))
-        self.secrets: Table[PeeringSecrets] = Table(journal, lambda row: row.peering_id)
-        self.bundles: Table[PeeringTrustBundle] = Table(journal, lambda row: row.peer_name)
+        self.rows: Table[str, Peering] = Table(journal, lambda row: row.id)
+        self._by_name = self.rows.add_index(lambda row: (row.name,))
+        self.secrets: Table[str, PeeringSecrets] = Table(journal, lambda row: row.peering_id)
+        self.bundles: Table[str, PeeringTrustBundle] = Table(journal, lambda row: row.peer_name)
 
     def commands(self) -> list[Command]:
         """The commands that write and delete peerings, and write trust bundles."""
@@ -91,20 +93,20 @@ class Peerings:
     def list_all(self, watch: Watch | None = None) -> tuple[list[Peering], int]:
         """Return all peerings, sorted by name, and the index to wait from."""
         if watch is not None:
-            watch.track((PEERINGS,))
+            watch.track(topics.PEERINGS)
         return sorted(self.rows, key=lambda row: row.name), self._indexes.get(PEERINGS)
 
     def find_by_name(self, name: str, watch: Watch | None = None) -> Peering | None:
         """Return the peering with a peer, whatever its state."""
         if watch is not None:
-            watch.track((PEERINGS,))
-        matches = self.rows.find_by("name", name)
+            watch.track(topics.PEERINGS)
+        matches = self._by_name.find(name)
         return matches[0] if matches else None
 
     def all_bundles(self, watch: Watch | None = None) -> tuple[list[PeeringTrustBundle], int]:
         """Return the trust bundles of all peers, and the index to wait from."""
         if watch is not None:
-            watch.track((BUNDLES,))
+            watch.track(topics.TRUST_BUNDLES)
         return self.bundles.rows(), self._indexes.get(BUNDLES)
 
     def write(self, index: int, request: PeeringWrite) -> None:
@@ -201,8 +203,8 @@ class Peerings:
 
     def _mark_changed(self, index: int) -> None:
         self._indexes.set(index, PEERINGS)
-        self._journal.touch((PEERINGS,))
+        self._journal.touch(topics.PEERINGS)
 
     def _mark_bundles_changed(self, index: int) -> None:
         self._indexes.set(index, BUNDLES)
-        self._journal.touch((BUNDLES,))
+        self._journal.touch(topics.TRUST_BUNDLES)

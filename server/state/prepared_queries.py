@@ -6,6 +6,7 @@ import msgspec
 
 from model.commands import Command, CommandType, Record
 from model.errors import RpcError
+from model.store import topics
 from model.store.tables import Indexes, Journal, Table
 from model.store.watches import Watch
 from model.structs.queries import PreparedQuery, PreparedQueryRequest
@@ -21,12 +22,9 @@ class Queries:
         self._journal = journal
         self._indexes = indexes
         self._session_exists = session_exists
-        self.rows: Table[PreparedQuery] = Table(
-            journal,
-            lambda row: row.id,
-            name=lambda row: (row.name.lower(),) if row.name else (),
-            session=lambda row: (row.session,) if row.session else (),
-        )
+        self.rows: Table[str, PreparedQuery] = Table(journal, lambda row: row.id)
+        self._by_name = self.rows.add_index(lambda row: (row.name.lower(),) if row.name else ())
+        self._by_session = self.rows.add_index(lambda row: (row.session,) if row.session else ())
 
     def commands(self) -> list[Command]:
         """The command that creates, updates and deletes queries."""
@@ -58,7 +56,7 @@ class Queries:
             raise RpcError(f'invalid session "{query.session}"')
         is_template = bool(query.template.type)
         if query.name:
-            if any(row.id != query.id for row in self.rows.find_by("name", query.name.lower())):
+            if any(row.id != query.id for row in self._by_name.find(query.name.lower())):
                 raise RpcError(f"name '{query.name}' aliases an existing query name")
             if query.name in self.rows:
                 raise RpcError(f"name '{query.name}' aliases an existing query ID")
@@ -77,23 +75,23 @@ class Queries:
 
     def delete_of_session(self, index: int, session_id: str) -> None:
         """Delete the queries of a session."""
-        for row in self.rows.find_by("session", session_id):
+        for row in self._by_session.find(session_id):
             self.delete(index, row.id)
 
     def _mark_changed(self, index: int, query_id: str) -> None:
         self._indexes.set(index, QUERIES)
-        self._journal.touch((QUERIES,), ("query", query_id.lower()))
+        self._journal.touch(topics.PREPARED_QUERIES, topics.prepared_query(query_id))
 
     def list_all(self, watch: Watch | None = None) -> tuple[list[PreparedQuery], int]:
         """Return all queries, and the index to wait from."""
         if watch is not None:
-            watch.track((QUERIES,))
+            watch.track(topics.PREPARED_QUERIES)
         return self.rows.rows(), self._indexes.get(QUERIES)
 
     def get(self, query_id: str, watch: Watch | None = None) -> tuple[PreparedQuery | None, int]:
         """Return a query by its ID, and the index to wait from."""
         if watch is not None:
-            watch.track(("query", query_id.lower()))
+            watch.track(topics.prepared_query(query_id))
         row = self.rows.get(query_id) or self.rows.get(query_id.lower())
         return row, row.modify_index if row else self._indexes.get(QUERIES)
 
@@ -108,7 +106,7 @@ class Queries:
                 raise RpcError("prepared query templates can only be resolved up by name, not by ID")
             return row
         name = name_or_id.lower()
-        exact = self.rows.find_by("name", name)
+        exact = self._by_name.find(name)
         if exact and not exact[0].template.type:
             return exact[0]
         best: PreparedQuery | None = None

@@ -9,6 +9,12 @@ from model.codec.wire import to_wire
 from model.commands import Command, CommandType, Record
 from model.errors import RpcError
 from model.go.json import JsonError, decode_json
+from model.names import NodeName
+from model.store import topics
+from model.store.row_keys import (
+    CoordinateKey,
+    coordinate_key,
+)
 from model.store.tables import Indexes, Journal, Table
 from model.store.watches import Watch
 from model.structs.coordinate import Coordinate
@@ -24,7 +30,6 @@ COORDINATES = "coordinates"
 RETENTION = "lictor-retention"
 """The key of the system metadata with the settings of `Retention`, as JSON."""
 METADATA = "system-metadata"
-AUTOPILOT = "autopilot-config"
 
 
 class Coordinates:
@@ -34,9 +39,8 @@ class Coordinates:
         self._journal = journal
         self._indexes = indexes
         self._has_node = has_node
-        self.rows: Table[Coordinate] = Table(
-            journal, lambda row: (row.node.lower(), row.segment), node=lambda row: (row.node.lower(),)
-        )
+        self.rows: Table[CoordinateKey, Coordinate] = Table(journal, lambda row: coordinate_key(row.node, row.segment))
+        self._by_node = self.rows.add_index(lambda row: (NodeName(row.node),))
 
     def commands(self) -> list[Command]:
         """None: a batch is a list, which the state machine decodes itself and passes to `put_all`."""
@@ -59,25 +63,25 @@ class Coordinates:
 
     def delete_node(self, index: int, node: str) -> None:
         """Delete the rows of a node."""
-        for row in self.rows.find_by("node", node.lower()):
-            self.rows.delete((node.lower(), row.segment))
+        for row in self._by_node.find(NodeName(node)):
+            self.rows.delete(coordinate_key(node, row.segment))
             self._mark_changed(index, node)
 
     def _mark_changed(self, index: int, node: str) -> None:
         self._indexes.set(index, COORDINATES)
-        self._journal.touch((COORDINATES,), ("coordinate", node.lower()))
+        self._journal.touch(topics.COORDINATES, topics.coordinate(NodeName(node)))
 
     def list_all(self, watch: Watch | None = None) -> tuple[list[Coordinate], int]:
         """Return all rows, and the index to wait from."""
         if watch is not None:
-            watch.track((COORDINATES,))
+            watch.track(topics.COORDINATES)
         return self.rows.rows(), self._indexes.get(COORDINATES)
 
     def list_of_node(self, node: str, watch: Watch | None = None) -> tuple[list[Coordinate], int]:
         """Return the rows of one node, and the index to wait from."""
         if watch is not None:
-            watch.track(("coordinate", node.lower()))
-        return self.rows.find_by("node", node.lower()), self._indexes.get(COORDINATES)
+            watch.track(topics.coordinate(NodeName(node)))
+        return self._by_node.find(NodeName(node)), self._indexes.get(COORDINATES)
 
 
 def is_valid(row: Coordinate) -> bool:
@@ -91,10 +95,8 @@ def is_valid(row: Coordinate) -> bool:
 class Autopilot:
     """Autopilot's configuration: one row, or none while the defaults apply."""
 
-    def __init__(self, journal: Journal, indexes: Indexes) -> None:
-        self._journal = journal
-        self._indexes = indexes
-        self.rows: Table[AutopilotConfig] = Table(journal, lambda row: "")
+    def __init__(self, journal: Journal) -> None:
+        self.rows: Table[str, AutopilotConfig] = Table(journal, lambda row: "")
 
     def commands(self) -> list[Command]:
         """The command that sets it."""
@@ -116,7 +118,6 @@ class Autopilot:
             return False
         created = old.create_index if old else index
         self.rows.put(msgspec.structs.replace(request.config, create_index=created, modify_index=index))
-        self._journal.touch((AUTOPILOT,))
         return True
 
 
@@ -127,7 +128,7 @@ class Metadata:
         self._journal = journal
         self._indexes = indexes
         self._on_retention = on_retention
-        self.rows: Table[SystemMetadataEntry] = Table(journal, lambda row: row.key)
+        self.rows: Table[str, SystemMetadataEntry] = Table(journal, lambda row: row.key)
 
     def commands(self) -> list[Command]:
         """The command that sets and deletes markers."""
@@ -144,13 +145,13 @@ class Metadata:
     def list_all(self, watch: Watch | None = None) -> tuple[list[SystemMetadataEntry], int]:
         """Return all rows, and the index to wait from."""
         if watch is not None:
-            watch.track((METADATA,))
+            watch.track(topics.METADATA)
         return self.rows.rows(), self._indexes.get(METADATA)
 
     def value(self, key: str, watch: Watch | None = None) -> str:
         """Return a marker, or "" when it is not set."""
         if watch is not None:
-            watch.track((METADATA,))
+            watch.track(topics.METADATA)
         row = self.rows.get(key)
         return row.value if row else ""
 
@@ -180,4 +181,4 @@ class Metadata:
         if request.entry.key == RETENTION:
             self._on_retention(index, self.retention())
         self._indexes.set(index, METADATA)
-        self._journal.touch((METADATA,))
+        self._journal.touch(topics.METADATA)

@@ -21,7 +21,7 @@ from model.structs.acl import ACLBindingRule, ACLRole, ACLToken
 from model.structs.api_gateway import BoundAPIGatewayConfigEntry
 from model.structs.config_rpc import ConfigEntryRequest, kind_of
 from model.structs.operator import SystemMetadataEntry
-from server.state.config_entries import entry_name
+from server.state.config_entries import entry_key, entry_name
 from server.state.store import Store
 
 PREFIX = "lictor/stash/"
@@ -100,13 +100,13 @@ def list_stashed(store: Store) -> list[SystemMetadataEntry]:
     return [row for row in store.metadata.rows.rows() if row.key.startswith(PREFIX)]
 
 
-def _locate(store: Store, row: Any) -> tuple[Table[Any], Any]:
+def _locate(store: Store, row: Any) -> tuple[Table[Any, Any], Any]:
     """Return the table of a row, and its key there."""
     if isinstance(row, ACLToken):
         return store.acl.tokens, row.accessor_id
     if isinstance(row, ACLRole | ACLBindingRule):
         return (store.acl.roles if isinstance(row, ACLRole) else store.acl.rules), row.id
-    return store.config_entries.rows, (kind_of(row), entry_name(row))
+    return store.config_entries.rows, entry_key(row)
 
 
 def plan_recovery(store: Store, stashed: SystemMetadataEntry) -> Recovery:

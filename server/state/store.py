@@ -43,7 +43,7 @@ class Store:
         self.sessions = Sessions(journal, indexes, self.catalog, self.kv, clock)
         self.coordinates = Coordinates(journal, indexes, self.catalog.has_node)
         self.queries = Queries(journal, indexes, lambda session_id: session_id in self.sessions.rows)
-        self.autopilot = Autopilot(journal, indexes)
+        self.autopilot = Autopilot(journal)
         self.acl = Acl(journal, indexes)
         self.config_entries = ConfigEntries(journal, indexes, self.catalog.release)
         self.connect_ca = ConnectCa(journal, indexes)
@@ -55,7 +55,7 @@ class Store:
             self.config_entries,
             self.virtual_ips,
             lambda: self.metadata.value("virtual-ips-term-gateway") == "true",
-            lambda gateway: self.gateways.rows.find_by("gateway", gateway),
+            lambda gateway: self.gateways.list_services(gateway)[0],
         )
         self.routed_addresses = RoutedAddresses(
             self.catalog, self.config_entries, self.virtual_ips, self._virtual_ips_enabled

@@ -7,6 +7,7 @@ import msgspec
 
 from mesh.gateways.links import WILDCARD
 from model.kinds import EntryKind, ServiceKind
+from model.names import ServiceName
 from model.structs.catalog import VIRTUAL_TAG, GatewayService, NodeService, ServiceAddress
 from model.structs.config_entries import TerminatingGatewayConfigEntry
 from server.compat.releases import Release
@@ -42,9 +43,9 @@ class TerminatingAddresses:
 
     def is_listed(self, service: str) -> bool:
         """Return whether any gateway's entry lists a service."""
-        key = service.lower()
+        key = ServiceName(service)
         return any(
-            key == name.lower()
+            key == ServiceName(name)
             for entry in self._entries.list_kind(EntryKind.TERMINATING_GATEWAY)[0]
             for name in self._listed_services(entry.name)
         )
@@ -75,7 +76,7 @@ class TerminatingAddresses:
             return
         services = self._listed_services(name)
         self._virtual_ips.assign_all(index, services)
-        for instance in self._catalog.instances.find_by("kind_name", (ServiceKind.TERMINATING_GATEWAY, name.lower())):
+        for instance in self._catalog.named_instances(ServiceKind.TERMINATING_GATEWAY, name):
             updated = msgspec.structs.replace(instance.service, meta=instance.service.meta or {})
             self._catalog.put_service(index, instance.node, updated)
         before = [
@@ -90,4 +91,4 @@ class TerminatingAddresses:
     def _needs_address(self, service: str) -> bool:
         if self._catalog.release() > Release.FIRST:
             return self._catalog.keeps_virtual_ip(service)
-        return self._catalog.instances.exists_by("connect", service.lower()) or self.is_listed(service)
+        return self._catalog.is_in_mesh(service) or self.is_listed(service)

@@ -125,12 +125,8 @@ def _read_kv(store: Store, op: TxnKVOp) -> list[TxnResult]:
 
 def _apply_node(store: Store, index: int, verb: str, node: Node) -> list[TxnResult]:
     catalog = store.catalog
-
-    def current() -> Node | None:
-        same_id = catalog.nodes.find_by("id", node.id.lower()) if node.id else []
-        return same_id[0] if same_id else catalog.nodes.get(node.node.lower())
-
-    existing = current()
+    same_id = catalog.nodes_with_id(node.id)
+    existing = same_id[0] if same_id else catalog.node(node.node)
     if verb == "get":
         if existing is None:
             raise RpcError(f'node "{node.node}" doesn\'t exist')
@@ -139,8 +135,7 @@ def _apply_node(store: Store, index: int, verb: str, node: Node) -> list[TxnResu
         if verb == "cas" and (existing.modify_index if existing else 0) != node.modify_index:
             raise RpcError(f'failed to set node "{node.node}", index is stale')
         catalog.put_node(index, node)
-        written = catalog.nodes.get(node.node.lower())
-        return [TxnResult(node=written)]
+        return [TxnResult(node=catalog.node(node.node))]
     if verb == "delete":
         catalog.delete_node(index, existing.node if existing else node.node)
         return []
@@ -154,8 +149,7 @@ def _apply_node(store: Store, index: int, verb: str, node: Node) -> list[TxnResu
 
 def _apply_service(store: Store, index: int, verb: str, node: str, service: NodeService) -> list[TxnResult]:
     catalog = store.catalog
-    key = (node.lower(), service.id)
-    existing = catalog.instances.get(key)
+    existing = catalog.instance(node, service.id)
     if verb == "get":
         if existing is None:
             raise RpcError(f'service "{service.id}" on node "{node}" doesn\'t exist')
@@ -164,7 +158,7 @@ def _apply_service(store: Store, index: int, verb: str, node: str, service: Node
         if verb == "cas" and (existing.service.modify_index if existing else 0) != service.modify_index:
             raise RpcError(f'failed to set service "{service.id}" on node "{node}", index is stale')
         catalog.put_service(index, node, service)
-        written = catalog.instances.get(key)
+        written = catalog.instance(node, service.id)
         return [TxnResult(service=written.service if written else None)]
     if verb == "delete":
         catalog.delete_service(index, node, service.id)

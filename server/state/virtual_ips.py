@@ -8,6 +8,13 @@ from collections.abc import Sequence
 import msgspec
 
 from model.commands import Command, CommandType, Record
+from model.store import topics
+from model.store.row_keys import (
+    FreeIpKey,
+    VirtualIpKey,
+    free_ip_key,
+    virtual_ip_key,
+)
 from model.store.tables import Indexes, Journal, Table
 from model.store.watches import Watch
 from model.structs.catalog import PeeredServiceName, ServiceRef
@@ -18,11 +25,7 @@ _TABLE = "service-virtual-ips"
 _MAX_OFFSET = 0x0FFFFFFE
 """The offset of the last address."""
 _MAPPED = b"\0" * 10 + b"\xff\xff"
-_MANUAL_TOPIC = ("virtual-ips-by-hand",)
-"""The topic of the services with manual addresses."""
-_PEER_TOPIC = ("virtual-ips-of-peers",)
-"""The topic of the peers' services with addresses."""
-_FIRST_PEER_KEY = ("\0", "")
+_FIRST_PEER_KEY = virtual_ip_key("\0", "")
 """The first key of peers' rows: this cluster's own have no peer."""
 
 
@@ -35,10 +38,10 @@ class VirtualIps:
     def __init__(self, journal: Journal, indexes: Indexes) -> None:
         self._journal = journal
         self._indexes = indexes
-        self.assigned: Table[ServiceVirtualIP] = Table(
-            journal, lambda row: (row.service.peer, row.service.service_name.name.lower())
+        self.assigned: Table[VirtualIpKey, ServiceVirtualIP] = Table(
+            journal, lambda row: virtual_ip_key(row.service.peer, row.service.service_name.name)
         )
-        self.free: Table[FreeVirtualIP] = Table(journal, lambda row: (row.is_counter, row.ip or b""))
+        self.free: Table[FreeIpKey, FreeVirtualIP] = Table(journal, lambda row: free_ip_key(row.is_counter, row.ip))
 
     def commands(self) -> list[Command]:
         """The command that assigns manual addresses; automatic ones come and go with registrations."""
@@ -46,7 +49,7 @@ class VirtualIps:
 
     def _assign_manually(self, index: int, request: AssignVirtualIPsRequest) -> AssignVirtualIPsResponse:
         """Assign manual addresses; each belongs to one service, the last to get it."""
-        row = self.assigned.get(("", request.service.lower()))
+        row = self.assigned.get(virtual_ip_key("", request.service))
         if row is None:
             return AssignVirtualIPsResponse()
         new_ips, unassigned = list(request.manual_vips or ()), []
@@ -61,7 +64,7 @@ class VirtualIps:
 
     def _set_manual_ips(self, index: int, row: ServiceVirtualIP, new_ips: list[str]) -> None:
         self.assigned.put(msgspec.structs.replace(row, manual_ips=new_ips or None, modify_index=index))
-        self._journal.touch(_MANUAL_TOPIC)
+        self._journal.touch(topics.MANUAL_VIRTUAL_IPS)
         self._mark_changed(index, row.service.service_name.name, row.service.peer)
 
     def records(self) -> list[Record]:
@@ -77,26 +80,27 @@ class VirtualIps:
 
     def address(self, service: str, watch: Watch | None = None, peer: str = "") -> str:
         """Return the address of a service, or "" when it has none."""
+        key = virtual_ip_key(peer, service)
         if watch is not None:
-            watch.track(("virtual-ip", peer, service.lower()))
-        row = self.assigned.get((peer, service.lower()))
+            watch.track(topics.virtual_ip(key))
+        row = self.assigned.get(key)
         return _format_ip(row.ip) if row else ""
 
     def manual_ips(self, service: str) -> list[str]:
         """Return the manual addresses of a service."""
-        row = self.assigned.get(("", service.lower()))
+        row = self.assigned.get(virtual_ip_key("", service))
         return list(row.manual_ips or ()) if row is not None else []
 
     def services_with_manual_ips(self, watch: Watch | None) -> tuple[list[str], int]:
         """Return the services with manual addresses, and the index at which addresses last changed."""
         if watch is not None:
-            watch.track(_MANUAL_TOPIC)
+            watch.track(topics.MANUAL_VIRTUAL_IPS)
         return [row.service.service_name.name for row in self.assigned if row.manual_ips], self.index
 
     def services_of_peers(self, watch: Watch | None) -> tuple[list[PeeredServiceName], int]:
         """Return the services of peers that have addresses, and the index at which addresses last changed."""
         if watch is not None:
-            watch.track(_PEER_TOPIC)
+            watch.track(topics.PEER_VIRTUAL_IPS)
         return [row.service for row in self.assigned.iter_range(_FIRST_PEER_KEY)], self.index
 
     @property
@@ -110,8 +114,8 @@ class VirtualIps:
 
     def assign_all(self, index: int, services: Sequence[str], peer: str = "") -> list[str]:
         """Return the addresses of many services, as `assign` does for one."""
-        keys = [(peer, service.lower()) for service in services]
-        new: dict[tuple[str, str], str] = {}
+        keys = [virtual_ip_key(peer, service) for service in services]
+        new: dict[VirtualIpKey, str] = {}
         for key, service in zip(keys, services, strict=True):
             if key not in self.assigned:
                 new.setdefault(key, service)
@@ -124,34 +128,34 @@ class VirtualIps:
 
     def release(self, index: int, service: str, peer: str = "") -> None:
         """Release a service's address, if it has one."""
-        row = self.assigned.delete((peer, service.lower()))
+        row = self.assigned.delete(virtual_ip_key(peer, service))
         if row is not None:
             self.free.put(FreeVirtualIP(ip=row.ip))
             if row.manual_ips:
-                self._journal.touch(_MANUAL_TOPIC)
+                self._journal.touch(topics.MANUAL_VIRTUAL_IPS)
             self._mark_changed(index, service, peer)
 
     def _allocate(self, count: int) -> list[bytes]:
         """Allocate `count` addresses, or as many as there are."""
         freed = list(itertools.islice((row.ip or b"" for row in self.free if not row.is_counter), count))
         for ip in freed:
-            self.free.delete((False, ip))
+            self.free.delete(free_ip_key(False, ip))
         if len(freed) == count:
             return freed
-        counter = next((row for row in self.free.iter_range((True, b""))), None)
+        counter = next((row for row in self.free.iter_range(free_ip_key(True, None))), None)
         start = _offset(counter.ip) + 1 if counter else 1
         end = min(start + count - len(freed), _MAX_OFFSET + 1)
         if end > start:
             if counter is not None:
-                self.free.delete((True, counter.ip or b""))
+                self.free.delete(free_ip_key(True, counter.ip))
             self.free.put(FreeVirtualIP(ip=_encode_ip(end - 1), is_counter=True))
         return freed + [_encode_ip(offset) for offset in range(start, end)]
 
     def _mark_changed(self, index: int, service: str, peer: str) -> None:
         self._indexes.set(index, _TABLE)
-        self._journal.touch(("virtual-ip", peer, service.lower()))
+        self._journal.touch(topics.virtual_ip(virtual_ip_key(peer, service)))
         if peer:
-            self._journal.touch(_PEER_TOPIC)
+            self._journal.touch(topics.PEER_VIRTUAL_IPS)
 
 
 def _encode_ip(offset: int) -> bytes:

@@ -18,7 +18,7 @@ from agent.http.middleware.audit_paths import find_token_id, hide_secrets
 from agent.http.routing import TEXT, ApiResponse
 from agent.http.transport.fast_path import Incoming, Outgoing
 from agent.telemetry.audit_log import AuditError, AuditLog, Event
-from model.acl.topics import ANONYMOUS_SECRET
+from model.acl.authorizer import ANONYMOUS_SECRET
 from model.errors import AUDIT_UNAVAILABLE, RpcError
 from model.go.durations import SECOND
 from model.go.errors import format_address

@@ -7,6 +7,7 @@ import msgspec
 from mesh.naming import DEFAULT_PARTITION, AgentIdentity
 from model.errors import CONNECT_NOT_ENABLED, RpcError
 from model.go.text import go_quote
+from model.names import NodeName
 from model.structs.acl import ACLNodeIdentity, ACLToken
 from model.structs.auto_config import AutoConfigRequest, AutoConfigResponse, AutoConfigTokens
 from model.structs.catalog_rpc import DCSpecificRequest
@@ -46,7 +47,7 @@ async def initial_configuration(context: Context, args: AutoConfigRequest) -> Au
         raise RpcError(f"Permission denied: Failed JWT authorization: {error}") from None
 
     def check(agent_identity: LeafIdentity) -> None:
-        if not isinstance(agent_identity, AgentIdentity) or agent_identity.node.lower() != args.node.lower():
+        if not isinstance(agent_identity, AgentIdentity) or NodeName(agent_identity.node) != NodeName(args.node):
             raise RpcError(f"the certificate request is not for the agent of node {args.node}")
 
     settings = msgspec.structs.replace(offer.settings(), node_name=args.node)

@@ -13,6 +13,7 @@ from model.commands import CommandType
 from model.errors import BOOTSTRAP_NOT_ALLOWED, TOKEN_NOT_FOUND, RpcError
 from model.go.durations import SECOND, format_duration
 from model.go.time import GoTime
+from model.names import AclName
 from model.store.watches import Watch
 from model.structs.acl import (
     ACLInitialTokenBootstrapRequest,
@@ -115,7 +116,7 @@ def list_tokens(context: Context, args: ACLTokenListRequest, watch: Watch | None
         and (not args.policy or any(link.id == args.policy for link in token.policies or ()))
         and (not args.role or any(link.id == args.role for link in token.roles or ()))
         and (not args.service_name or _has_service_identity(token, args.service_name))
-        and (not args.auth_method or token.auth_method.lower() == args.auth_method.lower())
+        and (not args.auth_method or AclName(token.auth_method) == AclName(args.auth_method))
     ]
     return ACLTokenListResponse(tokens=[_to_stub(token, authz) for token in matches], index=index)
 
@@ -177,7 +178,7 @@ async def create_token(context: Context, token: ACLToken, from_login: bool = Fal
     token = msgspec.structs.replace(
         token,
         accessor_id=accessor or generate_id(context, acl.tokens),
-        secret_id=secret or generate_id(context, acl.tokens.index("secret")),
+        secret_id=secret or generate_id(context, acl.tokens_by_secret),
         create_time=GoTime.from_unix_nanoseconds(now),
     )
     stored = await _store(context, msgspec.structs.replace(_with_expiration(context, token, now), modify_index=0))
@@ -352,7 +353,7 @@ async def bootstrap(context: Context, args: ACLInitialTokenBootstrapRequest) -> 
     reset_index = _consume_reset_index(context) if last_index else 0
     if last_index and not reset_index:
         raise RpcError(f"{BOOTSTRAP_NOT_ALLOWED} (reset index: {last_index})")
-    secret = custom_secret or generate_id(context, acl.tokens.index("secret"))
+    secret = custom_secret or generate_id(context, acl.tokens_by_secret)
     token = management_token(context.uuid(), secret, _BOOTSTRAP_TOKEN, context.now_nanoseconds())
     created = await propose(
         context, CommandType.ACL_BOOTSTRAP, ACLTokenBootstrapRequest(token=token, reset_index=reset_index)

@@ -1,7 +1,7 @@
 """Validation of names, IDs and links for access control. Pure; the errors are Consul's."""
 
 import re
-from collections.abc import Container, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 import msgspec
@@ -9,6 +9,7 @@ import msgspec
 from model.acl.identities import RESERVED_PREFIX
 from model.errors import ACL_DISABLED, RpcError
 from model.go.text import go_quote
+from model.store.tables import SecondaryIndex, Table
 from model.structs.acl import (
     ACLLink,
     ACLNodeIdentity,
@@ -70,7 +71,7 @@ def is_reserved(text: str) -> bool:
     return text.startswith(RESERVED_PREFIX)
 
 
-def generate_id(context: Context, existing: Container[Any]) -> str:
+def generate_id(context: Context, existing: Table[str, Any] | SecondaryIndex[str, Any]) -> str:
     """Generate a UUID that is neither in `existing` nor reserved."""
     while True:
         candidate = context.uuid()

@@ -76,7 +76,7 @@ async def register(context: Context, args: RegisterRequest) -> Empty:
     store = context.fsm.store
     if request.service is not None:
         require_service_write(store, authz, args.node, request.service)
-    if modifies_node(store.catalog.nodes.get(args.node.lower()), request):
+    if modifies_node(store.catalog.node(args.node), request):
         require_node_write(store, authz, args.node, args.id)
     for check in request.checks or ():
         require_known_check(context, check)
@@ -167,7 +167,7 @@ def list_services(context: Context, args: DCSpecificRequest, watch: Watch | None
 
     def to_service_nodes(selected: list[Instance]) -> list[ServiceNode]:
         # Hide nodes that the token may not read from filter expressions.
-        nodes = [catalog.nodes.get(row.node.lower()) if authz.node_read(row.node) else None for row in selected]
+        nodes = [catalog.node(row.node) if authz.node_read(row.node) else None for row in selected]
         return [flatten(node or Node(), row.service) for node, row in zip(nodes, selected, strict=True)]
 
     return Selection(
@@ -214,7 +214,7 @@ def service_nodes(context: Context, args: ServiceSpecificRequest, watch: Watch |
     tags = [] if args.connect else requested_tags(args)
 
     def is_requested(row: Instance) -> bool:
-        node = catalog.nodes.get(row.node.lower())
+        node = catalog.node(row.node)
         if (
             node is None
             or not matches_tags(row.service.tags, tags)
@@ -226,7 +226,7 @@ def service_nodes(context: Context, args: ServiceSpecificRequest, watch: Watch |
     def to_service_nodes(selected: list[Instance]) -> list[ServiceNode]:
         if args.merge_central_config:
             selected = rows_with_central_defaults(store, selected, watch)
-        nodes = [catalog.nodes.get(row.node.lower()) for row in selected]
+        nodes = [catalog.node(row.node) for row in selected]
         return [flatten(node, row.service) for node, row in zip(nodes, selected, strict=True) if node is not None]
 
     return Selection(

@@ -16,18 +16,8 @@ from server.state.store import Store
 
 def stored_node_name(store: Store, name: str) -> str:
     """Return a node's name as the catalog spells it; an unknown name is returned unchanged."""
-    node = store.catalog.nodes.get(name.lower())
+    node = store.catalog.node(name)
     return node.node if node is not None else name
-
-
-def stored_service_name(store: Store, name: str) -> str:
-    """Return a service's name as its instances spell it; unchanged if any has this spelling, or there are none."""
-    instances = store.catalog.instances
-    first = instances.first_by("name", name.lower())
-    if first is None or first.service.service == name:
-        return name
-    is_used = any(row.service.service == name for row in instances.find_by("name", name.lower()))
-    return name if is_used else first.service.service
 
 
 def require_node_write(store: Store, authz: Authorizer, name: str, node_id: str, is_removal: bool = False) -> None:
@@ -38,8 +28,7 @@ def require_node_write(store: Store, authz: Authorizer, name: str, node_id: str,
     authz.require("node", "write", name)
     if authz.allows_all:
         return
-    nodes = store.catalog.nodes
-    for stored in (nodes.get(name.lower()), *(nodes.find_by("id", node_id.lower()) if node_id else ())):
+    for stored in (store.catalog.node(name), *store.catalog.nodes_with_id(node_id)):
         if stored is None or stored.node == name:
             continue
         is_renamed = not is_removal and bool(node_id) and stored.id.lower() == node_id.lower()
@@ -66,7 +55,7 @@ def require_service_write(store: Store, authz: Authorizer, node: str, service: N
         authz.require("service", "write", existing.service.service)
     for name in service_names(service):
         if existing is None or name not in service_names(existing.service):
-            authz.require("service", "write", stored_service_name(store, name))
+            authz.require("service", "write", store.catalog.service_spelling(name))
     require_service_code(store, authz, node, service)
 
 

@@ -1,6 +1,7 @@
 """Coordinate: network coordinates of nodes."""
 
 from model.errors import RpcError
+from model.store.row_keys import coordinate_key
 from model.store.watches import Watch
 from model.structs.base import Empty
 from model.structs.catalog_rpc import DCSpecificRequest, NodeSpecificRequest
@@ -31,10 +32,10 @@ async def update(context: Context, args: CoordinateUpdateRequest) -> Empty:
         raise RpcError("incompatible coordinate")
     if not is_valid(row):
         raise RpcError("invalid coordinate")
-    if context.fsm.store.catalog.nodes.get(args.node.lower()) is None:
+    if not context.fsm.store.catalog.has_node(args.node):
         return Empty()  # It would not be written, and must not displace others in the batch.
     queued = context.coordinate_updates
-    key = (args.node.lower(), args.segment)
+    key = coordinate_key(args.node, args.segment)
     if key in queued or len(queued) < MAX_QUEUED:
         queued[key] = row
     return Empty()

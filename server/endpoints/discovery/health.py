@@ -1,9 +1,11 @@
 """Health: checks, and the instances of a service together with their checks."""
 
 from collections.abc import Mapping
+from typing import cast
 
 from model.errors import RpcError
 from model.kinds import EntryKind
+from model.names import ServiceName
 from model.store.watches import Watch
 from model.structs.catalog import CheckServiceNode, HealthCheck
 from model.structs.catalog_rpc import (
@@ -104,7 +106,7 @@ def service_nodes(context: Context, args: ServiceSpecificRequest, watch: Watch |
     catalog = store.catalog.for_peer(args.peer_name)
     rows: list[Instance]
     if args.ingress and args.peer_name:
-        rows, index = [], catalog.service_index(args.service_name)
+        rows, index = [], catalog.service_index(cast(ServiceName, args.service_name))  # As spelled, like the rule.
     elif args.ingress:
         find_gateways = api_gateway_instances if args.service_kind == EntryKind.API_GATEWAY else ingress_instances
         rows, index = find_gateways(store, args.service_name, watch)

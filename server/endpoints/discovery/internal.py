@@ -32,9 +32,8 @@ from server.state.catalog_tables import CatalogTables, Instance
 
 def _node_info(catalog: CatalogTables, node: Node, authz: Authorizer) -> tuple[NodeInfo, bool]:
     """Return a node with its services and checks, and whether the token hid some of them."""
-    key = node.node.lower()
-    services = [row.service for row in catalog.instances.find_by("node", key)]
-    checks = catalog.checks.find_by("node", key)
+    services = [row.service for row in catalog.instances_on(node.node)]
+    checks = catalog.checks_on(node.node)
     hidden = False
     if not authz.allows_all:
         all_rows = len(services) + len(checks)
@@ -131,12 +130,7 @@ def catalog_overview(context: Context, args: DCSpecificRequest, watch: Watch | N
     if not authorizer(context, args.token).allowed("operator", "read"):
         raise RpcError(f"{PERMISSION_DENIED}: token with AccessorID '' lacks permission 'operator:read'")
     catalog = context.fsm.store.catalog
-    nodes = [
-        _worst_status(
-            check.status for check in catalog.checks.find_by("node", node.node.lower()) if not check.service_id
-        )
-        for node in catalog.nodes
-    ]
+    nodes = [_worst_status(check.status for check in catalog.instance_checks(node.node, "")) for node in catalog.nodes]
     services: dict[str, list[str]] = {}
     for instance in catalog.with_checks(catalog.instances):
         if instance.service is not None:

@@ -10,6 +10,7 @@ from model.errors import PERMISSION_DENIED, QUERY_NOT_FOUND, RpcError
 from model.go.durations import DurationError, parse_duration
 from model.go.ip import is_same_ip
 from model.kinds import CRITICAL, PASSING
+from model.names import NodeName
 from model.store.watches import Watch
 from model.structs.catalog import CheckServiceNode
 from model.structs.catalog_rpc import DCSpecificRequest, QuerySource
@@ -179,7 +180,7 @@ def execute(context: Context, args: PreparedQueryExecuteRequest, watch: Watch | 
     source = _distance_source(store, service, args)
     nodes = sort_by_distance(store, source, nodes, [row.node.node if row.node else "" for row in nodes])
     if source.node:  # A node is nearest to itself, even without a coordinate.
-        nodes.sort(key=lambda row: row.node is None or row.node.node.lower() != source.node.lower())
+        nodes.sort(key=lambda row: row.node is None or NodeName(row.node.node) != NodeName(source.node))
     if args.limit > 0:
         nodes = nodes[: args.limit]
     return PreparedQueryExecuteResponse(

@@ -83,8 +83,7 @@ def find_node(store: Store, node_id: str, name: str) -> Node:
         raise CallError(Code.INVALID_ARGUMENT, "Node ID or name required to lookup the service")
     if node_id and not UUID.fullmatch(node_id):
         raise CallError(Code.INVALID_ARGUMENT, "the node ID is not a UUID")
-    nodes = store.catalog.nodes
-    node = next(iter(nodes.find_by("id", node_id.lower())), None) if node_id else nodes.get(name.lower())
+    node = next(iter(store.catalog.nodes_with_id(node_id)), None) if node_id else store.catalog.node(name)
     if node is None:
         raise CallError(Code.NOT_FOUND, "node not found")
     return node

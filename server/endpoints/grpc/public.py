@@ -9,12 +9,12 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from eventloop.backoff import pause_before_retry
-from model.acl.topics import RIGHTS_TOPIC, token_topic
 from model.errors import (
     ACL_NOT_FOUND,
     NO_LEADER,
     RpcError,
 )
+from model.store import topics
 from model.store.watches import Watch
 from rpc.grpc.server import Call, Method, coroutine
 from rpc.grpc.status import CallError, Code
@@ -46,7 +46,7 @@ def stream(context: Context, name: str, read: Callable[[Request, Watch], bytes])
                 await context.acl.prepare(request.token)
                 authorizer(context, request.token)
                 store, watch = context.fsm.store, Watch()
-                watch.track(RIGHTS_TOPIC, token_topic(request.token))
+                watch.track(topics.RIGHTS, topics.token_rights(request.token))
                 response = read(request, watch)
                 if response != last_response:
                     call.send(response)

@@ -2,9 +2,10 @@
 
 from itertools import islice
 
-from kv.history import HISTORY, KvHistory
+from kv.history import KvHistory
 from kv.keys import KEYS, TOMBSTONES
 from model.errors import HISTORY_UNAVAILABLE, RpcError
+from model.store import topics
 from model.store.watches import Watch
 from model.structs.kv import Author, DirEntry, IndexedDirEntries, IndexedKeyChanges, KeyChange, KeyHistoryRequest
 from server.endpoints.kv.keys import check_list_policy
@@ -21,7 +22,7 @@ def _open_history(context: Context, args: KeyHistoryRequest, watch: Watch | None
     else:
         authz.require("key", "read", args.key)
     if watch is not None:
-        watch.track(HISTORY)
+        watch.track(topics.KEY_HISTORY)
     if not history.max_bytes:
         raise RpcError(f"{HISTORY_UNAVAILABLE}: enable it with `lictor operator retention set -key-history=16MB`")
     return history, authz

@@ -9,6 +9,7 @@ from model.errors import RpcError, StaleCommand
 from model.go.durations import SECOND
 from model.go.time import GoTime
 from model.load import USAGE
+from model.store import topics
 from model.store.watches import Watch
 from model.structs.kv import Author, DirEntry, IndexedDirEntries, IndexedKeyList, KeyListRequest, KeyRequest, KVSRequest
 from server.compat.older_servers import find_older_servers, require_current_servers
@@ -106,7 +107,7 @@ def _list_prefix(store: Store, authz: Authorizer, prefix: str, watch: Watch | No
             # wait for one prefix after the other, as Spring's do, would otherwise see no change until their wait is
             # over.
             common_prefix = store.kv.entries.longest_common_prefix(prefix) if authz.key_read_below("") else ""
-            watch.track(("kv/", common_prefix))
+            watch.track(topics.prefix(common_prefix))
         return entries, index, False
     return *store.kv.with_prefix(prefix, watch, authz.key_read), True
 

@@ -35,7 +35,7 @@ async def update_check(context: Context, check: HealthCheck, passes: bool) -> No
 
 def has_session(context: Context, check: HealthCheck) -> bool:
     """Return whether the node of a check has the session that it names."""
-    sessions = context.fsm.store.sessions.rows.find_by("node", check.node.lower())
+    sessions, _ = context.fsm.store.sessions.for_node(check.node)
     return any(session.name == check.definition.session_name for session in sessions)
 
 

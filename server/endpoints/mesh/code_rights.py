@@ -44,8 +44,7 @@ def authorize_entry_code(store: Store, authz: Authorizer, entry: Any) -> Any:
 def _holds_keys(store: Store, name: str) -> bool:
     """Return whether a name is that of a gateway that holds other services' keys."""
     return any(
-        store.config_entries.get(kind, name)[0] is not None
-        or store.catalog.instances.exists_by("kind_name", (kind, name.lower()))
+        store.config_entries.get(kind, name)[0] is not None or store.catalog.has_instances(kind, name)
         for kind in KEY_HOLDING_KINDS
     )
 
@@ -59,7 +58,7 @@ def require_service_code(store: Store, authz: Authorizer, node: str, service: No
     code = code_of_proxy(service.proxy)
     if not code or authz.allowed("mesh", "write"):
         return
-    row = store.catalog.nodes.get(node.lower())
+    row = store.catalog.node(node)
     may_be_shared = row is not None and _SYNTHETIC_NODE in (row.meta or {}) and not is_marked(service.proxy.config)
     is_restricted = may_be_shared or service.kind in KEY_HOLDING_KINDS or is_enabled(store, RESTRICT_PROXY_CODE)
     if is_restricted and (added := code - _find_accepted_code(store, node, service)):

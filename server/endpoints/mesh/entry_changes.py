@@ -16,6 +16,7 @@ import msgspec
 from mesh.entries.graph import check_change
 from mesh.intention_changes import apply_change
 from mesh.intention_changes import check_change as check_intention
+from mesh.lookup import bind_lookup
 from model.commands import CommandType
 from model.errors import RpcError, StaleCommand
 from model.structs.config_entries import ServiceIntentionsConfigEntry
@@ -39,12 +40,10 @@ class _Entries:
 
     def __init__(self, entries: ConfigEntries) -> None:
         self._by_key = entries.rows.by_key()
+        self.lookup = bind_lookup(self._by_key.get)
 
     def __iter__(self) -> Iterator[Any]:
         return map(self._by_key.__getitem__, sorted(self._by_key))
-
-    def lookup(self, kind: str, name: str) -> Any:
-        return self._by_key.get((kind, name))
 
 
 async def write_entry(context: Context, request: ConfigEntryRequest) -> bool:

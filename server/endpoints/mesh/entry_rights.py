@@ -24,7 +24,6 @@ from model.structs.config_entries import (
 from model.structs.config_rpc import CONFIG_ENTRY_KINDS
 from model.structs.jwt import JWTProviderConfigEntry
 from model.structs.routing import ServiceResolverConfigEntry, ServiceRouterConfigEntry, ServiceSplitterConfigEntry
-from server.endpoints.discovery.catalog_rights import stored_service_name
 from server.endpoints.mesh.code_rights import authorize_entry_code
 from server.query.authorizer import Authorizer
 from server.state.config_entries import entry_name
@@ -87,7 +86,7 @@ def authorize_entry(store: Store, authz: Authorizer, entry: Any) -> Any:
 def require_destination(store: Store, authz: Authorizer, name: str) -> None:
     """Raise RpcError if new intentions would apply to a differently spelled service without permission for it."""
     if not authz.allows_all and store.config_entries.get(EntryKind.SERVICE_INTENTIONS, name)[0] is None:
-        authz.require("intention", "write", stored_service_name(store, name))
+        authz.require("intention", "write", store.catalog.service_spelling(name))
 
 
 def can_read(authz: Authorizer, kind: str, name: str) -> bool:

@@ -8,6 +8,7 @@ from mesh.intention_changes import find
 from model.errors import INTENTION_NOT_FOUND, PERMISSION_DENIED, RpcError
 from model.go.time import GoTime
 from model.kinds import EntryKind
+from model.store import topics
 from model.store.watches import Watch
 from model.structs.catalog import ServiceRef
 from model.structs.intentions import (
@@ -92,7 +93,7 @@ def get(context: Context, args: IntentionQueryRequest, watch: Watch | None) -> I
         _check_id(args.intention_id)
         entries = context.fsm.store.config_entries
         if watch is not None:
-            watch.track(("config", EntryKind.SERVICE_INTENTIONS))
+            watch.track(topics.entries_of_kind(EntryKind.SERVICE_INTENTIONS))
         intentions, index = logic.intentions_of(entries.intentions_with_id(args.intention_id)), entries.index
         matches = [intention for intention in intentions if intention.id == args.intention_id]
     if not matches:

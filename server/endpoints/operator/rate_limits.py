@@ -7,6 +7,7 @@ from model.errors import RpcError
 from model.go.durations import SECOND
 from model.kinds import EntryKind
 from model.load import USAGE
+from model.store import topics
 from model.store.watches import Watch
 from model.structs.config_entries import GlobalRateLimitConfigEntry
 from model.structs.config_rpc import ConfigEntryRequest
@@ -30,7 +31,7 @@ class EntryWatch(Watch):
 
     def __init__(self, fsm: Fsm, limits: RequestLimits) -> None:
         super().__init__()
-        self.track(("config", EntryKind.RATE_LIMIT))
+        self.track(topics.entries_of_kind(EntryKind.RATE_LIMIT))
         self._fsm = fsm
         self._limits = limits
         fsm.store.watches.add(self)  # Shared by all stores, including a restored one.

@@ -159,10 +159,10 @@ async def server_health(context: Context, args: DCSpecificRequest) -> AutopilotH
 async def autopilot_state(context: Context, args: DCSpecificRequest) -> AutopilotState:
     """Return autopilot's state; only available on the leader."""
     authorizer(context, args.token).require("operator", "read")
-    nodes = context.fsm.store.catalog.nodes
+    catalog = context.fsm.store.catalog
 
     def meta_of(name: str) -> dict[str, str] | None:
-        node = nodes.get(name.lower())
+        node = catalog.node(name)
         return node.meta if node is not None else None
 
     return context.autopilot.state(_leader_id(context), meta_of)

@@ -15,7 +15,7 @@ from agent.dns import packet_cache as module
 from agent.dns.answer import Resolver
 from agent.dns.packet_cache import PacketCache
 from agent.dns.records import MIN_TURNS
-from model.acl.topics import RIGHTS_TOPIC
+from model.store import topics
 from model.store.clock_cache import ClockCache
 from model.structs.catalog import HealthCheck, NodeService
 from server.query.dispatch import dispatch
@@ -211,7 +211,7 @@ async def test_changed_settings_and_permissions_take_effect() -> None:
     world.config = msgspec.structs.replace(world.config, dns=DnsConfig(service_ttl={"*": 9}))
     world.kept.reload(world.config)
     assert DNSRecord.parse(await world.ask_until_kept(packet)).rr[0].ttl == 9
-    world.server.store.watches.fire({RIGHTS_TOPIC})
+    world.server.store.watches.fire({topics.RIGHTS})
     assert world.kept.find(packet) is None
 
 

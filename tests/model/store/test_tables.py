@@ -4,7 +4,7 @@ from model.store.tables import Journal, Table
 
 
 def test_captured_rows_are_a_snapshot_in_key_order() -> None:
-    table: Table[tuple[str, int]] = Table(Journal(), lambda row: row[0])
+    table: Table[str, tuple[str, int]] = Table(Journal(), lambda row: row[0])
     for name in ("m", "b", "z", "a"):
         table.put((name, 1))
     captured = table.snapshot()

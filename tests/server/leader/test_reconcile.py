@@ -26,7 +26,7 @@ def test_a_node_that_registers_itself_meanwhile_keeps_its_meta_data() -> None:
     own = RegisterRequest(node="n1", id=NODE_ID, address="10.0.0.1", node_meta={"rack": "7"}, datacenter="dc1")
     machine.apply(5, 1, encode_command(CommandType.REGISTER, own))
     machine.apply(6, 1, encode_command(CommandType.REGISTER, wanted))
-    assert machine.store.catalog.nodes.get("n1").meta == {"rack": "7"}  # type: ignore[union-attr]
+    assert machine.store.catalog.node("n1").meta == {"rack": "7"}  # type: ignore[union-attr]
     assert machine.store.catalog.check("n1", SERF_CHECK_ID) is not None
     assert missing_registration(machine.store, MEMBER, "dc1") is None
 
@@ -38,7 +38,7 @@ def test_a_missing_node_is_created_and_a_moved_one_is_updated() -> None:
         wanted = missing_registration(machine.store, member, "dc1")
         assert wanted is not None
         machine.apply(index, 1, encode_command(CommandType.REGISTER, wanted))
-        assert machine.store.catalog.nodes.get("n1").address == address  # type: ignore[union-attr]
+        assert machine.store.catalog.node("n1").address == address  # type: ignore[union-attr]
 
 
 async def test_a_node_unknown_to_gossip_is_removed_only_after_a_delay() -> None:
@@ -50,14 +50,14 @@ async def test_a_node_unknown_to_gossip_is_removed_only_after_a_delay() -> None:
     await reconciler.reconcile_all([other])  # As after a restart, before all members are known.
     now = ABSENCE_TIMEOUT - 0.1
     await reconciler.reconcile_all([other])
-    assert server.store.catalog.nodes.get("n1") is not None
+    assert server.store.catalog.node("n1") is not None
     await reconciler.reconcile_all([MEMBER, other])
     now += ABSENCE_TIMEOUT
     await reconciler.reconcile_all([other])
-    assert server.store.catalog.nodes.get("n1") is not None, "its time began anew when it was seen"
+    assert server.store.catalog.node("n1") is not None, "its time began anew when it was seen"
     now += ABSENCE_TIMEOUT
     await reconciler.reconcile_all([other])
-    assert server.store.catalog.nodes.get("n1") is None and server.store.catalog.nodes.get("n2") is not None
+    assert server.store.catalog.node("n1") is None and server.store.catalog.node("n2") is not None
 
 
 async def test_a_node_whose_proxies_keep_running_stays_for_a_while() -> None:
@@ -77,14 +77,14 @@ async def test_a_node_whose_proxies_keep_running_stays_for_a_while() -> None:
     await stop()
     now += GRACE_PERIOD - 1
     await reconciler.reconcile_all([left])
-    assert catalog.nodes.get("n1") is not None
+    assert catalog.node("n1") is not None
     await stop()  # It came back meanwhile, so its timer restarts.
     now += GRACE_PERIOD
     await reconciler.reconcile_all([left])
-    assert catalog.nodes.get("n1") is None and reconciler.seconds_until_removal == math.inf
+    assert catalog.node("n1") is None and reconciler.seconds_until_removal == math.inf
     await stop()
     await reconciler.remove_member(left, is_reaped=True)
-    assert catalog.nodes.get("n1") is None
+    assert catalog.node("n1") is None
 
 
 async def test_an_agent_that_lost_its_data_replaces_its_old_node() -> None:
@@ -99,7 +99,7 @@ async def test_an_agent_that_lost_its_data_replaces_its_old_node() -> None:
     await reconciler.reconcile_member(
         Member("n1", "10.0.0.1", 8301, client_tags(new_id, "dc1", "1.16.4"), Status.ALIVE)
     )
-    node = server.store.catalog.nodes.get("n1")
+    node = server.store.catalog.node("n1")
     assert node is not None and node.id == new_id and not len(server.store.catalog.instances)
 
 

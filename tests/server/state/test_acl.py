@@ -7,12 +7,12 @@ from typing import Any
 import pytest
 
 from model.acl.hashes import policy_hash, role_hash, token_hash
-from model.acl.topics import RIGHTS_TOPIC, token_topic
 from model.codec.wire import pack, to_wire
 from model.commands import CommandType
 from model.errors import RpcError
 from model.go.time import GoTime
-from model.store.watches import Topic
+from model.store import topics
+from model.store.topics import Topic
 from model.structs.acl import (
     ACLAuthMethod,
     ACLAuthMethodBatchDeleteRequest,
@@ -189,7 +189,7 @@ def test_deleting_an_auth_method_deletes_its_rules_and_tokens(machine: AclMachin
     machine.token(0x21, auth_method="first")
     machine.token(0x22, auth_method="second")
     machine.token(0x23)
-    gone, stays = machine.noting(token_topic(uuid(0x1021))), machine.noting(token_topic(uuid(0x1022)))
+    gone, stays = machine.noting(topics.token_rights(uuid(0x1021))), machine.noting(topics.token_rights(uuid(0x1022)))
     both = ACLAuthMethodBatchDeleteRequest(auth_method_names=["FIRST", "none"])
     machine.apply(CommandType.ACL_AUTH_METHOD_DELETE, both)
     assert [row.accessor_id for row in machine.acl.all_tokens()[0]] == [uuid(0x22), uuid(0x23)]
@@ -207,9 +207,9 @@ def test_deleting_an_auth_method_deletes_its_rules_and_tokens(machine: AclMachin
 def test_every_permission_change_wakes_the_affected_watchers(machine: AclMachine) -> None:
     machine.token(0x21, (1,))
     own, another, anybody = (
-        machine.noting(token_topic(uuid(0x1021))),
-        machine.noting(token_topic(uuid(0x1022))),
-        machine.noting(RIGHTS_TOPIC),
+        machine.noting(topics.token_rights(uuid(0x1021))),
+        machine.noting(topics.token_rights(uuid(0x1022))),
+        machine.noting(topics.RIGHTS),
     )
     counts = lambda: (own.count, another.count, anybody.count)  # noqa: E731
     machine.token(0x21, (2,))
@@ -222,7 +222,7 @@ def test_every_permission_change_wakes_the_affected_watchers(machine: AclMachine
     assert counts() == (1, 0, 4)
     machine.apply(CommandType.ACL_TOKEN_DELETE, ACLTokenBatchDeleteRequest(token_ids=[uuid(0x21), uuid(0x99)]))
     assert counts() == (2, 0, 4)
-    assert token_topic("") == token_topic("anonymous")
+    assert topics.token_rights("") == topics.token_rights("anonymous")
 
 
 def test_a_failed_batch_leaves_nothing_behind(machine: AclMachine) -> None:

@@ -314,11 +314,11 @@ def test_no_reader_misses_a_change(ops: list[tuple[str, str, str, object]]) -> N
 def test_a_nodes_locality_is_kept_when_a_registration_omits_it() -> None:
     machine = Machine()
     machine.register("n1", locality=Locality(region="eu", zone="eu-1"))
-    first = machine.store.catalog.nodes.get("n1")
+    first = machine.store.catalog.node("n1")
     machine.register("n1")
-    assert machine.store.catalog.nodes.get("n1") == first, "as older agents register"
+    assert machine.store.catalog.node("n1") == first, "as older agents register"
     machine.register("n1", locality=Locality(region="eu", zone="eu-2"))
-    node = machine.store.catalog.nodes.get("n1")
+    node = machine.store.catalog.node("n1")
     assert node is not None
     assert node.locality == Locality(region="eu", zone="eu-2")
-    assert machine.restored().catalog.nodes.get("n1") == node
+    assert machine.restored().catalog.node("n1") == node

@@ -12,6 +12,8 @@ from model.codec.protobuf import bytes_field
 from model.codec.wire import WireError
 from model.commands import CommandType, encode_command
 from model.errors import RpcError
+from model.names import ServiceName
+from model.store import topics
 from model.store.watches import Watch
 from model.structs.catalog import NodeService
 from model.structs.catalog_rpc import RegisterRequest
@@ -71,7 +73,7 @@ def test_imported_services_are_not_among_the_local_ones() -> None:
     made.fsm.store.catalog.for_peer("east").service_instances("new", watch)
     made.register("new", "east")
     assert made.fsm.store.catalog.service_names()[1] == own, "blocking reads of the own services wait on"
-    assert ("service", "new") in watch.topics
+    assert topics.service(ServiceName("new")) in watch.topics
 
 
 def test_a_snapshot_keeps_peers_and_what_came_from_them() -> None:

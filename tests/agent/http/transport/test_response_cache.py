@@ -15,8 +15,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from agent.http.transport import response_cache as module
-from model.acl.topics import RIGHTS_TOPIC
 from model.metrics import METRICS
+from model.store import topics
 from model.structs.kv import DirEntry
 from rpc.replies import QUERIES, WouldBlock
 from server.query import state_cache
@@ -390,7 +390,7 @@ async def test_a_permission_change_clears_the_cache() -> None:
     await put(world, "a", b"1")
     world.ask("/v1/kv/a")
     made = world.replies.reads
-    world.server.store.watches.fire({RIGHTS_TOPIC})
+    world.server.store.watches.fire({topics.RIGHTS})
     world.ask("/v1/kv/a")
     assert world.replies.reads == made + 1
 

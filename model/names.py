@@ -1,0 +1,35 @@
+"""Names as values: the form in which tables, indexes and topics hold the name of a service, a node or an entry.
+
+Structs keep a name as it was spelled, since replies, certificates and ACL rules need that spelling. The catalog finds
+it regardless of case, so `ServiceName("Web") == ServiceName("web")`.
+
+The folding types exist for the type checker, which rejects a bare string where one of them is expected. At run time
+each is `str.lower` and returns a plain string: one registration folds some thirty names, and instances of a class
+would take several times as long to make, and more memory. So they cannot be used with `isinstance` or `|`.
+"""
+
+from typing import TYPE_CHECKING, NamedTuple, Self
+
+if TYPE_CHECKING:
+
+    class _Folded(str):
+        def __new__(cls, name: str, /) -> Self: ...
+
+    class ServiceName(_Folded):
+        """The name of a service, regardless of case. The IDs of its instances and checks are case-sensitive."""
+
+    class NodeName(_Folded):
+        """The name of a node, regardless of case."""
+
+    class AclName(_Folded):
+        """The name of a policy, a role or an auth method, regardless of case."""
+
+else:
+    ServiceName = NodeName = AclName = str.lower
+
+
+class EntryKey(NamedTuple):
+    """Identifies a configuration entry. Case matters: the log has always treated `Web` and `web` as two entries."""
+
+    kind: str
+    name: str

@@ -1,0 +1,180 @@
+"""Every topic that a read can track and a command can touch.
+
+A read that tracks another topic than its writer touches would never wake, and its cached reply would stay stale. So
+both sides take their topics from here, and no other module builds or inspects one.
+"""
+
+from collections.abc import Collection
+
+from model.acl.authorizer import ANONYMOUS_SECRET
+from model.names import EntryKey, NodeName, ServiceName
+from model.store.row_keys import VirtualIpKey
+
+Topic = tuple[str, ...]
+"""A kind, followed by the names that narrow it."""
+
+EVERYTHING: Topic = ("*",)
+"""Recorded when the whole state is replaced."""
+
+# Keys. A change wakes the watches on its key, and those on each prefix of it.
+
+_KEY, _PREFIX, _TREE = "kv", "kv/", "kv*"
+KEY_HISTORY: Topic = ("kv-history",)
+
+
+def key(name: str) -> Topic:
+    """Return the topic of one key."""
+    return _KEY, name
+
+
+def prefix(text: str) -> Topic:
+    """Return the topic that a read tracks for all keys with a prefix."""
+    return _PREFIX, text
+
+
+def tree(text: str) -> Topic:
+    """Return the topic that a command touches for all keys with a prefix, when they are too many to touch each."""
+    return _TREE, text
+
+
+def is_prefix(topic: Topic) -> bool:
+    """Return whether a topic was made by `prefix`."""
+    return topic[0] == _PREFIX
+
+
+def is_tree(topic: Topic) -> bool:
+    """Return whether a topic was made by `tree`."""
+    return topic[0] == _TREE
+
+
+def enclosing_prefixes(touched: Topic) -> list[Topic]:
+    """Return the topics of all prefixes of a key; none for a topic of another kind."""
+    if touched[0] != _KEY:
+        return []
+    name = touched[1]
+    return [(_PREFIX, name[:end]) for end in range(len(name) + 1)]
+
+
+def overlaps_tree(tracked: Topic, touched: Topic) -> bool:
+    """Return whether a tracked key or prefix has keys in common with a touched tree."""
+    if tracked[0] == _PREFIX and touched[1].startswith(tracked[1]):
+        return True
+    return tracked[0] in (_KEY, _PREFIX) and tracked[1].startswith(touched[1])
+
+
+def has_key_below(tracked: Collection[Topic], touched: Collection[Topic]) -> bool:
+    """Return whether a touched key begins with a tracked prefix."""
+    prefixes = tuple(topic[1] for topic in tracked if topic[0] == _PREFIX)
+    return bool(prefixes) and any(topic[0] == _KEY and topic[1].startswith(prefixes) for topic in touched)
+
+
+# Sessions
+
+SESSIONS: Topic = ("sessions",)
+
+
+def session(session_id: str) -> Topic:
+    """Return the topic of one session."""
+    return "session", session_id
+
+
+def node_sessions(name: NodeName) -> Topic:
+    """Return the topic of a node's sessions."""
+    return "node-sessions", name
+
+
+# The catalog. Imported nodes and services share their topics with this cluster's own.
+
+NODES: Topic = ("nodes",)
+SERVICES: Topic = ("services",)
+CHECKS: Topic = ("checks",)
+COORDINATES: Topic = ("coordinates",)
+GATEWAY_LINKS: Topic = ("gateway-services",)
+MANUAL_VIRTUAL_IPS: Topic = ("manual-virtual-ips",)
+PEER_VIRTUAL_IPS: Topic = ("peer-virtual-ips",)
+
+
+def node(name: NodeName) -> Topic:
+    """Return the topic of a node with its instances and checks."""
+    return "node", name
+
+
+def service(name: ServiceName) -> Topic:
+    """Return the topic of a service's instances, with their nodes and checks."""
+    return "service", name
+
+
+def connect(name: ServiceName) -> Topic:
+    """Return the topic of a service's proxies and native instances, with their nodes and checks."""
+    return "connect", name
+
+
+def service_kind(kind: str) -> Topic:
+    """Return the topic of all instances of a kind, with their nodes and checks."""
+    return "kind", kind
+
+
+def coordinate(name: NodeName) -> Topic:
+    """Return the topic of a node's network coordinates."""
+    return "coordinate", name
+
+
+def virtual_ip(row_key: VirtualIpKey) -> Topic:
+    """Return the topic of a service's virtual address."""
+    return "virtual-ip", *row_key
+
+
+# Configuration entries
+
+ENTRIES: Topic = ("config",)
+
+
+def entries_of_kind(kind: str) -> Topic:
+    """Return the topic of all entries of a kind."""
+    return "config", kind
+
+
+def entry(row_key: EntryKey) -> Topic:
+    """Return the topic of one entry."""
+    return "config", *row_key
+
+
+def intentions_to(name: ServiceName) -> Topic:
+    """Return the topic of the intentions with a destination."""
+    return "intentions", name
+
+
+# Access control. A reply depends on the rights of its token, besides its rows.
+
+RIGHTS: Topic = ("acl",)
+"""Touched by changes that may affect the rights of many tokens: policies, roles, a new default."""
+TOKENS: Topic = ("acl-tokens",)
+POLICIES: Topic = ("acl-policies",)
+ROLES: Topic = ("acl-roles",)
+AUTH_METHODS: Topic = ("acl-auth-methods",)
+BINDING_RULES: Topic = ("acl-binding-rules",)
+
+
+def token_rights(secret: str) -> Topic:
+    """Return the topic that is touched when the rights of one token change by its own row."""
+    return "acl", secret or ANONYMOUS_SECRET
+
+
+def token(accessor: str) -> Topic:
+    """Return the topic of a token's row."""
+    return "acl-token", accessor
+
+
+# The rest of the cluster's state
+
+CA_ROOTS: Topic = ("connect-ca-roots",)
+FEDERATION_STATES: Topic = ("federation-states",)
+METADATA: Topic = ("system-metadata",)
+PEERINGS: Topic = ("peering",)
+PREPARED_QUERIES: Topic = ("prepared-queries",)
+TRUST_BUNDLES: Topic = ("peering-trust-bundles",)
+
+
+def prepared_query(query_id: str) -> Topic:
+    """Return the topic of one prepared query; the case of its ID does not matter."""
+    return "query", query_id.lower()
