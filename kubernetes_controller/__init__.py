@@ -11,7 +11,6 @@
     peering, gateways             PeeringAcceptors and PeeringDialers; the Gateway API
     installed_gateways            mesh, ingress and terminating gateways: their registrations and permissions
     ownership                     owners for what is created here, so that uninstalling removes it
-    cluster                       the servers' HTTP API
     manifests                     everything as YAML (pure)
     controller                    puts it all together
 

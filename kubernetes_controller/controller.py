@@ -14,12 +14,13 @@ import msgspec
 from eventloop import memory
 from eventloop.tasks import Tasks
 from eventloop.watchdog import WATCHDOG
+from http_client.api.client import AsyncApiClient
+from http_client.api.protocol import ApiError
 from kubernetes_controller.client.api import KubernetesApi, KubernetesError
 from kubernetes_controller.client.events import EventRecorder
 from kubernetes_controller.client.informer import Informer
 from kubernetes_controller.client.leader_election import LeaderElector
 from kubernetes_controller.client.objects import EndpointSlice, Namespace, Pod, Service, ServiceAccount
-from kubernetes_controller.cluster import ClusterApi, ClusterError
 from kubernetes_controller.documents.sync import ConfigEntrySync
 from kubernetes_controller.documents.watches import Documents
 from kubernetes_controller.gateways.access import allow_gateways
@@ -81,7 +82,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 class Controller:
     """All parts of the controller."""
 
-    def __init__(self, api: KubernetesApi, cluster: ClusterApi, settings: Settings) -> None:
+    def __init__(self, api: KubernetesApi, cluster: AsyncApiClient, settings: Settings) -> None:
         self._api = api
         self._cluster = cluster
         self._settings = settings
@@ -254,7 +255,7 @@ async def _retry(work: Callable[[], Awaitable[T]]) -> T:
     while True:
         try:
             return await work()
-        except (KubernetesError, ClusterError) as error:
+        except (KubernetesError, ApiError) as error:
             if str(error) != last_error:
                 last_error = str(error)
                 log.warning("waiting for the API server or the cluster: error=%s", last_error)

@@ -10,9 +10,10 @@ import logging
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple
 
+from http_client.api.client import AsyncApiClient
+from http_client.api.protocol import ApiError
 from kubernetes_controller.client.informer import Key
 from kubernetes_controller.client.objects import Endpoint, EndpointSlice, Pod, Service
-from kubernetes_controller.cluster import ClusterApi, ClusterError
 from kubernetes_controller.pods.access_control import grant_role
 from kubernetes_controller.pods.annotations import PREFIX
 from kubernetes_controller.pods.identities import ServiceOwners
@@ -47,7 +48,7 @@ class _Gateway(NamedTuple):
 class InstalledGateways:
     """The gateways in our own namespace."""
 
-    def __init__(self, cluster: ClusterApi, identities: ServiceOwners, home: str) -> None:
+    def __init__(self, cluster: AsyncApiClient, identities: ServiceOwners, home: str) -> None:
         self._cluster = cluster
         self._identities = identities
         self._home = home
@@ -58,7 +59,7 @@ class InstalledGateways:
     async def compose_registrations(
         self, key: Key, service: Service | None, slices: Iterable[EndpointSlice], pod_of: Callable[[Key], Pod | None]
     ) -> tuple[Registrations, list[Problem]]:
-        """Return the registrations of the gateways behind a Service. Raises ClusterError.
+        """Return the registrations of the gateways behind a Service. Raises ApiError.
 
         Their roles are written first, since a Pod keeps the login that it makes once it is registered.
         """
@@ -86,7 +87,7 @@ class InstalledGateways:
     async def run(self, registered: asyncio.Event) -> None:
         """Keep the roles up to date until cancelled, once all Services have been `registered`."""
         await registered.wait()
-        index = ""
+        index = 0
         while True:
             try:
                 _, index = await self._cluster.blocking_get(
@@ -96,9 +97,9 @@ class InstalledGateways:
                     for gateway in list(self._gateways.values()):
                         await self._write_role(gateway)
                     await self._delete_unused_roles()
-            except ClusterError as error:
+            except ApiError as error:
                 log.warning("cannot update the permissions of gateways: error=%s", error)
-                index = ""
+                index = 0
                 await asyncio.sleep(RETRY_INTERVAL)
 
     @property

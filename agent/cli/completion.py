@@ -159,10 +159,12 @@ def complete_value(hint: str, current: str, flags: Flags) -> list[str]:
     fetch_names = NAMES.get(hint)
     if fetch_names is None:
         return []
-    from agent.cli.client import ApiClient, ApiError, CommandError
+    from agent.cli.client import create_client
+    from agent.cli.errors import CommandError
+    from http_client.api.protocol import ApiError
 
     try:
-        names = fetch_names(ApiClient(flags, timeout=REQUEST_TIMEOUT), current, flags)
+        names = fetch_names(create_client(flags, timeout=REQUEST_TIMEOUT), current, flags)
     except (ApiError, CommandError, TypeError, KeyError, AttributeError, ValueError):
         return []
     return [name for name in names if name.startswith(current)]

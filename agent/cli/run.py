@@ -106,7 +106,8 @@ def _run_command(name: str, command: Command, words: list[str]) -> int:
 
 def _format_error(command: Command, error: Exception) -> str | None:
     """Return the message for an expected error; None for an internal one."""
-    from agent.cli.errors import ApiError, CommandError
+    from agent.cli.errors import CommandError
+    from http_client.api.protocol import ApiError
 
     if isinstance(error, CommandError):
         return str(error)

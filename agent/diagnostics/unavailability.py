@@ -11,8 +11,6 @@ from gossip.core import Member, Status
 from model.errors import NO_LEADER, NO_SERVERS
 from model.go.errors import format_address
 
-REASON_HEADER = "X-Lictor-Reason"
-"""The HTTP response header that carries this line."""
 GOSSIP_PORT = 8301
 """The port of `retry_join` addresses without one."""
 

@@ -17,7 +17,7 @@ from typing import IO
 from urllib.parse import unquote_to_bytes
 
 from agent.config.settings import Limits
-from agent.diagnostics.unavailability import REASON_HEADER, is_unavailability
+from agent.diagnostics.unavailability import is_unavailability
 from agent.http.api import load_routes
 from agent.http.context import AgentContext
 from agent.http.middleware.audit import Auditor
@@ -46,6 +46,7 @@ from eventloop.cpu_time import account_for
 from eventloop.fairness import checkpoint
 from eventloop.offload import Unanswered
 from eventloop.watchdog import WORK
+from http_client.api.protocol import REASON_HEADER
 from model.durable_files import StorageError
 from model.errors import RpcError
 from model.load import LOCAL, Usage

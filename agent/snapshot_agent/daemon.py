@@ -13,11 +13,12 @@ from collections.abc import Awaitable, Coroutine
 from functools import partial
 from typing import Any, BinaryIO, NamedTuple
 
-from agent.cli.async_kv import HttpKv, run_in_daemon_thread
-from agent.cli.client import ApiClient, ApiError, CommandError
-from agent.cli.commands.operator.snapshot import download
+from agent.cli.async_kv import HttpKv
+from agent.cli.client import read_api_config
+from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, check_argument_count
 from agent.cli.output import fail
+from agent.cli.snapshot_files import download
 from agent.clouds.errors import CloudError
 from agent.diagnostics.snapshot_agents import ALIVE_CHECK, SAVING_CHECK
 from agent.snapshot_agent.login import Login, LoginClient
@@ -33,6 +34,9 @@ from agent.snapshot_agent.storage import (
 )
 from agent.telemetry.log_files import SyslogHandler
 from agent.telemetry.logs import LEVELS
+from eventloop.threads import run_detached
+from http_client.api.blocking import ApiClient
+from http_client.api.protocol import ApiError
 from kv.client import Lock, LockError
 from model.go.durations import SECOND
 from model.go.errors import go_text
@@ -66,13 +70,13 @@ def agent(flags: Flags) -> int:
     settings = read_settings(flags)
     _configure_logging(settings)
     connection = {flag: getattr(settings, key) for flag, key in CONNECTION.items()}
-    api_flags = Flags({**flags.values, **connection, "stale": False}, [], [])
-    reader_flags = Flags({**api_flags.values, "stale": settings.snapshot.stale}, [], [])
+    config = read_api_config({**flags.values, **connection, "stale": False})
+    reader_config = config._replace(params={**config.params, "stale": settings.snapshot.stale})
     if not settings.login.auth_method:
-        return _run(settings, ApiClient(api_flags), ApiClient(reader_flags))
-    login = Login(settings.login, api_flags)
+        return _run(settings, ApiClient(config), ApiClient(reader_config))
+    login = Login(settings.login, config)
     try:
-        return _run(settings, LoginClient(api_flags, login), LoginClient(reader_flags, login))
+        return _run(settings, LoginClient(config, login), LoginClient(reader_config, login))
     finally:
         login.log_out()
 
@@ -142,7 +146,7 @@ class SnapshotSaver:
 
     def save(self, snapshot_id: int, keys: list[str]) -> list[Coroutine[None, None, Outcome]]:
         """Start taking a snapshot. Returns one coroutine per store, which stores it and deletes the old ones."""
-        files = asyncio.ensure_future(run_in_daemon_thread(partial(self._download, keys)))
+        files = run_detached(partial(self._download, keys))
 
         async def save_in(key: str) -> Outcome:
             try:
@@ -157,7 +161,7 @@ class SnapshotSaver:
                     return self._store(key, snapshot_id, file)
 
             try:
-                return await run_in_daemon_thread(store)
+                return await run_detached(store)
             finally:
                 self.retrying.pop(key, None)
 
@@ -336,7 +340,7 @@ class _SnapshotDaemon:
                 self._jobs[key] = _Job(task, time.monotonic(), False)
 
     async def _list(self, schedule: Schedule, key: str) -> None:
-        listing = await run_in_daemon_thread(partial(self._saver.list_snapshots, key))
+        listing = await run_detached(partial(self._saver.list_snapshots, key))
         schedule.record_listing(key, listing, time.time_ns())
 
     async def _finish(self, schedule: Schedule, key: str, snapshot_id: int, saving: Awaitable[Outcome]) -> None:
@@ -435,7 +439,7 @@ class _Registration:
     async def _put(self, path: str, body: dict[str, Any] | None = None) -> None:
         path, _, flag = path.partition("?")
         params = {flag: True} if flag else {}
-        await run_in_daemon_thread(partial(self._api.call, "PUT", f"/v1/agent/{path}", params, body))
+        await run_detached(partial(self._api.call, "PUT", f"/v1/agent/{path}", params, body))
 
     async def remove(self) -> None:
         """Remove the service."""

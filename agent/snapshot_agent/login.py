@@ -3,13 +3,14 @@
 import contextlib
 import logging
 import threading
-from collections.abc import Iterator, Mapping
-from typing import Any, BinaryIO
+from collections.abc import Iterator
+from typing import BinaryIO
 
-from agent.cli.client import ApiClient, ApiError, CommandError
-from agent.cli.commands.acl.login import read_bearer_token
-from agent.cli.flags import Flags
+from agent.cli.client import read_bearer_token
+from agent.cli.errors import CommandError
 from agent.snapshot_agent.settings import LoginSettings
+from http_client.api.blocking import ApiClient
+from http_client.api.protocol import ApiConfig, ApiError, Params
 from http_client.blocking import Response
 from model.errors import ACL_NOT_FOUND
 
@@ -21,9 +22,9 @@ LOGOUT_TIMEOUT = 10.0
 class Login:
     """The token of an auth method, shared by threads. `token` is "" until the first login."""
 
-    def __init__(self, settings: LoginSettings, connection: Flags) -> None:
+    def __init__(self, settings: LoginSettings, config: ApiConfig) -> None:
         self._settings = settings
-        self._connection = connection
+        self._config = config
         self._lock = threading.Lock()
         self.token = ""
 
@@ -39,7 +40,7 @@ class Login:
                 file = settings.bearer_token_file
                 credential = read_bearer_token(file) if file else settings.bearer_token
                 body = {"AuthMethod": settings.auth_method, "BearerToken": credential, "Meta": settings.meta}
-                self.token = ApiClient(self._connection).call("POST", "/v1/acl/login", body=body)["SecretID"]
+                self.token = ApiClient(self._config).call("POST", "/v1/acl/login", body=body)["SecretID"]
             except (ApiError, CommandError) as error:
                 raise ApiError(f"cannot log in with the auth method {settings.auth_method}: {error}") from None
             log.info("Logged in with the auth method %s", settings.auth_method)
@@ -47,16 +48,15 @@ class Login:
     def log_out(self) -> None:
         """Delete the token, if there is one and the cluster responds."""
         if self.token:
-            flags = Flags({**self._connection.values, "token": self.token, "token-file": ""}, [], [])
             with contextlib.suppress(ApiError):
-                ApiClient(flags, timeout=LOGOUT_TIMEOUT).call("POST", "/v1/acl/logout")
+                ApiClient(self._config, LOGOUT_TIMEOUT).with_token(self.token).call("POST", "/v1/acl/logout")
 
 
 class LoginClient(ApiClient):
     """Sends requests with the token of a login, and logs in again when it has expired or was deleted."""
 
-    def __init__(self, flags: Flags, login: Login) -> None:
-        super().__init__(flags)
+    def __init__(self, config: ApiConfig, login: Login) -> None:
+        super().__init__(config)
         self._login = login
 
     @property
@@ -66,15 +66,15 @@ class LoginClient(ApiClient):
 
     @contextlib.contextmanager
     def open(
-        self, method: str, path: str, params: Mapping[str, Any] | None = None, body: bytes | BinaryIO | None = None
+        self, method: str, path: str, params: Params | None = None, body: bytes | BinaryIO | None = None
     ) -> Iterator[Response]:
         """Send a request; if its token is unknown, log in and retry once. The body must not be a file."""
         self._login.replace("")
         token = self.token
-        with super().open(method, path, params, body) as response:
+        with self.with_token(token).open(method, path, params, body) as response:
             if response.status != 403 or ACL_NOT_FOUND.encode() not in response.peek():
                 yield response
                 return
         self._login.replace(token)
-        with super().open(method, path, params, body) as response:
+        with self.with_token(self.token).open(method, path, params, body) as response:
             yield response

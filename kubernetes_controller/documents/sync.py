@@ -16,11 +16,12 @@ from typing import Any, NamedTuple
 import msgspec
 
 from eventloop.fairness import checkpoint
+from http_client.api.client import AsyncApiClient
+from http_client.api.protocol import ApiError
 from kubernetes_controller.client.api import KubernetesError
 from kubernetes_controller.client.events import EventRecorder
 from kubernetes_controller.client.informer import Informer
 from kubernetes_controller.client.objects import Pod, Resource, Service
-from kubernetes_controller.cluster import ClusterApi, ClusterError
 from kubernetes_controller.documents.cluster_names import (
     ClusterNames,
     check_ownership,
@@ -70,7 +71,7 @@ class ConfigEntrySync:
     def __init__(
         self,
         documents: Documents,
-        cluster: ClusterApi,
+        cluster: AsyncApiClient,
         events: EventRecorder,
         services: Informer[Service],
         owner_of: OwnerLookup,
@@ -151,7 +152,7 @@ class ConfigEntrySync:
                 try:
                     if not await self._sync(has_changed):
                         pause = RETRY_INTERVAL
-                except (ClusterError, KubernetesError) as error:
+                except (ApiError, KubernetesError) as error:
                     log.warning("cannot update the configuration entries: error=%s", error)
                     pause = RETRY_INTERVAL
                     self._last_sync = None, 0.0  # Force a retry of the local changes.
@@ -297,9 +298,9 @@ class ConfigEntrySync:
             return self._submitted[1]
         reply = await self._cluster.put("/v1/config-documents", msgspec.Raw(submission.body))
         if "Changes" not in reply:
-            raise ClusterError(
-                400,
+            raise ApiError(
                 "; ".join(problem["Reason"] for problem in reply["Problems"][:MAX_LOGGED_REASONS]),
+                400,
             )
         for change in reply["Changes"]:
             await checkpoint()
@@ -335,7 +336,7 @@ class ConfigEntrySync:
             body = {"Service": name, "ManualVIPs": [addresses[name]] if name in addresses else []}
             try:
                 is_found = (await self._cluster.put("/v1/internal/service-virtual-ip", body))["Found"]
-            except ClusterError as error:
+            except ApiError as error:
                 if error.status == 0:
                     raise
                 log.warning("cannot set the virtual address of a service: service=%s error=%s", name, error)

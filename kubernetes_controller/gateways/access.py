@@ -1,6 +1,6 @@
 """Lets gateways log in: their account may act as any gateway, and read the services behind them."""
 
-from kubernetes_controller.cluster import ClusterApi
+from http_client.api.client import AsyncApiClient
 from kubernetes_controller.gateways.deployments import ACCOUNT
 from kubernetes_controller.gateways.objects import SERVICE_PREFIX
 from kubernetes_controller.pods.access_control import grant_role
@@ -13,6 +13,6 @@ mesh = "read"
 """
 
 
-async def allow_gateways(cluster: ClusterApi, method: str, namespace: str) -> None:
-    """Write the policy, the role and the binding rule. Raises ClusterError."""
+async def allow_gateways(cluster: AsyncApiClient, method: str, namespace: str) -> None:
+    """Write the policy, the role and the binding rule. Raises ApiError."""
     await grant_role(cluster, method, (namespace, ACCOUNT), ACCOUNT, "Gateways of the Gateway API", _RULES)

@@ -8,15 +8,15 @@ import asyncio
 import logging
 from collections.abc import Iterator
 from typing import Any, TypeVar
-from urllib.parse import quote
 
 import msgspec
 
+from http_client.api.client import AsyncApiClient
+from http_client.api.protocol import ApiError, join_path
 from kubernetes_controller.client.api import KubernetesApi, KubernetesError
 from kubernetes_controller.client.informer import Informer, Key
 from kubernetes_controller.client.objects import Resource, timestamp
 from kubernetes_controller.client.work_queue import WorkQueue
-from kubernetes_controller.cluster import ClusterApi, ClusterError
 from kubernetes_controller.documents.definitions import PEERING_KINDS
 from kubernetes_controller.documents.watches import Documents, document_path, synced_status
 from kubernetes_controller.peering import plan
@@ -38,7 +38,7 @@ class PeeringSync:
     """Syncs documents to peerings, one peer's name at a time."""
 
     def __init__(
-        self, api: KubernetesApi, cluster: ClusterApi, documents: Documents, kubernetes: str, enabled: bool
+        self, api: KubernetesApi, cluster: AsyncApiClient, documents: Documents, kubernetes: str, enabled: bool
     ) -> None:
         """`kubernetes` identifies this Kubernetes cluster.
 
@@ -92,11 +92,11 @@ class PeeringSync:
 
     async def _follow_peerings(self) -> None:
         """Compare all peers whenever a peering changes, and periodically."""
-        index = ""
+        index = 0
         while True:
             try:
                 rows, index = await self._cluster.blocking_get("/v1/peerings", index, RESYNC_INTERVAL)
-            except ClusterError as error:
+            except ApiError as error:
                 log.warning("cannot read the peerings: error=%s", error)
                 await asyncio.sleep(RETRY_INTERVAL)
                 continue
@@ -137,7 +137,7 @@ class PeeringSync:
         peer = current.metadata.name
         try:
             status = await self._apply(plan.parse_request(current))
-        except (Refused, ClusterError, KubernetesError) as error:
+        except (Refused, ApiError, KubernetesError) as error:
             text = " ".join(dict.fromkeys(map(str.strip, str(error).splitlines()))).strip()  # Deduplicate retries.
             await self._report(current, text, await self._state(peer))
             raise Refused(text) from None
@@ -157,10 +157,10 @@ class PeeringSync:
         body = {"PeerName": peer, "Meta": {plan.OWNER: plan.owner(request, kubernetes)}}
         token = request.token_in(secret)
         if step is Step.GENERATE:
-            token = (await self._cluster.call("POST", "/v1/peering/token", body))["PeeringToken"]
+            token = (await self._cluster.call("POST", "/v1/peering/token", body=body))["PeeringToken"]
             log.info("generated a peering token: peer=%s", peer)
         elif step is Step.ESTABLISH:
-            await self._cluster.call("POST", "/v1/peering/establish", {**body, "PeeringToken": token})
+            await self._cluster.call("POST", "/v1/peering/establish", body={**body, "PeeringToken": token})
             log.info("established a peering: peer=%s", peer)
         if request.accepts and (
             step is Step.GENERATE or secret is None or plan.WRITTEN_FOR not in secret.metadata.annotations
@@ -182,7 +182,7 @@ class PeeringSync:
         await self._delete_secrets(peer)
 
     async def _delete_peering(self, peer: str) -> None:
-        await self._cluster.call("DELETE", f"/v1/peering/{quote(peer, safe='')}")
+        await self._cluster.call("DELETE", join_path("/v1/peering", peer))
         log.info("deleted a peering: peer=%s", peer)
 
     async def _delete_secrets(self, peer: str, but: Key | None = None) -> None:
@@ -192,14 +192,14 @@ class PeeringSync:
                 await self._api.delete(_secret_path(secret.metadata.key))
 
     async def _peering(self, peer: str) -> Peering | None:
-        row = await self._cluster.get(f"/v1/peering/{quote(peer, safe='')}")
+        row = await self._cluster.get(join_path("/v1/peering", peer))
         return None if row is None else msgspec.convert(row, Peering)
 
     async def _state(self, peer: str) -> dict[str, Any]:
         """Return the status field with the peering's state; empty while the servers cannot provide it."""
         try:
             peering = await self._peering(peer)
-        except ClusterError:
+        except ApiError:
             return {}
         return {"state": None if peering is None else peering.state}
 

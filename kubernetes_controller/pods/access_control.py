@@ -7,7 +7,8 @@ upgrades take effect and deleted objects are restored.
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from kubernetes_controller.cluster import ClusterApi, ClusterError
+from http_client.api.client import AsyncApiClient
+from http_client.api.protocol import ApiError
 
 _DNS_POLICY = "lictor-dns"
 _ANONYMOUS_TOKEN = "00000000-0000-0000-0000-000000000002"
@@ -34,19 +35,19 @@ def load_reviewer(directory: Path, url: str) -> Reviewer:
     return Reviewer(url, (directory / "ca.crt").read_text(), (directory / "token").read_text().strip())
 
 
-async def is_acl_enabled(cluster: ClusterApi) -> bool:
-    """Return whether ACLs are enabled in the cluster. Raises ClusterError when it cannot be reached."""
+async def is_acl_enabled(cluster: AsyncApiClient) -> bool:
+    """Return whether ACLs are enabled in the cluster. Raises ApiError when it cannot be reached."""
     try:
         await cluster.get("/v1/acl/token/self")
-    except ClusterError as error:
+    except ApiError as error:
         if "ACL support disabled" in str(error):
             return False
         raise
     return True
 
 
-async def allow_logins(cluster: ClusterApi, name: str, kubernetes: str, reviewer: Reviewer) -> None:
-    """Write the auth method `name` of the Kubernetes cluster `kubernetes`. Raises ClusterError."""
+async def allow_logins(cluster: AsyncApiClient, name: str, kubernetes: str, reviewer: Reviewer) -> None:
+    """Write the auth method `name` of the Kubernetes cluster `kubernetes`. Raises ApiError."""
     method = {
         "Name": name,
         "Type": "kubernetes",
@@ -57,10 +58,10 @@ async def allow_logins(cluster: ClusterApi, name: str, kubernetes: str, reviewer
     if existing is None:
         await cluster.put("/v1/acl/auth-method", method)
     elif existing["Description"] != method["Description"] and not _is_former(existing, reviewer):
-        raise ClusterError(
-            409,
+        raise ApiError(
             f"the auth method {name!r} exists already, for something else ({existing['Description']!r}): give this "
             "cluster one of its own with -auth-method, or delete that one",
+            409,
         )
     elif any(existing.get(key) != value for key, value in method.items()):
         await cluster.put(f"/v1/acl/auth-method/{name}", method)
@@ -71,11 +72,11 @@ async def allow_logins(cluster: ClusterApi, name: str, kubernetes: str, reviewer
 
 
 async def grant_role(
-    cluster: ClusterApi, method: str, account: tuple[str, str], name: str, description: str, rules: str
+    cluster: AsyncApiClient, method: str, account: tuple[str, str], name: str, description: str, rules: str
 ) -> None:
     """Grant `rules` to the logins of a service account, given by namespace and name.
 
-    Writes a policy and a role called `name`, and a binding rule. Raises ClusterError.
+    Writes a policy and a role called `name`, and a binding rule. Raises ApiError.
     """
     policy = await cluster.get(f"/v1/acl/policy/name/{name}")
     if policy is None or policy["Rules"] != rules:
@@ -105,7 +106,7 @@ def _is_former(method: dict[str, Any], reviewer: Reviewer) -> bool:
     return bool(method["Description"] == _FORMER_DESCRIPTION and method["Config"].get("CACert") == reviewer.authority)
 
 
-async def _allow_anonymous_dns(cluster: ClusterApi) -> None:
+async def _allow_anonymous_dns(cluster: AsyncApiClient) -> None:
     """Allow anonymous DNS queries for nodes and services: they carry no token."""
     rules = 'node_prefix "" { policy = "read" }\nservice_prefix "" { policy = "read" }\n'
     policy = await cluster.get(f"/v1/acl/policy/name/{_DNS_POLICY}")

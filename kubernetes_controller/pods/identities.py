@@ -11,9 +11,9 @@ import re
 from collections.abc import Callable, Container
 from typing import Any, NamedTuple
 
+from http_client.api.client import AsyncApiClient
 from kubernetes_controller.client.informer import Informer
 from kubernetes_controller.client.objects import Namespace, Pod, ServiceAccount
-from kubernetes_controller.cluster import ClusterApi
 from kubernetes_controller.pods.access_control import account_selector
 from mesh.documents.names import ISTIO_ROOT
 
@@ -57,7 +57,7 @@ class ServiceOwners:
 
     def __init__(
         self,
-        cluster: ClusterApi,
+        cluster: AsyncApiClient,
         method: str,
         namespaces: Informer[Namespace],
         accounts: Informer[ServiceAccount],
@@ -137,7 +137,7 @@ class ServiceOwners:
         return self._home if self._home in owners else min(owners)
 
     async def write_grants(self) -> None:
-        """Write new grants to the servers. Raises ClusterError."""
+        """Write new grants to the servers. Raises ApiError."""
         async with self._lock:
             for grant in list(self._unwritten):
                 await self._cluster.put("/v1/acl/binding-rule", binding_rule(self.method, grant))
@@ -145,7 +145,7 @@ class ServiceOwners:
                 self._unwritten.discard(grant)
 
     async def refresh(self) -> bool:
-        """Read the grants from the servers, and free the names of deleted namespaces. Raises ClusterError.
+        """Read the grants from the servers, and free the names of deleted namespaces. Raises ApiError.
 
         Returns whether a grant was revoked: then check all Pods again.
         """

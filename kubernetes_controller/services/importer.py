@@ -11,10 +11,11 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Any
 
+from http_client.api.client import AsyncApiClient
+from http_client.api.protocol import ApiError
 from kubernetes_controller.client.api import KubernetesApi, KubernetesError
 from kubernetes_controller.client.informer import Informer
 from kubernetes_controller.client.objects import Service
-from kubernetes_controller.cluster import ClusterApi, ClusterError
 from kubernetes_controller.services.registrations import SYNTHETIC
 
 log = logging.getLogger("lictor.kubernetes")
@@ -38,7 +39,7 @@ class ServiceImporter:
     """Keeps the aliases in one namespace."""
 
     def __init__(
-        self, api: KubernetesApi, cluster: ClusterApi, services: Informer[Service], namespace: str, tag: str
+        self, api: KubernetesApi, cluster: AsyncApiClient, services: Informer[Service], namespace: str, tag: str
     ) -> None:
         self._api = api
         self._cluster = cluster
@@ -52,16 +53,16 @@ class ServiceImporter:
     async def run(self) -> None:
         """Sync until cancelled."""
         await self._services.synced.wait()
-        index = ""
+        index = 0
         while True:
             try:
                 catalog, index = await self._cluster.blocking_get(
                     "/v1/catalog/services", index, BLOCKING_WAIT, filter=self._filter
                 )
                 await self._sync(dns_aliases(catalog or ()))
-            except (ClusterError, KubernetesError) as error:
+            except (ApiError, KubernetesError) as error:
                 log.warning("cannot create Services for the catalog's services: error=%s", error)
-                index = ""
+                index = 0
                 await asyncio.sleep(RETRY_INTERVAL)
 
     async def _sync(self, hosts: Mapping[str, str]) -> None:

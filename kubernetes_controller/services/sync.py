@@ -13,17 +13,17 @@ import logging
 import re
 from collections.abc import Iterable, Iterator
 from typing import Any
-from urllib.parse import quote
 
 import msgspec
 
 from eventloop.fairness import checkpoint
 from eventloop.memory import release_gradually
+from http_client.api.client import AsyncApiClient
+from http_client.api.protocol import ApiError, join_path
 from kubernetes_controller.client.events import EventRecorder
 from kubernetes_controller.client.informer import Handler, Informer, Key
 from kubernetes_controller.client.objects import EndpointSlice, Metadata, Pod, Service
 from kubernetes_controller.client.work_queue import WorkQueue
-from kubernetes_controller.cluster import ClusterApi, ClusterError
 from kubernetes_controller.gateways.backends import Backends
 from kubernetes_controller.installed_gateways import InstalledGateways
 from kubernetes_controller.pods import standalone
@@ -74,7 +74,7 @@ class ServiceSync:
     def __init__(
         self,
         informers: Informers,
-        cluster: ClusterApi,
+        cluster: AsyncApiClient,
         events: EventRecorder,
         options: Options,
         defaults: Defaults,
@@ -271,13 +271,13 @@ class ServiceSync:
     async def _put_all(self, items: list[tuple[ID, dict[str, Any]]]) -> Exception | None:
         """Write registrations; returns the error of one that was rejected, if any.
 
-        Raises ClusterError when the cluster cannot be reached.
+        Raises ApiError when the cluster cannot be reached.
         """
         rejection: Exception | None = None
         for start in range(0, len(items), MAX_CONCURRENT_WRITES):
             batch = items[start : start + MAX_CONCURRENT_WRITES]
             for error in await asyncio.gather(*(self._put(*item) for item in batch), return_exceptions=True):
-                if isinstance(error, ClusterError) and not error.status:
+                if isinstance(error, ApiError) and not error.status:
                     raise error
                 rejection = error if isinstance(error, Exception) else rejection
         return rejection
@@ -296,7 +296,7 @@ class ServiceSync:
         for digests in (self._written_digests, self._desired_digests):
             digests.pop(registration, None)
         if not any(other == node for other, _ in itertools.chain(self._written_digests, self._owners)):
-            remaining = await self._cluster.get(f"/v1/catalog/node-services/{quote(node, safe='')}")
+            remaining = await self._cluster.get(join_path("/v1/catalog/node-services", node))
             if (
                 remaining is not None and not remaining["Services"]
             ):  # Others may have registered services on a node with the same name.
@@ -340,12 +340,12 @@ class ServiceSync:
     # Comparing
 
     async def _read_catalog(self) -> None:
-        """Read our registrations from the catalog. Raises ClusterError."""
+        """Read our registrations from the catalog. Raises ApiError."""
         before, digests = dict(self._written_digests), dict[ID, str]()
         for meta in (f"{SYNTHETIC}:true", f"{SOURCE}:kubernetes"):
             for node in await self._cluster.get("/v1/catalog/nodes", **{"node-meta": meta}) or ():
                 name = node["Node"]
-                for check in await self._cluster.get(f"/v1/health/node/{quote(name, safe='')}") or ():
+                for check in await self._cluster.get(join_path("/v1/health/node", name)) or ():
                     # consul-k8s and the controllers of other clusters register their services in the same way.
                     notes = check["Notes"]
                     if check["ServiceID"] and (notes.startswith(self._note_prefix) or _LEGACY_NOTE.fullmatch(notes)):
@@ -393,7 +393,7 @@ class ServiceSync:
                         self._queue.add(key)
                 if self._identities.method:
                     await self._delete_stale_tokens()
-            except ClusterError as error:
+            except ApiError as error:
                 log.warning("cannot compare the catalog with Kubernetes: error=%s", error)
             await asyncio.sleep(COMPARE_INTERVAL)
 

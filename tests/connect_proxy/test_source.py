@@ -9,9 +9,14 @@ import pytest
 from connect_proxy.listeners import Listeners
 from connect_proxy.metrics import compose_response
 from connect_proxy.source import MAX_INVALID_RESPONSES, AgentSource, SourceError
+from http_client.api.protocol import Agents, ApiConfig, parse_address
 from tests.connect_proxy.mesh import Authority, snapshot_of
 
 CHUNKED = b"HTTP/1.1 200 OK\r\nX-Consul-ContentHash: %b\r\nTransfer-Encoding: chunked\r\n\r\n%x\r\n%b\r\n0\r\n\r\n"
+
+
+def config_of(directory: Path) -> ApiConfig:
+    return ApiConfig(Agents([parse_address(f"unix://{directory}/agent")]), "secret", params={"dc": "dc2"})
 
 
 async def test_snapshots_arrive_in_order_and_failed_requests_are_retried(tmp_path: Path) -> None:
@@ -32,10 +37,10 @@ async def test_snapshots_arrive_in_order_and_failed_requests_are_retried(tmp_pat
         writer.close()
 
     async with await asyncio.start_unix_server(serve, tmp_path / "agent"):
-        source = AgentSource(f"unix://{tmp_path}/agent", "web/proxy", "secret").snapshots()
+        source = AgentSource(config_of(tmp_path), "web/proxy").snapshots()
         async with asyncio.timeout(60):
             assert [(await anext(source)).service for _ in documents] == ["first", "second"]
-    assert asked[0].startswith(b"GET /v1/agent/connect/proxy-state/web%2Fproxy?hash=&wait=60s HTTP/1.1\r\n")
+    assert asked[0].startswith(b"GET /v1/agent/connect/proxy-state/web%2Fproxy?wait=60s HTTP/1.1\r\n")
     assert b"X-Consul-Token: secret\r\n" in asked[0]
     assert b"?hash=1&" in asked[1] and len(asked) == len(answers)
 
@@ -48,7 +53,7 @@ async def test_an_unknown_proxy_is_an_error_at_once(tmp_path: Path) -> None:
 
     async with await asyncio.start_unix_server(refuse, tmp_path / "agent"):
         with pytest.raises(SourceError, match="unknown"):
-            await anext(AgentSource(f"unix://{tmp_path}/agent", {"Service": "web"}).snapshots())
+            await anext(AgentSource(config_of(tmp_path), {"Service": "web"}).snapshots())
 
 
 async def test_a_proxy_exits_after_repeated_unreadable_responses(
@@ -71,7 +76,7 @@ async def test_a_proxy_exits_after_repeated_unreadable_responses(
 
     monkeypatch.setattr("connect_proxy.source.asyncio.sleep", no_pause)
     async with await asyncio.start_unix_server(serve, tmp_path / "agent"):
-        source = AgentSource(f"unix://{tmp_path}/agent", "web").snapshots()
+        source = AgentSource(config_of(tmp_path), "web").snapshots()
         assert [(await anext(source)).service for _ in range(2)] == ["web", "web"]
         with pytest.raises(SourceError, match="cannot be read"):
             await anext(source)

@@ -10,6 +10,8 @@ from typing import Any, cast
 
 import pytest
 
+from http_client.api.client import AsyncApiClient
+from http_client.api.protocol import Agents, ApiConfig, parse_address
 from kubernetes_controller import installed_gateways as installed
 from kubernetes_controller.client.objects import (
     Endpoint,
@@ -26,7 +28,6 @@ from kubernetes_controller.client.objects import (
     ServiceSpec,
     ServiceStatus,
 )
-from kubernetes_controller.cluster import ClusterApi
 from kubernetes_controller.installed_gateways import InstalledGateways, compose_instance
 from mesh.identity.agent_ca import create_authority
 from model.kinds import ServiceKind
@@ -77,14 +78,14 @@ def test_a_mesh_gateways_wan_address_follows_its_source(exposed: Service, source
 
 async def test_forbidden_or_invalid_gateways_are_not_registered() -> None:
     owners = made(Servers())
-    gateways = InstalledGateways(cast(ClusterApi, None), owners, "lictor")
+    gateways = InstalledGateways(cast(AsyncApiClient, None), owners, "lictor")
     assert await register(gateways, service(namespace="shop"), gateway()) == ([], [])
     assert not owners.claim_problem(pod("shop"), "web")
     _, (reason,) = await register(gateways, service(), gateway(ServiceKind.INGRESS_GATEWAY, name="web"))
     assert "a service of the namespace 'shop'" in reason
     assert (await register(gateways, service(), gateway(ServiceKind.INGRESS_GATEWAY)))[0]
     assert "a service of the namespace 'lictor'" in owners.claim_problem(pod("shop", "gw"), "gw")
-    gateways = InstalledGateways(cast(ClusterApi, None), made(Servers(), method=""), "lictor")
+    gateways = InstalledGateways(cast(AsyncApiClient, None), made(Servers(), method=""), "lictor")
     instances, (reason,) = await register(gateways, service("LoadBalancer"), gateway())
     assert not instances and "has no address yet" in reason
 
@@ -98,7 +99,9 @@ async def test_permissions_follow_the_entry_and_end_with_the_gateway(tmp_path: P
             "Config": {**config, "ServiceAccountJWT": "eyJhbGciOiJSUzI1NiJ9.e30.AA"},
         }
         agent.until(lambda: agent.json("PUT", "/v1/acl/auth-method", method))
-        cluster = ClusterApi([f"http://127.0.0.1:{agent.ports['http']}"], token="root")
+        cluster = AsyncApiClient(
+            ApiConfig(Agents([parse_address(f"http://127.0.0.1:{agent.ports['http']}")]), token="root")
+        )
         gateways = InstalledGateways(cluster, made(Servers(), method="k"), "lictor")
 
         def link(*names: str) -> None:

@@ -10,10 +10,13 @@ from typing import Any
 
 import pytest
 
-from agent.cli.client import ApiClient, ApiError, CommandError
+from agent.cli.client import read_api_config
 from agent.cli.command import HTTP_FLAGS
-from agent.cli.flags import Flags, default_values
+from agent.cli.errors import CommandError
+from agent.cli.flags import default_values
 from agent.cli.run import run
+from http_client.api.blocking import ApiClient
+from http_client.api.protocol import ApiError
 from tests.support.process import free_ports
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}"
@@ -50,7 +53,7 @@ def listener(answer: Callable[[bytes], bytes], family: int = socket.AF_INET, add
 
 def api(environment: dict[str, str], **given: Any) -> ApiClient:
     values = default_values(HTTP_FLAGS) | {name.replace("_", "-"): value for name, value in given.items()}
-    return ApiClient(Flags(values, [], []), environment, timeout=60)
+    return ApiClient(read_api_config(values, environment), timeout=60)
 
 
 def test_all_address_forms_are_accepted() -> None:
@@ -99,7 +102,7 @@ def test_requests_carry_the_token_basic_auth_and_tenant(tmp_path: Path) -> None:
 
 
 def test_an_address_without_a_host_means_localhost() -> None:
-    assert api({}, http_addr=":8500").base == "http://127.0.0.1:8500"
+    assert str(api({}, http_addr=":8500").config.agents.first) == "http://127.0.0.1:8500"
 
 
 @pytest.mark.parametrize(
@@ -196,4 +199,4 @@ def test_a_response_from_a_non_agent_gives_a_one_line_error(
     ],
 )
 def test_an_ipv6_address_needs_no_brackets(address: str, base: str) -> None:
-    assert ApiClient(Flags({}, [], []), {"CONSUL_HTTP_ADDR": address}).base == base
+    assert str(read_api_config({}, {"CONSUL_HTTP_ADDR": address}).agents.first) == base

@@ -10,11 +10,12 @@ from typing import Any, cast
 import msgspec
 import pytest
 
+from http_client.api.client import AsyncApiClient
+from http_client.api.protocol import ApiError
 from kubernetes_controller.client.api import KubernetesApi, WatchEvent
 from kubernetes_controller.client.events import EventRecorder
 from kubernetes_controller.client.informer import Informer
 from kubernetes_controller.client.objects import Metadata, Resource, Service, ServiceSpec
-from kubernetes_controller.cluster import ClusterApi, ClusterError
 from kubernetes_controller.documents import sync
 from kubernetes_controller.documents.definitions import Definition, DefinitionSpec, Names, Version
 from kubernetes_controller.documents.sync import ConfigEntrySync
@@ -115,7 +116,7 @@ async def running(kubernetes: Kubernetes, servers: Servers) -> AsyncIterator[Inf
     meshed.synced.set()
     kubernetes.list(DEFINITIONS, definition("v1beta1"))
     kubernetes.list(POLICIES % "v1beta1", policy("a"))
-    cluster = cast(ClusterApi, servers)
+    cluster = cast(AsyncApiClient, servers)
     documents = Documents(api)
     entries = ConfigEntrySync(documents, cluster, EventRecorder(api), services, lambda *_: "", "here", meshed, "")
     task = asyncio.gather(documents.run(), entries.run())
@@ -130,7 +131,7 @@ async def running(kubernetes: Kubernetes, servers: Servers) -> AsyncIterator[Inf
 REFUSAL = {"Written": False, "Problems": [{"Position": -1, "Reason": "the documents contradict one another"}]}
 
 
-@pytest.mark.parametrize("failure", [ClusterError(500, "No cluster leader"), REFUSAL])
+@pytest.mark.parametrize("failure", [ApiError("No cluster leader", 500), REFUSAL])
 async def test_a_failed_submission_is_retried(failure: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sync, "RETRY_INTERVAL", 0.01)
     monkeypatch.setattr(sync, "RESYNC_INTERVAL", 3600.0)
@@ -201,7 +202,7 @@ async def test_addresses_are_assigned_once_and_released() -> None:
             return {"Found": True}
 
     unused: Any = None
-    entries = ConfigEntrySync(unused, cast(ClusterApi, Assigning()), unused, unused, unused, "", unused, "")
+    entries = ConfigEntrySync(unused, cast(AsyncApiClient, Assigning()), unused, unused, unused, "", unused, "")
     for addresses in ({"web": "10.96.0.9"}, {"web": "10.96.0.9"}, {"web": "10.96.0.8"}, {}, {}):
         await entries._assign_addresses(addresses)
     assert sent == [["10.96.0.9"], ["10.96.0.8"], []]

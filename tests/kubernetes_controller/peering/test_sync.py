@@ -10,9 +10,10 @@ from typing import Any, cast
 import msgspec
 import pytest
 
+from http_client.api.client import AsyncApiClient
+from http_client.api.protocol import Agents, ApiConfig, parse_address
 from kubernetes_controller.client.api import KubernetesApi, KubernetesError, WatchEvent
 from kubernetes_controller.client.objects import Metadata
-from kubernetes_controller.cluster import ClusterApi
 from kubernetes_controller.documents.definitions import ACCEPTOR, Definition, DefinitionSpec, Names, Version
 from kubernetes_controller.documents.watches import FINALIZER, Documents
 from kubernetes_controller.peering.sync import PeeringSync
@@ -91,7 +92,10 @@ def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:
 
 @contextlib.asynccontextmanager
 async def controller(server: ApiServer, agent: Agent, enabled: bool = True) -> AsyncIterator[None]:
-    api, cluster = cast(KubernetesApi, server), ClusterApi([f"http://127.0.0.1:{agent.ports['http']}"])
+    api, cluster = (
+        cast(KubernetesApi, server),
+        AsyncApiClient(ApiConfig(Agents([parse_address(f"http://127.0.0.1:{agent.ports['http']}")]))),
+    )
     documents = Documents(api)
     running = asyncio.gather(documents.run(), PeeringSync(api, cluster, documents, "here", enabled).run())
     try:

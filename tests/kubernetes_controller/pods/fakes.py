@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any, cast
 
+from http_client.api.client import AsyncApiClient
 from kubernetes_controller.client.api import KubernetesApi, KubernetesError
 from kubernetes_controller.client.informer import Informer
 from kubernetes_controller.client.objects import Metadata, Namespace, Pod, PodSpec, ServiceAccount
-from kubernetes_controller.cluster import ClusterApi
 from kubernetes_controller.pods.identities import ServiceOwners
 
 
@@ -69,7 +69,7 @@ def made(
         known._store(("shop", name), ServiceAccount(Metadata(name, "shop")))
     for name in namespaces:
         watched._store(("", name), Namespace(Metadata(name)))
-    return ServiceOwners(cast(ClusterApi, servers), method, watched, known, "lictor")
+    return ServiceOwners(cast(AsyncApiClient, servers), method, watched, known, "lictor")
 
 
 def pod(namespace: str, account: str = "web") -> Pod:

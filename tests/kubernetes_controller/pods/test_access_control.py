@@ -7,7 +7,8 @@ from typing import Any, cast
 
 import pytest
 
-from kubernetes_controller.cluster import ClusterApi, ClusterError
+from http_client.api.client import AsyncApiClient
+from http_client.api.protocol import ApiError
 from kubernetes_controller.pods.access_control import Reviewer, allow_logins
 
 FORMER = {
@@ -43,10 +44,10 @@ class Servers:
 def test_two_kubernetes_clusters_never_share_an_auth_method() -> None:
     async def run() -> None:
         servers = Servers()
-        cluster = cast(ClusterApi, servers)
+        cluster = cast(AsyncApiClient, servers)
         await allow_logins(cluster, "kubernetes", "here", Reviewer("https://a", "ca", "token"))
         await allow_logins(cluster, "kubernetes", "here", Reviewer("https://a", "ca", "renewed"))
-        with pytest.raises(ClusterError, match=r"exists already.*-auth-method"):
+        with pytest.raises(ApiError, match=r"exists already.*-auth-method"):
             await allow_logins(cluster, "kubernetes", "there", Reviewer("https://b", "ca", "token"))
         assert servers.there["/v1/acl/auth-method/kubernetes"]["Config"]["ServiceAccountJWT"] == "renewed"
 
@@ -61,8 +62,8 @@ def test_rules_from_an_earlier_version_no_longer_grant_a_service() -> None:
         servers.there[path] = {"Name": "kubernetes", "Description": described, "Config": config}
         other = {**FORMER, "BindName": "web", "ID": "2"}
         servers.there["/v1/acl/binding-rules"] = [{**FORMER, "ID": "1"}, other]
-        cluster = cast(ClusterApi, servers)
-        with pytest.raises(ClusterError, match="exists already"):
+        cluster = cast(AsyncApiClient, servers)
+        with pytest.raises(ApiError, match="exists already"):
             await allow_logins(cluster, "kubernetes", "there", Reviewer("https://a", "another", "token"))
         await allow_logins(cluster, "kubernetes", "here", Reviewer("https://a", "ca", "token"))
         assert "cluster here" in servers.there[path]["Description"]

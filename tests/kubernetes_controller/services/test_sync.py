@@ -7,6 +7,8 @@ from typing import Any, cast
 
 import pytest
 
+from http_client.api.client import AsyncApiClient
+from http_client.api.protocol import ApiError
 from kubernetes_controller.client.api import KubernetesApi
 from kubernetes_controller.client.events import EventRecorder
 from kubernetes_controller.client.informer import Informer
@@ -23,7 +25,6 @@ from kubernetes_controller.client.objects import (
     ServiceSpec,
 )
 from kubernetes_controller.client.work_queue import WorkQueue
-from kubernetes_controller.cluster import ClusterApi, ClusterError
 from kubernetes_controller.pods.annotations import STATUS, Defaults
 from kubernetes_controller.services import sync
 from kubernetes_controller.services.mesh_services import MeshServices
@@ -56,7 +57,7 @@ class Catalog:
     async def put(self, path: str, body: dict[str, Any]) -> None:
         """Register or deregister."""
         if self.away:
-            raise ClusterError(0, "nobody answers")
+            raise ApiError("nobody answers")
         if "/acl/" in path:
             return
         if path.endswith("/deregister"):
@@ -64,7 +65,7 @@ class Catalog:
             for key in found:
                 del self.rows[key]
         elif self.refused and body["Service"]["ID"].startswith(self.refused):
-            raise ClusterError(500, "there is something wrong with it")
+            raise ApiError("there is something wrong with it", 500)
         else:
             self.rows[body["Node"], body["Service"]["ID"]] = body["Check"]
 
@@ -140,7 +141,7 @@ def test_pods_that_are_gone_leave_the_catalog_whatever_happens(trouble: str, mon
         catalog.rows["x-virtual", "x-web"] = left
         work = ServiceSync(
             cluster.sources,
-            cast(ClusterApi, catalog),
+            cast(AsyncApiClient, catalog),
             cast(EventRecorder, None),
             Options(),
             Defaults(),
@@ -160,7 +161,7 @@ def test_pods_that_are_gone_leave_the_catalog_whatever_happens(trouble: str, mon
         else:
             catalog.away = True
             cluster.run("b", "c")
-            await until_async(lambda: bool(cast(WorkQueue[Any], work._queue)._failure_counts))
+            await until_async(lambda: bool(cast(WorkQueue[Any], work._queue)._backoffs))
             catalog.away = False
             await until_async(lambda: catalog.pods == {"b", "c"})
         cluster.run()
@@ -178,7 +179,7 @@ def test_changes_during_a_catalog_read_are_not_lost(monkeypatch: pytest.MonkeyPa
 
     async def run() -> None:
         catalog, cluster = Catalog(), Cluster()
-        api = cast(ClusterApi, catalog)
+        api = cast(AsyncApiClient, catalog)
         work = ServiceSync(
             cluster.sources, api, cast(EventRecorder, None), Options(), Defaults(), free(), "here", meshed()
         )
@@ -221,7 +222,7 @@ def test_tokens_that_no_proxy_uses_are_deleted(monkeypatch: pytest.MonkeyPatch) 
         # A login can claim to be for any Pod.
         catalog.tokens["evil"] = catalog.tokens["once more"]
         catalog.identities["evil"] = "evil"
-        api, names = cast(ClusterApi, catalog), made(cast(Any, catalog), "shop", method="pods")
+        api, names = cast(AsyncApiClient, catalog), made(cast(Any, catalog), "shop", method="pods")
         work = ServiceSync(
             cluster.sources, api, cast(EventRecorder, None), Options(), Defaults(), names, "here", meshed()
         )
@@ -252,7 +253,7 @@ def test_a_canary_pod_gets_no_warning_while_only_its_own_slice_lists_it() -> Non
     async def run() -> None:
         catalog, cluster, told = Catalog(), Cluster(), Told()
         identities = made(cast(Any, catalog), "shop")
-        api, events = cast(ClusterApi, catalog), cast(EventRecorder, told)
+        api, events = cast(AsyncApiClient, catalog), cast(EventRecorder, told)
         work = ServiceSync(cluster.sources, api, events, Options(), Defaults(), identities, "here", meshed())
         labels = {"app": "greeter", "version": "v1"}
         for name, selector in (("greeter", {"app": "greeter"}), ("greeter-v1", labels)):
@@ -280,7 +281,7 @@ def test_a_pod_is_warned_when_another_namespaces_pod_has_its_place() -> None:
     async def run() -> None:
         catalog, cluster, told = Catalog(), Cluster(), Told()
         said = told.said
-        api, events = cast(ClusterApi, catalog), cast(EventRecorder, told)
+        api, events = cast(AsyncApiClient, catalog), cast(EventRecorder, told)
         work = ServiceSync(cluster.sources, api, events, Options(), Defaults(), free(), "here", meshed())
         cluster.run("web-0")
         task = asyncio.ensure_future(work.run())
@@ -305,7 +306,7 @@ def test_a_pod_without_a_service_is_in_the_mesh_under_its_accounts_name(monkeypa
 
     async def run() -> None:
         catalog, cluster = Catalog(), Cluster()
-        api = cast(ClusterApi, catalog)
+        api = cast(AsyncApiClient, catalog)
         work = ServiceSync(
             cluster.sources, api, cast(EventRecorder, None), Options(), Defaults(), free(), "here", meshed()
         )

@@ -2,7 +2,7 @@
 
 import json
 
-from agent.cli.client import ApiClient, CommandError
+from agent.cli.client import create_client
 from agent.cli.commands.acl.common import (
     fetch_object,
     print_object,
@@ -22,7 +22,9 @@ from agent.cli.commands.acl.output import (
     format_rules,
 )
 from agent.cli.commands.acl.templates import parse_variables
+from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
+from http_client.api.blocking import ApiClient
 from model.go.durations import format_duration
 
 _KUBERNETES = {
@@ -85,7 +87,7 @@ def create_method(flags: Flags) -> int:
         **_fields_from_flags(flags),
         "Config": _complete_config(flags, flags["type"]),
     }
-    return print_object(flags, ApiClient(flags).put("/v1/acl/auth-method", body), METHOD, format_method)
+    return print_object(flags, create_client(flags).put("/v1/acl/auth-method", body), METHOD, format_method)
 
 
 def _fetch_method(api: ApiClient, name: str) -> Row:
@@ -96,14 +98,14 @@ def read_method(flags: Flags) -> int:
     """Show an auth method."""
     reject_arguments(flags)
     require_flags(flags, "name")
-    return print_object(flags, _fetch_method(ApiClient(flags), flags["name"]), METHOD, format_method)
+    return print_object(flags, _fetch_method(create_client(flags), flags["name"]), METHOD, format_method)
 
 
 def update_method(flags: Flags) -> int:
     """Change the given fields of an auth method, or with -no-merge all of them."""
     reject_arguments(flags)
     require_flags(flags, "name")
-    api = ApiClient(flags)
+    api = create_client(flags)
     existing = _fetch_method(api, flags["name"])
     body: Row = {"Name": existing["Name"], "Type": existing["Type"]}
     if flags["no-merge"]:
@@ -122,14 +124,14 @@ def update_method(flags: Flags) -> int:
 def list_methods(flags: Flags) -> int:
     """List the auth methods."""
     reject_arguments(flags)
-    return print_object(flags, ApiClient(flags).get("/v1/acl/auth-methods") or [], METHOD_IN_LIST, format_methods)
+    return print_object(flags, create_client(flags).get("/v1/acl/auth-methods") or [], METHOD_IN_LIST, format_methods)
 
 
 def delete_method(flags: Flags) -> int:
     """Delete an auth method, its binding rules, and the tokens of its logins."""
     reject_arguments(flags)
     require_flags(flags, "name")
-    ApiClient(flags).call("DELETE", f"/v1/acl/auth-method/{flags['name']}")
+    create_client(flags).call("DELETE", f"/v1/acl/auth-method/{flags['name']}")
     print(f'Auth method "{flags["name"]}" deleted successfully')
     return 0
 
@@ -155,7 +157,7 @@ def create_rule(flags: Flags) -> int:
         **{key: flags[flag] for key, flag in _RULE_FLAGS.items()},
         **_bind_vars(flags),
     }
-    return print_object(flags, ApiClient(flags).put("/v1/acl/binding-rule", body), RULE, format_rule)
+    return print_object(flags, create_client(flags).put("/v1/acl/binding-rule", body), RULE, format_rule)
 
 
 def _fetch_rule(flags: Flags, api: ApiClient) -> Row:
@@ -167,7 +169,7 @@ def _fetch_rule(flags: Flags, api: ApiClient) -> Row:
 def read_rule(flags: Flags) -> int:
     """Show a binding rule."""
     reject_arguments(flags)
-    return print_object(flags, _fetch_rule(flags, ApiClient(flags)), RULE, format_rule)
+    return print_object(flags, _fetch_rule(flags, create_client(flags)), RULE, format_rule)
 
 
 def update_rule(flags: Flags) -> int:
@@ -176,7 +178,7 @@ def update_rule(flags: Flags) -> int:
     require_flags(flags, "id")
     if flags["no-merge"]:
         require_flags(flags, "bind-type", "bind-name")
-    api = ApiClient(flags)
+    api = create_client(flags)
     existing = _fetch_rule(flags, api)
     unchanged = {} if flags["no-merge"] else {key: existing.get(key, "") for key in _RULE_FLAGS}
     changed = {key: flags[flag] for key, flag in _RULE_FLAGS.items() if flags[flag]}
@@ -190,7 +192,7 @@ def update_rule(flags: Flags) -> int:
 def list_rules(flags: Flags) -> int:
     """List all binding rules, or those of one method."""
     reject_arguments(flags)
-    rows = ApiClient(flags).get("/v1/acl/binding-rules", authmethod=flags["method"]) or []
+    rows = create_client(flags).get("/v1/acl/binding-rules", authmethod=flags["method"]) or []
     return print_object(flags, rows, RULE, format_rules)
 
 
@@ -198,7 +200,7 @@ def delete_rule(flags: Flags) -> int:
     """Delete a binding rule."""
     reject_arguments(flags)
     require_flags(flags, "id")
-    api = ApiClient(flags)
+    api = create_client(flags)
     rule_id = resolve_id(api, "binding-rules", flags["id"])
     api.call("DELETE", f"/v1/acl/binding-rule/{rule_id}")
     print(f'Binding rule "{rule_id}" deleted successfully')

@@ -8,7 +8,7 @@ import time
 from collections.abc import Mapping
 from urllib.parse import urlencode
 
-from agent.cli.client import CommandError
+from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
 from agent.clouds import aws_account
 from agent.clouds.api_requests import send_request

@@ -4,11 +4,13 @@ import contextlib
 import sys
 from typing import Any
 
-from agent.cli.client import ApiClient, ApiError
+from agent.cli.client import create_client
 from agent.cli.commands.acl.common import print_object, read_value
 from agent.cli.commands.acl.output import TOKEN, format_token
 from agent.cli.flags import Flags, check_argument_count, check_format
 from agent.cli.output import fail
+from http_client.api.blocking import ApiClient
+from http_client.api.protocol import ApiError
 
 AGENT_TOKENS = ("default", "agent", "recovery", "replication", "config_file_service_registration", "dns")
 _PATHS = {"recovery": "agent_recovery"}
@@ -28,7 +30,7 @@ def bootstrap(flags: Flags) -> int:
         if not secret:
             return fail(f"Error loading the token's secret: {source} is empty")
         body = {"BootstrapSecret": secret}
-    return print_object(flags, ApiClient(flags).put("/v1/acl/bootstrap", body), TOKEN, format_token)
+    return print_object(flags, create_client(flags).put("/v1/acl/bootstrap", body), TOKEN, format_token)
 
 
 def set_agent_token(flags: Flags) -> int:
@@ -38,17 +40,17 @@ def set_agent_token(flags: Flags) -> int:
     kind, secret = flags.arguments
     if kind not in AGENT_TOKENS:
         return fail(f"Error: unknown token type {kind!r}; known are {', '.join(AGENT_TOKENS)}")
-    api = ApiClient(flags)
+    api = create_client(flags)
     api.put(f"/v1/agent/token/{_PATHS.get(kind, kind)}", {"Token": secret})
     print(f'ACL token "{kind}" set successfully')
     if kind == "agent":
-        _warn_of_other_node(api, flags, secret)
+        _warn_of_other_node(api, secret)
     return 0
 
 
-def _warn_of_other_node(api: ApiClient, flags: Flags, secret: str) -> None:
+def _warn_of_other_node(api: ApiClient, secret: str) -> None:
     """Warn if the agent's new token cannot write the agent's node, e.g. because it was created for another node."""
-    as_agent = ApiClient(Flags({**flags.values, "token": secret, "token-file": ""}, [], []))
+    as_agent = api.with_token(secret)
     with contextlib.suppress(ApiError):  # This cannot be checked without a leader.
         node = api.get("/v1/agent/self")["Config"]["NodeName"]
         question = [{"Resource": "node", "Access": "write", "Segment": node}]

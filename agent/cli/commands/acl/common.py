@@ -5,9 +5,10 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from agent.cli.client import ApiClient, CommandError
 from agent.cli.commands.acl.output import Row, format_json
+from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, check_format
+from http_client.api.blocking import ApiClient
 from model.go.errors import go_text
 from model.parsers.config_json import decode_text
 
@@ -99,7 +100,7 @@ def fetch_by_name(api: ApiClient, kind: str, name: str) -> Row:
 
 def fetch_object(api: ApiClient, path: str, kind: str, selector: str) -> Row:
     """Fetch an object. Raises CommandError when there is none, ApiError."""
-    from agent.cli.errors import ApiError
+    from http_client.api.protocol import ApiError
 
     try:
         row: Row | None = api.get(path)

@@ -6,14 +6,15 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from agent.cli.client import ApiClient, ApiError, CommandError
+from agent.cli.client import create_client, find_token_file, read_bearer_token
+from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, check_argument_count
 from agent.cli.output import fail
 from agent.cli.output_files import write_files
+from http_client.api.protocol import ApiError
 from model.go.booleans import BOOLEANS, TRUE
 from model.go.errors import go_text
 
-MAX_CREDENTIAL = 1 << 20
 TYPES = ("", "jwt", "kubernetes", "aws-iam", "aws", "oidc")
 """The valid values of -type."""
 LOGOUT_SUFFIX = ".oidc-logout"
@@ -52,7 +53,7 @@ def _log_in_by_browser(flags: Flags) -> Any:
 
 def _log_in_by_credential(flags: Flags) -> Any:
     body = {"AuthMethod": flags["method"], "BearerToken": _read_credential(flags), "Meta": flags["meta"]}
-    return ApiClient(flags).call("POST", "/v1/acl/login", body=body)
+    return create_client(flags).call("POST", "/v1/acl/login", body=body)
 
 
 def _read_credential(flags: Flags) -> str:
@@ -71,30 +72,19 @@ def _read_credential(flags: Flags) -> str:
     return read_bearer_token(file)
 
 
-def read_bearer_token(file: str) -> str:
-    """Return the credential in a file. Raises CommandError."""
-    try:
-        token = Path(file).read_bytes()[:MAX_CREDENTIAL].decode().strip()
-    except (OSError, UnicodeDecodeError) as error:
-        raise CommandError(f"Error reading bearer token file: {go_text(error)}") from None
-    if not token:
-        raise CommandError(f"No bearer token found in {file}")
-    return token
-
-
 def logout(flags: Flags) -> int:
     """Destroy the current token, and show where to log out at its OpenID provider."""
     problem = check_argument_count(flags)
     if problem:
         return fail(problem)
-    api, opens_browser = ApiClient(flags), _opens_browser(flags)
+    api, opens_browser = create_client(flags), _opens_browser(flags)
     try:
         api.call("POST", "/v1/acl/logout")
     except ApiError as error:
         if error.status in (401, 403):  # The session at the provider outlives a token that has expired.
-            _log_out_at_provider(api.token_file, opens_browser)
+            _log_out_at_provider(find_token_file(flags.values), opens_browser)
         raise
-    _log_out_at_provider(api.token_file, opens_browser)
+    _log_out_at_provider(find_token_file(flags.values), opens_browser)
     return 0
 
 

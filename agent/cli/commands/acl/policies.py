@@ -1,6 +1,6 @@
 """`acl policy`."""
 
-from agent.cli.client import ApiClient, CommandError
+from agent.cli.client import create_client
 from agent.cli.commands.acl.common import (
     fetch_by_name,
     print_object,
@@ -11,6 +11,7 @@ from agent.cli.commands.acl.common import (
     resolve_object_id,
 )
 from agent.cli.commands.acl.output import POLICY, POLICY_IN_LIST, Row, format_policies, format_policy
+from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
 
 
@@ -20,13 +21,13 @@ def create(flags: Flags) -> int:
     require_flags(flags, "name")
     body: Row = {"Name": flags["name"], "Description": flags["description"]}
     body |= {"Datacenters": flags["valid-datacenter"] or None, "Rules": read_value(flags["rules"], "rules")}
-    return print_object(flags, ApiClient(flags).put("/v1/acl/policy", body), POLICY, format_policy)
+    return print_object(flags, create_client(flags).put("/v1/acl/policy", body), POLICY, format_policy)
 
 
 def read(flags: Flags) -> int:
     """Show a policy."""
     reject_arguments(flags)
-    api = ApiClient(flags)
+    api = create_client(flags)
     if flags["name"] and not flags["id"]:
         return print_object(flags, fetch_by_name(api, "policy", flags["name"]), POLICY, format_policy)
     return print_object(
@@ -39,7 +40,7 @@ def update(flags: Flags) -> int:
     reject_arguments(flags)
     if not flags["id"] and not flags["name"]:
         raise CommandError("Cannot update a policy without specifying -id or -name")
-    api = ApiClient(flags)
+    api = create_client(flags)
     rules = None if flags["rules"] is None else read_value(flags["rules"], "rules")
     if flags["id"]:
         existing: Row = {"ID": resolve_id(api, "policies", flags["id"])}
@@ -63,13 +64,13 @@ def update(flags: Flags) -> int:
 def list_all(flags: Flags) -> int:
     """List the policies."""
     reject_arguments(flags)
-    return print_object(flags, ApiClient(flags).get("/v1/acl/policies") or [], POLICY_IN_LIST, format_policies)
+    return print_object(flags, create_client(flags).get("/v1/acl/policies") or [], POLICY_IN_LIST, format_policies)
 
 
 def delete(flags: Flags) -> int:
     """Delete a policy."""
     reject_arguments(flags)
-    api = ApiClient(flags)
+    api = create_client(flags)
     policy_id = resolve_object_id(flags, api, "policies")
     api.call("DELETE", f"/v1/acl/policy/{policy_id}")
     print(f'Policy "{policy_id}" deleted successfully')

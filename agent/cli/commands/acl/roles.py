@@ -1,6 +1,6 @@
 """`acl role`."""
 
-from agent.cli.client import ApiClient, CommandError
+from agent.cli.client import create_client
 from agent.cli.commands.acl.common import (
     fetch_by_name,
     fetch_object,
@@ -18,7 +18,9 @@ from agent.cli.commands.acl.common import (
 )
 from agent.cli.commands.acl.output import ROLE, Row, format_role, format_roles
 from agent.cli.commands.acl.templates import check_variables_are_used, merge_templated_policies, templated_policies
+from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
+from http_client.api.blocking import ApiClient
 
 _TEMPLATED = ("templated-policy", "templated-policy-file")
 _GRANTS = ("policy-name", "policy-id", "service-identity", "node-identity", *_TEMPLATED)
@@ -36,7 +38,7 @@ def create(flags: Flags) -> int:
         parse_node_identities(flags),
         templated_policies(flags),
     )
-    api = ApiClient(flags)
+    api = create_client(flags)
     body = {
         "Name": flags["name"],
         "Description": flags["description"],
@@ -51,7 +53,7 @@ def create(flags: Flags) -> int:
 def read(flags: Flags) -> int:
     """Show a role."""
     reject_arguments(flags)
-    api = ApiClient(flags)
+    api = create_client(flags)
     if flags["name"] and not flags["id"]:
         return print_object(flags, fetch_by_name(api, "role", flags["name"]), ROLE, format_role)
     return print_object(flags, _fetch_role(api, resolve_object_id(flags, api, "roles")), ROLE, format_role)
@@ -69,7 +71,7 @@ def update(flags: Flags) -> int:
     check_variables_are_used(flags, *_TEMPLATED, *(f"append-{name}" for name in _TEMPLATED))
     services, nodes = parse_service_identities(flags), parse_node_identities(flags)
     added = templated_policies(flags) + templated_policies(flags, "append-")
-    api = ApiClient(flags)
+    api = create_client(flags)
     role_id = resolve_id(api, "roles", flags["id"])
     policies = resolve_links(flags, api, "policies")
     existing: Row = {} if flags["no-merge"] else _fetch_role(api, role_id)
@@ -89,13 +91,13 @@ def update(flags: Flags) -> int:
 def list_all(flags: Flags) -> int:
     """List the roles."""
     reject_arguments(flags)
-    return print_object(flags, ApiClient(flags).get("/v1/acl/roles") or [], ROLE, format_roles)
+    return print_object(flags, create_client(flags).get("/v1/acl/roles") or [], ROLE, format_roles)
 
 
 def delete(flags: Flags) -> int:
     """Delete a role."""
     reject_arguments(flags)
-    api = ApiClient(flags)
+    api = create_client(flags)
     role_id = resolve_object_id(flags, api, "roles")
     api.call("DELETE", f"/v1/acl/role/{role_id}")
     print(f'Role "{role_id}" deleted successfully')

@@ -3,9 +3,10 @@
 import json
 from typing import Any
 
-from agent.cli.client import ApiClient, CommandError
+from agent.cli.client import create_client
 from agent.cli.commands.acl.common import print_object, read_value, reject_arguments, require_flags
 from agent.cli.commands.acl.output import POLICY, Row, format_policy
+from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, check_format
 from model.parsers.config_json import HclError
 from model.parsers.hcl import parse_hcl
@@ -92,7 +93,7 @@ def list_all(flags: Flags) -> int:
     """List the templated policies."""
     reject_arguments(flags)
     check_format(flags)
-    rows = ApiClient(flags).get("/v1/acl/templated-policies")
+    rows = create_client(flags).get("/v1/acl/templated-policies")
     print(json.dumps(rows, indent=4) if flags["format"] == "json" else "\n".join(sorted(rows)))
     return 0
 
@@ -101,7 +102,9 @@ def read(flags: Flags) -> int:
     """Show a templated policy."""
     reject_arguments(flags)
     require_flags(flags, "name")
-    return print_object(flags, ApiClient(flags).get(f"/v1/acl/templated-policy/name/{flags['name']}"), TEMPLATE, _lines)
+    return print_object(
+        flags, create_client(flags).get(f"/v1/acl/templated-policy/name/{flags['name']}"), TEMPLATE, _lines
+    )
 
 
 def _lines(row: Row, meta: bool) -> list[str]:
@@ -122,7 +125,7 @@ def preview(flags: Flags) -> int:
         raise CommandError("Must specify either the -name or the -file parameter")
     check_variables_are_used(flags, "name")
     rows = [_row(names[0], parse_variables(flags["var"]))] if names else _from_file(flags["file"])
-    api = ApiClient(flags)
+    api = create_client(flags)
     for row in rows:
         path = f"/v1/acl/templated-policy/preview/{row['TemplateName']}"
         made: Any = api.call("POST", path, body=row.get("TemplateVariables", {}))

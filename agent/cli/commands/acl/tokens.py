@@ -3,7 +3,7 @@
 import sys
 from typing import Any
 
-from agent.cli.client import ApiClient, CommandError
+from agent.cli.client import create_client
 from agent.cli.commands.acl.common import (
     merge_links,
     merge_node_identities,
@@ -18,7 +18,9 @@ from agent.cli.commands.acl.common import (
 from agent.cli.commands.acl.output import EXPANDED, TOKEN, TOKEN_IN_LIST, Row, format_token, format_tokens
 from agent.cli.commands.acl.templates import check_variables_are_used, merge_templated_policies, templated_policies
 from agent.cli.commands.acl.token_details import format_expanded_token
+from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, check_format
+from http_client.api.blocking import ApiClient
 from model.go.durations import format_duration
 
 _TEMPLATED = ("templated-policy", "templated-policy-file")
@@ -74,7 +76,7 @@ def create(flags: Flags) -> int:
         parse_node_identities(flags),
         templated_policies(flags),
     )
-    api = ApiClient(flags)
+    api = create_client(flags)
     body: Row = {
         "Description": flags["description"],
         "Local": flags["local"],
@@ -94,7 +96,7 @@ def create(flags: Flags) -> int:
 def read(flags: Flags) -> int:
     """Show a token; with -expanded, also its rules."""
     reject_arguments(flags)
-    api = ApiClient(flags)
+    api = create_client(flags)
     if flags["self"]:
         if flags["accessor-id"] or flags["id"]:
             raise CommandError("Cannot use -self with -accessor-id")
@@ -120,7 +122,7 @@ def update(flags: Flags) -> int:
     nodes = parse_node_identities(flags), parse_node_identities(flags, "append-node-identity")
     check_variables_are_used(flags, *_TEMPLATED, *(f"append-{name}" for name in _TEMPLATED))
     templated = templated_policies(flags), templated_policies(flags, "append-")
-    api = ApiClient(flags)
+    api = create_client(flags)
     accessor = _resolve_token_id(flags, api)
     policies, roles = (
         (resolve_links(flags, api, kind), resolve_links(flags, api, kind, "append-")) for kind in ("policies", "roles")
@@ -152,7 +154,7 @@ def clone(flags: Flags) -> int:
     """Create a token with the grants of another."""
     check_format(flags)  # Checked first, so that the secret is not lost.
     reject_arguments(flags)
-    api = ApiClient(flags)
+    api = create_client(flags)
     body = {"Description": flags["description"]} if flags["description"] else {}
     return print_object(
         flags, api.put(f"/v1/acl/token/{_resolve_token_id(flags, api)}/clone", body), TOKEN, format_token
@@ -162,13 +164,13 @@ def clone(flags: Flags) -> int:
 def list_all(flags: Flags) -> int:
     """List the tokens."""
     reject_arguments(flags)
-    return print_object(flags, ApiClient(flags).get("/v1/acl/tokens") or [], TOKEN_IN_LIST, format_tokens)
+    return print_object(flags, create_client(flags).get("/v1/acl/tokens") or [], TOKEN_IN_LIST, format_tokens)
 
 
 def delete(flags: Flags) -> int:
     """Delete a token."""
     reject_arguments(flags)
-    api = ApiClient(flags)
+    api = create_client(flags)
     accessor_id = _resolve_token_id(flags, api)
     api.call("DELETE", f"/v1/acl/token/{accessor_id}")
     print(f'Token "{accessor_id}" deleted successfully')

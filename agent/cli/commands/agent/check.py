@@ -7,10 +7,12 @@ import socket
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
-from agent.cli.client import ApiClient, ApiError, CommandError
+from agent.cli.client import create_client
+from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
 from agent.cli.output import fail
 from agent.cli.terminal import printable
+from http_client.api.protocol import ApiError
 from model.errors import AUDIT_UNAVAILABLE
 
 if TYPE_CHECKING:
@@ -57,7 +59,7 @@ def _print_findings(findings: list[dict[str, str]]) -> None:
 
 def _check_agent(flags: Flags) -> list[dict[str, str]]:
     """Query the agent. An unreachable agent is a finding, too; raises ApiError if it rejects the request."""
-    api = ApiClient(flags, timeout=TIMEOUT)
+    api = create_client(flags, timeout=TIMEOUT)
     params = {"snapshot-service": flags["snapshot-service"]}
     try:
         findings: list[dict[str, str]] = api.call("GET", "/v1/internal/ui/check", params)["Findings"]
@@ -70,7 +72,7 @@ def _check_agent(flags: Flags) -> list[dict[str, str]]:
         if error.status:
             raise
         reason, _, advice = str(error).partition("\n")
-        text = f"no agent answers at {api.address}: {reason.rpartition(': ')[2]}"
+        text = f"no agent answers at {api.config.agents.first}: {reason.rpartition(': ')[2]}"
         return [{"Result": "fault", "Subject": "agent", "Text": text, "Advice": advice.partition(". ")[2]}]
     return findings
 

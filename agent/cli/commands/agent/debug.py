@@ -13,9 +13,11 @@ from pathlib import Path
 from typing import Any
 
 from agent.cli.child_process import StopRequested, handle_stop_signals
-from agent.cli.client import ApiClient, ApiError
+from agent.cli.client import create_client
 from agent.cli.flags import Flags, check_argument_count
 from agent.cli.output import fail
+from http_client.api.blocking import ApiClient
+from http_client.api.protocol import ApiError
 from model.go.durations import SECOND, format_duration
 from model.go.errors import go_text
 
@@ -45,7 +47,7 @@ def debug(flags: Flags) -> int:
     result = output.with_name(f"{output.name}.tar.gz") if flags["archive"] else output
     if not flags["archive"] and result.exists():
         return fail(f"Output directory already exists: {result}")
-    api = ApiClient(flags)
+    api = create_client(flags)
     version = api.get("/v1/agent/self")["Config"]["Version"]
     print("==> Starting debugger and capturing static information...")
     rows = [

@@ -4,10 +4,11 @@ import json
 import re
 from typing import Any
 
-from agent.cli.client import ApiClient, ApiError
+from agent.cli.client import create_client
 from agent.cli.flags import Flags
 from agent.cli.output import fail
 from agent.cli.terminal import printable
+from http_client.api.protocol import ApiError
 
 _CHANGES = {
     "install": ("POST", "Installing new gossip encryption key..."),
@@ -26,7 +27,7 @@ def keyring(flags: Flags) -> int:
         return fail(f"Relay factor must be in range: [0, {MAX_RELAY_FACTOR}]")
     if flags["local-only"] and not actions[0].startswith("list"):
         return fail("-local-only is only for -list and -list-primary")
-    api = ApiClient(flags)
+    api = create_client(flags)
     params = {"relay-factor": flags["relay-factor"] or None, "local-only": "true" if flags["local-only"] else None}
     if actions[0] in _CHANGES:
         method, text = _CHANGES[actions[0]]

@@ -1,10 +1,11 @@
 """`members`, `join`, `leave`, `force-leave`, `info`, `reload`."""
 
-from agent.cli.client import ApiClient, ApiError
+from agent.cli.client import create_client
 from agent.cli.commands import COMMANDS
 from agent.cli.flags import Flags
 from agent.cli.help import format_command_help
 from agent.cli.output import fail, format_columns
+from http_client.api.protocol import ApiError
 from model.go.regexp import RegexpError, compile_regexp
 
 _STATUS = {0: "none", 1: "alive", 2: "leaving", 3: "left", 4: "failed"}
@@ -16,7 +17,7 @@ def members(flags: Flags) -> int:
         status_pattern = compile_regexp(flags["status"])
     except RegexpError as error:
         return fail(f"Failed to compile status regexp: {error}")
-    matches = ApiClient(flags).get(
+    matches = create_client(flags).get(
         "/v1/agent/members", wan="1" if flags["wan"] else None, segment=flags["segment"] or None, filter=flags["filter"]
     )
     matches = [member for member in matches if status_pattern.matches(_STATUS.get(member["Status"], ""))]
@@ -50,7 +51,7 @@ def join(flags: Flags) -> int:
     """Join the cluster at each address; returns 1 when none could be reached."""
     if not flags.arguments:
         return fail("At least one address to join must be specified.")
-    api = ApiClient(flags)
+    api = create_client(flags)
     joined = 0
     for address in flags.arguments:
         try:
@@ -69,7 +70,7 @@ def leave(flags: Flags) -> int:
     if flags.arguments:
         print(format_command_help("leave", COMMANDS["leave"]))
         return fail("Error: leave takes no arguments")
-    ApiClient(flags).put("/v1/agent/leave")
+    create_client(flags).put("/v1/agent/leave")
     print("Graceful leave complete")
     return 0
 
@@ -79,13 +80,13 @@ def force_leave(flags: Flags) -> int:
     if len(flags.arguments) != 1:
         return fail("A single node name must be specified to force leave.")
     params = {"prune": flags["prune"], "wan": "1" if flags["wan"] else None}
-    ApiClient(flags).put(f"/v1/agent/force-leave/{flags.arguments[0]}", **params)
+    create_client(flags).put(f"/v1/agent/force-leave/{flags.arguments[0]}", **params)
     return 0
 
 
 def info(flags: Flags) -> int:
     """Print the agent's statistics in sections."""
-    stats = ApiClient(flags).get("/v1/agent/self")["Stats"]
+    stats = create_client(flags).get("/v1/agent/self")["Stats"]
     for section in sorted(stats):
         print(f"{section}:")
         for key in sorted(stats[section]):
@@ -95,6 +96,6 @@ def info(flags: Flags) -> int:
 
 def reload(flags: Flags) -> int:
     """Reload the agent's configuration."""
-    ApiClient(flags).put("/v1/agent/reload")
+    create_client(flags).put("/v1/agent/reload")
     print("Configuration reload triggered")
     return 0

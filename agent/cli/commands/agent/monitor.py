@@ -1,9 +1,10 @@
 """`monitor`: streams the agent's log."""
 
 from agent.cli.child_process import StopRequested, handle_stop_signals
-from agent.cli.client import ApiClient, ApiError, error_from_response
+from agent.cli.client import create_client
 from agent.cli.flags import Flags, check_argument_count
 from agent.cli.output import fail
+from http_client.api.protocol import ApiError
 
 
 def monitor(flags: Flags) -> int:
@@ -14,9 +15,7 @@ def monitor(flags: Flags) -> int:
     params = {"loglevel": flags["log-level"], "logjson": flags["log-json"]}
     has_started = False
     try:
-        with handle_stop_signals(), ApiClient(flags).open("GET", "/v1/agent/monitor", params) as response:
-            if response.status != 200:
-                raise error_from_response(response.status, response.read())
+        with handle_stop_signals(), create_client(flags).stream("/v1/agent/monitor", params) as response:
             has_started = True
             while line := response.readline():
                 print(line.decode("utf-8", "replace"), end="", flush=True)

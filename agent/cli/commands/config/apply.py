@@ -6,9 +6,11 @@ import sys
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from agent.cli.client import ApiClient, ApiError, CommandError
+from agent.cli.client import create_client
 from agent.cli.commands.config.documents import SourceDocument, read_directory
+from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
+from http_client.api.protocol import ApiError
 from mesh.documents.names import Names
 from mesh.documents.translation import Translation, translate
 from mesh.entries.plan import format_entry
@@ -50,7 +52,7 @@ def _submit(flags: Flags, documents: Sequence[SourceDocument], **body: Any) -> d
     Raises CommandError if they prevented the change.
     """
     try:
-        reply: dict[str, Any] = ApiClient(flags).call("PUT", _PATH, None, body)
+        reply: dict[str, Any] = create_client(flags).call("PUT", _PATH, None, body)
     except ApiError as error:
         if "Invalid URL path" in str(error) or "can't find method" in str(error):
             raise CommandError(
@@ -116,7 +118,7 @@ def delete_with_documents(flags: Flags, kind: str, name: str, original_error: Ap
     Raises `original_error`, the error of the plain deletion, if there are no such documents.
     """
     try:
-        reply = ApiClient(flags).call("PUT", _PATH, None, {"DeleteMakersOf": [{"Kind": kind, "Name": name}]})
+        reply = create_client(flags).call("PUT", _PATH, None, {"DeleteMakersOf": [{"Kind": kind, "Name": name}]})
     except ApiError:
         raise original_error from None
     if not reply.get("Changes"):

@@ -4,11 +4,13 @@ import json
 import sys
 from typing import Any
 
-from agent.cli.client import ApiClient, ApiError, CommandError
+from agent.cli.client import create_client
 from agent.cli.commands.config.documents import read_documents
+from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
 from agent.cli.output import fail
 from agent.cli.terminal import printable
+from http_client.api.protocol import ApiError
 from model.kinds import EntryKind
 
 _PERMISSIVE = "allowenablingpermissivemutualtls"
@@ -35,7 +37,7 @@ def write(flags: Flags) -> int:
         return write_documents(flags, documents)
     body = documents[0].value
     params = {"cas": str(flags["modify-index"])} if flags["cas"] else None
-    is_written = ApiClient(flags).call("PUT", "/v1/config", params, body)
+    is_written = create_client(flags).call("PUT", "/v1/config", params, body)
     kind, name = _kind_and_name(body)
     if not is_written:
         return fail(f"Config entry not updated: {kind}/{name}")
@@ -55,7 +57,7 @@ def read(flags: Flags) -> int:
         return fail("Must specify the -name parameter")
     entry = f"{flags['kind']}/{flags['name']}"
     try:
-        entry_body = ApiClient(flags).get(f"/v1/config/{entry}")
+        entry_body = create_client(flags).get(f"/v1/config/{entry}")
     except ApiError as error:
         return fail(f"Error reading config entry {entry}: {error}")
     entry_body.pop("Hash", None)
@@ -71,7 +73,7 @@ def read(flags: Flags) -> int:
 def list_entries(flags: Flags) -> int:
     """List the names of a kind's entries, or all documents."""
     if flags["documents"]:
-        for document in ApiClient(flags).get("/v1/config-documents"):
+        for document in create_client(flags).get("/v1/config-documents"):
             source = f" of {document['Source']}" if document["Source"] else ""
             entry_names = ", ".join(document["Entries"] or ()) or "no entries"
             print(printable(f"{document['Kind']} {document['Namespace']}/{document['Name']}{source}: {entry_names}"))
@@ -79,7 +81,7 @@ def list_entries(flags: Flags) -> int:
     if not flags["kind"]:
         return fail("Must specify the -kind parameter")
     filters = {"filter": flags["filter"]} if flags["filter"] else {}
-    for entry in ApiClient(flags).get(f"/v1/config/{flags['kind']}", **filters):
+    for entry in create_client(flags).get(f"/v1/config/{flags['kind']}", **filters):
         print(printable(entry.get("Name", "mesh")))
     return 0
 
@@ -106,7 +108,7 @@ def delete(flags: Flags) -> int:
         return fail("Cannot specify -modify-index without -cas")
     params = {"cas": str(flags["modify-index"])} if flags["cas"] else None
     try:
-        is_deleted = ApiClient(flags).call("DELETE", f"/v1/config/{kind}/{name}", params)
+        is_deleted = create_client(flags).call("DELETE", f"/v1/config/{kind}/{name}", params)
     except ApiError as error:
         if "referenced by" not in str(error) or params is not None:
             raise

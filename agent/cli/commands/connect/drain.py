@@ -3,7 +3,7 @@
 import json
 import time
 
-from agent.cli.client import CommandError
+from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, check_argument_count
 from http_client.blocking import send
 from http_client.request import Request

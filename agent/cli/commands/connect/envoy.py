@@ -10,14 +10,16 @@ import sys
 from pathlib import Path
 from typing import Any, NoReturn
 
-from agent.cli.client import ApiClient, CommandError
+from agent.cli.client import create_client
 from agent.cli.commands.connect.envoy_hot_restart import restart_options
 from agent.cli.commands.connect.gateway import GATEWAYS, find_gateway, register_gateway
 from agent.cli.commands.connect.proxy import find_sidecar
-from agent.cli.errors import ApiError
+from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
 from agent.cli.output import fail
 from agent.proxies.envoy_binary import advise_installation, find_envoy
+from http_client.api.blocking import ApiClient
+from http_client.api.protocol import ApiError
 from mesh import telemetry_socket
 from mesh.envoy.bootstrap.config import Address, Bootstrap, BootstrapError, bind_address, compose_bootstrap
 from mesh.envoy.versions import MIN_RELEASE, Release, format_release
@@ -105,7 +107,7 @@ def _collect_settings(flags: Flags) -> Bootstrap:
         ready = bind_address(
             "-envoy-ready-bind-address", f"{flags['envoy-ready-bind-address']}:{flags['envoy-ready-bind-port']}"
         )
-    api, kind = ApiClient(flags), _gateway_kind(flags)
+    api, kind = create_client(flags), _gateway_kind(flags)
     if flags["host"]:
         return _collect_host_settings(flags, api, admin, ready)
     proxy_id = flags["proxy-id"] or os.environ.get("CONNECT_PROXY_ID", "")

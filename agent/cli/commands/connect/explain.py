@@ -2,15 +2,16 @@
 
 import json
 import time
-from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, BinaryIO
 
-from agent.cli.client import ApiClient, ApiError, CommandError, error_from_response
+from agent.cli.client import read_api_config
 from agent.cli.commands.config.documents import read_directory
+from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, check_format
 from agent.cli.terminal import printable
-from http_client.response import Head
+from http_client.api.blocking import ApiClient
+from http_client.api.protocol import ApiError, ApiResponse, Params, status_error
 from mesh.explain.api_cluster import ApiRefusal, InvalidResponse, explain_with
 from mesh.explain.entries import EntriesOnly
 from mesh.explain.explain import explain as explain_call
@@ -34,8 +35,8 @@ class _Client(ApiClient):
     """Lets an explanation handle errors for which the agent gives a reason, such as having no known server."""
 
     def request(
-        self, method: str, path: str, params: Mapping[str, Any] | None = None, body: bytes | BinaryIO | None = None
-    ) -> tuple[int, bytes, Head]:
+        self, method: str, path: str, params: Params | None = None, body: bytes | BinaryIO | None = None
+    ) -> ApiResponse:
         try:
             return super().request(method, path, params, body)
         except ApiError as error:
@@ -55,9 +56,9 @@ def explain(flags: Flags) -> int:
         if flags["from"]:
             explanation = explain_call(call, EntriesOnly(read_entries(flags["from"])), time.time())
         else:
-            explanation = explain_with(_Client(flags), call, time.time())
+            explanation = explain_with(_Client(read_api_config(flags.values)), call, time.time())
     except ApiRefusal as error:
-        raise error_from_response(error.status, error.body) from None
+        raise status_error(error.status, error.body) from None
     except InvalidResponse as error:
         raise ApiError(str(error)) from None
     except RegexpError as error:

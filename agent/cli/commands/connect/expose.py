@@ -2,10 +2,13 @@
 
 from typing import Any
 
-from agent.cli.client import ApiClient, ApiError, CommandError
+from agent.cli.client import create_client
 from agent.cli.commands.discovery.services import MAX_PORT
+from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, check_argument_count
 from agent.cli.output import fail
+from http_client.api.blocking import ApiClient
+from http_client.api.protocol import ApiError
 from model.kinds import EntryKind
 
 PROTOCOLS = ("tcp", "http", "http2", "grpc")
@@ -16,7 +19,7 @@ def expose(flags: Flags) -> int:
     problem = check_argument_count(flags) or _check_flags(flags)
     if problem:
         return fail(f"Error: {problem}")
-    api = ApiClient(flags)
+    api = create_client(flags)
     gateway, service = flags["ingress-gateway"], flags["service"]
     entry = _fetch_entry(api, gateway)
     index = entry.pop("ModifyIndex", 0)

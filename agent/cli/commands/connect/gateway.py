@@ -3,9 +3,10 @@
 import ipaddress
 from typing import Any
 
-from agent.cli.client import ApiClient, CommandError
+from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
 from agent.config.template import TemplateError, is_template, render
+from http_client.api.blocking import ApiClient
 from mesh.envoy.bootstrap.config import Address
 from model.go.durations import SECOND
 from model.kinds import ServiceKind

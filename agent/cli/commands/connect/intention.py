@@ -4,10 +4,13 @@ import json
 from pathlib import Path
 from typing import Any
 
-from agent.cli.client import ApiClient, ApiError, CommandError
+from agent.cli.client import create_client
+from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
 from agent.cli.output import fail, format_columns
 from agent.cli.terminal import printable
+from http_client.api.blocking import ApiClient
+from http_client.api.protocol import ApiError
 from model.go.errors import go_text
 from model.go.text import go_quote
 
@@ -41,7 +44,7 @@ def create(flags: Flags) -> int:
         ]
         if flags["meta"]:
             bodies[0]["Meta"] = flags["meta"]
-    api = ApiClient(flags)
+    api = create_client(flags)
     for body in bodies:
         _write_intention(api, {"SourceType": "consul", **body}, flags["replace"])
     return 0
@@ -99,7 +102,7 @@ def check(flags: Flags) -> int:
     """Exit with 0 if the connection is allowed, 1 if it is denied, 2 for errors."""
     try:
         source, destination = _parse_pair(flags)
-        result = ApiClient(flags).get("/v1/connect/intentions/check", source=source, destination=destination)
+        result = create_client(flags).get("/v1/connect/intentions/check", source=source, destination=destination)
     except CommandError as problem:
         fail(str(problem))
         return 2
@@ -112,7 +115,7 @@ def check(flags: Flags) -> int:
 
 def list_all(flags: Flags) -> int:
     """List all intentions."""
-    intentions = ApiClient(flags).get("/v1/connect/intentions")
+    intentions = create_client(flags).get("/v1/connect/intentions")
     if not intentions:
         fail("There are no intentions.")
         return 2
@@ -158,7 +161,7 @@ def get(flags: Flags) -> int:
     """Show one intention."""
     if len(flags.arguments) not in (1, 2):
         return fail("Error: command requires exactly 1 or 2 arguments")
-    intention = _find_intention(ApiClient(flags), flags.arguments)
+    intention = _find_intention(create_client(flags), flags.arguments)
     rows = [("Source:", intention["SourceName"]), ("Destination:", intention["DestinationName"])]
     if intention.get("Action"):
         rows.append(("Action:", intention["Action"]))
@@ -183,7 +186,7 @@ def match(flags: Flags) -> int:
         return fail("Error: only one of -source or -destination may be specified")
     by = "source" if flags["source"] else "destination"
     name = _parse_service(flags.arguments[0])
-    intentions = ApiClient(flags).get("/v1/connect/intentions/match", by=by, name=name)
+    intentions = create_client(flags).get("/v1/connect/intentions/match", by=by, name=name)
     for intention in intentions.get(name) or []:
         number = len(intention.get("Permissions") or ())
         action = intention.get("Action") or f"{number} permission{'' if number == 1 else 's'}"
@@ -195,7 +198,7 @@ def delete(flags: Flags) -> int:
     """Delete an intention."""
     if len(flags.arguments) not in (1, 2):
         return fail("Error: command requires exactly 1 or 2 arguments")
-    api = ApiClient(flags)
+    api = create_client(flags)
     if len(flags.arguments) == 1:
         api.call("DELETE", f"/v1/connect/intentions/{flags.arguments[0]}")
     else:

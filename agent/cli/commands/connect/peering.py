@@ -7,10 +7,13 @@ import sys
 from typing import Any
 from urllib.parse import urlsplit
 
-from agent.cli.client import ApiClient, ApiError, CommandError
+from agent.cli.client import create_client
+from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, check_format
 from agent.cli.output import fail, format_columns
 from agent.cli.terminal import printable
+from http_client.api.blocking import ApiClient
+from http_client.api.protocol import ApiError
 from model.go.errors import format_address
 
 
@@ -27,7 +30,7 @@ def _format_compact_json(value: Any) -> str:
 def list_all(flags: Flags) -> int:
     """List the peers."""
     check_format(flags)
-    peers = ApiClient(flags).get("/v1/peerings") or []
+    peers = create_client(flags).get("/v1/peerings") or []
     if flags["format"] == "json":
         print(_format_compact_json(peers))
     elif not peers:
@@ -50,7 +53,7 @@ def read(flags: Flags) -> int:
     """Show a peer."""
     name = _require_name(flags)
     check_format(flags)
-    peer = ApiClient(flags).get(f"/v1/peering/{name}")
+    peer = create_client(flags).get(f"/v1/peering/{name}")
     print(_format_compact_json(peer) if flags["format"] == "json" else "\n".join(map(printable, _format_peer(peer))))
     return 0
 
@@ -86,7 +89,7 @@ def exported_services(flags: Flags) -> int:
     """List the services that are exported to a peer."""
     name = _require_name(flags)
     check_format(flags)
-    status = ApiClient(flags).get(f"/v1/peering/{name}").get("StreamStatus") or {}
+    status = create_client(flags).get(f"/v1/peering/{name}").get("StreamStatus") or {}
     services = status.get("ExportedServices") or []
     if flags["format"] == "json":
         print(_format_compact_json(services))
@@ -98,7 +101,7 @@ def exported_services(flags: Flags) -> int:
 def delete(flags: Flags) -> int:
     """Delete the connection to a peer."""
     name = _require_name(flags)
-    ApiClient(flags).call("DELETE", f"/v1/peering/{name}")
+    create_client(flags).call("DELETE", f"/v1/peering/{name}")
     print(f"Successfully submitted peering connection, {name}, for deletion")
     return 0
 
@@ -109,7 +112,7 @@ def generate_token(flags: Flags) -> int:
     check_format(flags)
     addresses = [address for text in flags["server-external-addresses"] for address in text.split(",") if address]
     body = {"PeerName": name, "Meta": flags["meta"], "ServerExternalAddresses": addresses}
-    api = ApiClient(flags)
+    api = create_client(flags)
     result = api.call("POST", "/v1/peering/token", body=body)
     print(_format_compact_json(result) if flags["format"] == "json" else result["PeeringToken"], flush=True)
     if not addresses:
@@ -138,6 +141,6 @@ def establish(flags: Flags) -> int:
     if not flags["peering-token"]:
         return fail("Missing the required -peering-token flag")
     body = {"PeerName": name, "PeeringToken": flags["peering-token"], "Meta": flags["meta"]}
-    ApiClient(flags).call("POST", "/v1/peering/establish", body=body)
+    create_client(flags).call("POST", "/v1/peering/establish", body=body)
     print(f"Successfully established peering connection with {name}")
     return 0

@@ -7,9 +7,11 @@ import os
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from agent.cli.client import ApiClient, CommandError
+from agent.cli.client import create_client
+from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, check_argument_count
 from agent.cli.output import fail
+from http_client.api.blocking import ApiClient
 from model.go.errors import go_text
 from model.kinds import CONNECT_PROXY
 
@@ -29,7 +31,7 @@ def proxy(flags: Flags) -> int:
         configure_logging(flags["log-level"], flags["log-json"])
     except ValueError as error:
         return fail(str(error))
-    api = ApiClient(flags)
+    api = create_client(flags)
     print("==> Consul Connect proxy starting...", flush=True)
     registration = None
     proxy_reference: str | dict[str, Any] = flags["proxy-id"] or os.environ.get("CONNECT_PROXY_ID", "")
@@ -53,10 +55,7 @@ def proxy(flags: Flags) -> int:
     from connect_proxy.source import AgentSource
 
     print("\n==> Log data will now stream in as it occurs:\n", flush=True)
-    tls = api.tls_options() if api.base.startswith("https:") else None
-    source = AgentSource(
-        api.address, proxy_reference, api.token, tls.context if tls else None, tls.server_name if tls else ""
-    )
+    source = AgentSource(api.config, proxy_reference)
     metrics = None
     if flags["prometheus-addr"]:
         host, _, port = flags["prometheus-addr"].rpartition(":")
@@ -111,7 +110,7 @@ def find_sidecar(api: ApiClient, service_id: str) -> str:
 
 def get_ca_config(flags: Flags) -> int:
     """Show the CA's configuration."""
-    configuration = ApiClient(flags).get("/v1/connect/ca/configuration")
+    configuration = create_client(flags).get("/v1/connect/ca/configuration")
     ordered = {
         key: configuration[key] for key in ("Provider", "Config", "State") if key in configuration
     } | configuration
@@ -135,6 +134,6 @@ def set_ca_config(flags: Flags) -> int:
         return fail("Error reading config file: it must be an object with Provider and Config")
     if flags["force-without-cross-signing"]:
         body = match_fields(body, "ForceWithoutCrossSigning") | {"ForceWithoutCrossSigning": True}
-    ApiClient(flags).put("/v1/connect/ca/configuration", body)
+    create_client(flags).put("/v1/connect/ca/configuration", body)
     print("Configuration updated!")
     return 0

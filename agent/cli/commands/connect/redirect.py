@@ -8,9 +8,11 @@ import shutil
 import subprocess
 from typing import Any
 
-from agent.cli.client import ApiClient, CommandError
+from agent.cli.client import create_client
+from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
 from agent.cli.output import fail
+from http_client.api.blocking import ApiClient
 from mesh.redirection import REMOVE_TABLE, Redirection, compose_consul_removal, compose_legacy_removal, compose_script
 from model.kinds import CONNECT_PROXY
 
@@ -45,7 +47,7 @@ def _collect_settings(flags: Flags) -> Redirection:
     inbound, outbound = flags["proxy-inbound-port"], flags["proxy-outbound-port"]
     open_ports = {_parse_port(text) for text in flags["exclude-inbound-port"]}
     if flags["proxy-id"]:
-        api = ApiClient(flags)
+        api = create_client(flags)
         proxy = api.get(f"/v1/agent/service/{flags['proxy-id']}")
         if proxy.get("Kind") != CONNECT_PROXY:
             raise CommandError(f"{flags['proxy-id']} is not the proxy of a service")

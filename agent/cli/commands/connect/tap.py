@@ -6,10 +6,11 @@ import time
 from typing import Any
 
 from agent.cli.child_process import StopRequested, handle_stop_signals
-from agent.cli.client import ApiClient, ApiError, error_from_response
+from agent.cli.client import create_client
 from agent.cli.flags import Flags, check_argument_count
 from agent.cli.output import fail
 from agent.cli.terminal import printable
+from http_client.api.protocol import ApiError
 
 
 def tap(flags: Flags) -> int:
@@ -24,9 +25,7 @@ def tap(flags: Flags) -> int:
     has_started = False
     try:
         path = f"/v1/agent/connect/tap/{flags.arguments[0]}"
-        with handle_stop_signals(), ApiClient(flags).open("GET", path, params) as response:
-            if response.status != 200:
-                raise error_from_response(response.status, response.read())
+        with handle_stop_signals(), create_client(flags).stream(path, params) as response:
             has_started = True
             while line := response.readline():
                 entry = json.loads(line)

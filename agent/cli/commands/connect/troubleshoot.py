@@ -9,10 +9,12 @@ from ipaddress import ip_address
 from typing import Any
 from urllib.parse import urlsplit
 
-from agent.cli.client import ApiClient, ApiError, CommandError, add_brackets
+from agent.cli.client import create_client
+from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, check_argument_count
 from agent.cli.output import format_columns
 from agent.cli.terminal import printable
+from http_client.api.protocol import ApiError, add_brackets
 from http_client.blocking import send
 from http_client.request import Request
 from http_client.response import ExchangeError
@@ -109,7 +111,7 @@ def _fetch_proxy_state(flags: Flags, proxy_id: str) -> ProxyState | None:
     """Return the agent's data on the proxy; None if it is unavailable, as the checks work without it."""
     try:
         return from_json(
-            ProxyState, ApiClient(flags).get(f"/v1/agent/connect/proxy-status/{proxy_id}"), unknown="ignore"
+            ProxyState, create_client(flags).get(f"/v1/agent/connect/proxy-status/{proxy_id}"), unknown="ignore"
         )
     except (ApiError, JsonError):
         return None

@@ -4,10 +4,11 @@ import asyncio
 import logging
 from typing import Any
 
-from agent.cli.async_kv import run_in_daemon_thread
-from agent.cli.client import ApiClient
-from agent.cli.errors import ApiError, CommandError
+from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
+from eventloop.threads import run_detached
+from http_client.api.blocking import ApiClient
+from http_client.api.protocol import ApiError
 from model.kinds import CONNECT_PROXY, PASSING
 
 log = logging.getLogger("lictor.connect.proxy")
@@ -98,11 +99,11 @@ class ProxyRegistration:
         while True:
             try:
                 if not registered:
-                    await run_in_daemon_thread(lambda: self._api.put("/v1/agent/service/register", self._body))
+                    await run_detached(lambda: self._api.put("/v1/agent/service/register", self._body))
                     log.info("registered Consul service: service=%s", self._id)
                     registered = True
                 else:
-                    await run_in_daemon_thread(lambda: self._api.put(f"/v1/agent/check/pass/{self._check}"))
+                    await run_detached(lambda: self._api.put(f"/v1/agent/check/pass/{self._check}"))
             except ApiError as error:
                 log.warning("cannot renew the registration of the proxy: error=%s", error)
                 registered = registered and error.status != 404
@@ -111,6 +112,6 @@ class ProxyRegistration:
     async def remove(self) -> None:
         """Deregister the proxy."""
         try:
-            await run_in_daemon_thread(lambda: self._api.put(f"/v1/agent/service/deregister/{self._id}"))
+            await run_detached(lambda: self._api.put(f"/v1/agent/service/deregister/{self._id}"))
         except ApiError as error:
             log.warning("service deregister failed: %s", error)

@@ -1,6 +1,6 @@
 """`catalog`."""
 
-from agent.cli.client import ApiClient
+from agent.cli.client import create_client
 from agent.cli.flags import Flags, check_argument_count
 from agent.cli.output import fail, format_columns
 from agent.cli.terminal import printable
@@ -19,7 +19,7 @@ def datacenters(flags: Flags) -> int:
     problem = check_argument_count(flags)
     if problem:
         return fail(problem)
-    print("\n".join(ApiClient(flags).get("/v1/catalog/datacenters")))
+    print("\n".join(create_client(flags).get("/v1/catalog/datacenters")))
     return 0
 
 
@@ -28,7 +28,7 @@ def nodes(flags: Flags) -> int:
     problem = check_argument_count(flags)
     if problem:
         return fail(problem)
-    api = ApiClient(flags)
+    api = create_client(flags)
     params = {"near": flags["near"], "node-meta": _metadata_filters(flags), "filter": flags["filter"]}
     if flags["service"]:
         instances = api.call("GET", f"/v1/catalog/service/{flags['service']}", params)
@@ -63,7 +63,7 @@ def services(flags: Flags) -> int:
     problem = check_argument_count(flags)
     if problem:
         return fail(problem)
-    api = ApiClient(flags)
+    api = create_client(flags)
     if flags["node"]:
         node = api.get(f"/v1/catalog/node/{flags['node']}")
         tags_by_name: dict[str, list[str]] = {}

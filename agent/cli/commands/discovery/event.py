@@ -1,6 +1,6 @@
 """`event`: fires a user event."""
 
-from agent.cli.client import ApiClient
+from agent.cli.client import create_client
 from agent.cli.flags import Flags
 from agent.cli.output import fail
 
@@ -20,6 +20,6 @@ def event(flags: Flags) -> int:
         return fail(problem)
     payload = flags.arguments[0].encode("utf-8", "surrogateescape") if flags.arguments else b""
     params = {"node": flags["node"], "service": flags["service"], "tag": flags["tag"]}
-    result = ApiClient(flags).call("PUT", f"/v1/event/fire/{flags['name']}", params, payload)
+    result = create_client(flags).call("PUT", f"/v1/event/fire/{flags['name']}", params, payload)
     print(f"Event ID: {result['ID']}")
     return 0

@@ -4,9 +4,12 @@ import json
 from collections.abc import Callable
 from typing import Any
 
-from agent.cli.client import ApiClient, ApiError, CommandError
+from agent.cli.client import create_client
+from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, check_argument_count, check_format
 from agent.cli.output import fail, format_columns
+from http_client.api.blocking import ApiClient
+from http_client.api.protocol import ApiError
 from model.kinds import EntryKind
 
 
@@ -21,7 +24,7 @@ def export(flags: Flags) -> int:
     if not peers and not partitions:
         return fail("Missing the required -consumer-peers or -consumer-partitions flag")
     consumers = [{"Peer": peer} for peer in peers] + [{"Partition": partition} for partition in partitions]
-    api = ApiClient(flags)
+    api = create_client(flags)
     entry = _fetch_entry(api)
     services = _add_consumers(entry.get("Services") or [], name, consumers)
     body = {"Kind": EntryKind.EXPORTED_SERVICES, "Name": entry["Name"], "Meta": entry.get("Meta"), "Services": services}
@@ -53,7 +56,7 @@ def list_imports(flags: Flags) -> int:
 def _list_services(flags: Flags, kind: str, columns: list[str], row: Callable[[dict[str, Any]], list[str]]) -> int:
     check_format(flags)
     parameters = {"filter": flags["filter"]} if flags["filter"] else {}
-    services = ApiClient(flags).get(f"/v1/{kind}-services", **parameters)
+    services = create_client(flags).get(f"/v1/{kind}-services", **parameters)
     if flags["format"] == "json":
         print(json.dumps(services, indent=4))
     elif not services:

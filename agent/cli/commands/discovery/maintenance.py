@@ -1,9 +1,10 @@
 """`maint`: turns maintenance mode of the node or a service on and off."""
 
-from agent.cli.client import ApiClient
+from agent.cli.client import create_client
 from agent.cli.flags import Flags
 from agent.cli.output import fail
 from agent.cli.terminal import printable
+from http_client.api.blocking import ApiClient
 
 """The oldest and the newest supported protocol between agents; the oldest is used."""
 
@@ -17,7 +18,7 @@ def maint(flags: Flags) -> int:
         return fail("-reason and -service need -enable or -disable")
     if flags["reason"] and disable:
         return fail("Reason may only be provided with -enable")
-    api = ApiClient(flags)
+    api = create_client(flags)
     if not enable and not disable:
         return _print_maintenance(api)
     params = {"enable": "true" if enable else "false", "reason": flags["reason"]}

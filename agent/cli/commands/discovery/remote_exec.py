@@ -13,10 +13,13 @@ from contextlib import contextmanager
 from typing import Any
 
 from agent.cli.child_process import StopRequested, handle_stop_signals
-from agent.cli.client import ApiClient, ApiError, CommandError, error_from_response
+from agent.cli.client import create_client
+from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
 from agent.cli.output import fail
 from agent.cli.terminal import printable
+from http_client.api.blocking import ApiClient
+from http_client.api.protocol import ApiError
 from model.go.durations import SECOND, format_duration
 from model.go.regexp import RegexpError, compile_regexp
 
@@ -70,7 +73,7 @@ def execute(flags: Flags) -> int:
     problem = check_filters(flags)
     if problem:
         return fail(problem)
-    api = ApiClient(flags)
+    api = create_client(flags)
     started = time.monotonic()
     try:
         with handle_stop_signals(), _open_session(api, flags) as session:
@@ -165,12 +168,8 @@ def _collect_results(api: ApiClient, job_prefix: str, results: JobResults, quiet
     index = 0
     deadline = time.monotonic_ns() + quiet_period
     while (remaining := deadline - time.monotonic_ns()) > 0:
-        params = {"recurse": True, "index": str(index) if index else None, "wait": format_duration(remaining)}
-        status, body, headers = api.request("GET", f"/v1/kv/{job_prefix}", params)
-        if status not in (200, 404):
-            raise error_from_response(status, body)
-        text = headers.get("X-Consul-Index", "")
-        reply_index = int(text) if text.isdigit() else 0
-        index = reply_index if reply_index >= index else 0
-        if results.process_rows(json.loads(body) if status == 200 else []):
+        params = {"recurse": True, "index": index, "wait": format_duration(remaining)}
+        response = api.request("GET", f"/v1/kv/{job_prefix}", params).require(200, 404)
+        index = response.next_index(index)
+        if results.process_rows(json.loads(response.body) if response.status == 200 else []):
             deadline = time.monotonic_ns() + quiet_period

@@ -2,9 +2,12 @@
 
 from typing import Any
 
-from agent.cli.client import ApiClient, ApiError, CommandError
+from agent.cli.client import create_client
+from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
 from agent.cli.output import fail
+from http_client.api.blocking import ApiClient
+from http_client.api.protocol import ApiError
 from model.go.json import JsonError, from_json
 from model.structs.coordinate import CoordinateVector, estimate_round_trip
 
@@ -14,7 +17,7 @@ def rtt(flags: Flags) -> int:
     names = list(flags.arguments)
     if not 1 <= len(names) <= 2:
         return fail(f"One or two node names must be specified (got {len(names)})")
-    api = ApiClient(flags)
+    api = create_client(flags)
     find = _fetch_wan_coordinates if flags["wan"] else _fetch_lan_coordinates
     if len(names) == 1:
         config = api.get("/v1/agent/self")["Config"]

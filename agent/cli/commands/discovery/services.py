@@ -5,9 +5,11 @@ import re
 import sys
 from typing import Any
 
-from agent.cli.client import ApiClient, ApiError, CommandError
+from agent.cli.client import create_client
+from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
 from agent.cli.output import fail, format_columns
+from http_client.api.protocol import ApiError
 from model.go.text import go_quote
 from model.kinds import CHECK_STATUSES, PASSING
 
@@ -71,7 +73,7 @@ def _parse_tagged_address(name: str, text: str) -> dict[str, Any]:
 
 def list_services(flags: Flags) -> int:
     """List the agent's services with their health, and the reason for any that is unhealthy."""
-    api = ApiClient(flags)
+    api = create_client(flags)
     services, checks = api.get("/v1/agent/services"), api.get("/v1/agent/checks")
     rows = [["ID", "Service", "Address", "Status", "Reason"]]
     for identifier, service in sorted(services.items()):
@@ -94,7 +96,7 @@ def register(flags: Flags) -> int:
     if flags.arguments and any(flags[name] for name in DESCRIPTION_FLAGS):
         return fail("Service registration requires arguments or flags, not both.")
     definitions = _read_definitions(flags.arguments) if flags.arguments else [_definition_from_flags(flags)]
-    api = ApiClient(flags)
+    api = create_client(flags)
     for definition in definitions:
         api.put("/v1/agent/service/register", definition)
         name = str(definition.get("Name", ""))
@@ -111,7 +113,7 @@ def deregister(flags: Flags) -> int:
     if flags.arguments and flags["id"]:
         return fail("Service deregistration requires arguments or -id, not both.")
     definitions = _read_definitions(flags.arguments) if flags.arguments else [{"ID": flags["id"]}]
-    api = ApiClient(flags)
+    api = create_client(flags)
     for definition in definitions:
         name = definition.get("Name", "")
         identifier = definition.get("ID") or name

@@ -9,11 +9,13 @@ import time
 from typing import Any
 
 from agent.cli.child_process import StopRequested, handle_stop_signals, run_with_input
-from agent.cli.client import ApiClient, ApiError, error_from_response
+from agent.cli.client import create_client
 from agent.cli.flags import Flags
 from agent.cli.output import fail
 from agent.config.definitions.watch_types import TYPES, InvalidWatch, WatchQuery, create_query, next_index
 from eventloop.backoff import Backoff, quadratic
+from http_client.api.blocking import ApiClient
+from http_client.api.protocol import ApiError
 from model.go.errors import go_text
 
 RETRY_INTERVAL = 5.0
@@ -26,13 +28,8 @@ POLL_INTERVAL = 1.0
 
 
 def _send_query(api: ApiClient, query: WatchQuery, index: int) -> tuple[Any, int]:
-    params = {**query.params, "index": str(index) if index else None}
-    status, body, headers = api.request("GET", query.path, params)
-    if status not in (200, 404):
-        raise error_from_response(status, body)
-    text = headers.get("X-Consul-Index", "")
-    document = json.loads(body) if status == 200 else None
-    return query.convert(document), int(text) if text.isdigit() else 0
+    response = api.request("GET", query.path, {**query.params, "index": index}).require(200, 404)
+    return query.convert(json.loads(response.body) if response.status == 200 else None), response.last_index
 
 
 def watch(flags: Flags) -> int:
@@ -43,7 +40,7 @@ def watch(flags: Flags) -> int:
         query = create_query(flags["type"], parameters)
     except InvalidWatch as error:
         return fail(str(error))
-    api = ApiClient(flags)
+    api = create_client(flags)
     if not flags.arguments:
         try:
             result, _ = _send_query(api, query, 0)

@@ -9,12 +9,14 @@ from collections.abc import Coroutine
 from pathlib import Path
 from typing import Any, NoReturn
 
+from agent.cli.client import list_servers
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, check_argument_count
 from agent.cli.output import fail, write_bytes
 from agent.cli.output_files import write_files
+from http_client.api.protocol import ApiConfig
 from mesh import naming
-from model.go.errors import format_address, go_text
+from model.go.errors import go_text
 from rpc.contexts import trusting_context
 
 
@@ -114,6 +116,7 @@ def inject(flags: Flags) -> int:
 def controller(flags: Flags) -> int:
     """Run the controller until SIGTERM."""
     from agent.telemetry.logs import configure_logging
+    from http_client.request import Tls
     from kubernetes_controller.client.kubeconfig import AccessError, find_access
     from kubernetes_controller.controller import Settings
     from kubernetes_controller.pods.access_control import load_reviewer
@@ -145,21 +148,20 @@ def controller(flags: Flags) -> int:
         gateways=flags["gateways"],
         peering=flags["peering"],
     )
-    scheme = "https" if ca else "http"
-    urls = [f"{scheme}://{format_address(host, flags['http-port'])}" for host in flags["servers"].split(",")]
-    return _run_until_signal(
-        _run_controller(access, urls, ca, naming.servers_name(flags["datacenter"]), token, settings)
+    config = ApiConfig(
+        list_servers(flags["servers"].split(","), flags["http-port"], is_secure=bool(ca)),
+        token,
+        load_tls=lambda: Tls(trusting_context(pem=ca), naming.servers_name(flags["datacenter"])),
     )
+    return _run_until_signal(_run_controller(access, config, settings))
 
 
-async def _run_controller(access: Any, urls: list[str], ca: str, server_name: str, token: str, settings: Any) -> None:
+async def _run_controller(access: Any, config: ApiConfig, settings: Any) -> None:
+    from http_client.api.client import AsyncApiClient
     from kubernetes_controller.client.api import KubernetesApi
-    from kubernetes_controller.cluster import ClusterApi
     from kubernetes_controller.controller import Controller
 
-    tls = trusting_context(pem=ca) if ca else None
-    cluster = ClusterApi(urls, tls, server_name if ca else "", token)
-    await Controller(KubernetesApi(access), cluster, settings).run()
+    await Controller(KubernetesApi(access), AsyncApiClient(config), settings).run()
 
 
 def _run_until_signal(coroutine: Coroutine[Any, Any, None]) -> int:

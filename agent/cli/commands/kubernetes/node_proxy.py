@@ -16,9 +16,10 @@ from pathlib import Path
 from agent.cli.commands.connect.envoy import check_version, find_binary
 from agent.cli.commands.kubernetes.pod_login import PodIdentity, PodLogin, ServerPool
 from agent.cli.commands.kubernetes.pod_proxy import ADMIN_PORT, READY_PORT, current_pod, read_file
-from agent.cli.errors import ApiError, CommandError
+from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
 from agent.cli.output import fail
+from http_client.api.protocol import ApiError
 from kubernetes_controller.nodes.netns_listeners import SOCKET_NAME
 from kubernetes_controller.nodes.pod_registry import JoinRequest, PodRegistry, ProxyIdentity
 from kubernetes_controller.nodes.proxy import ACCEPTED, DRAIN_TIME, READY, EnvoyAdmin, NodeProxy

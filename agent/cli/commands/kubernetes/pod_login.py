@@ -6,12 +6,12 @@ Kept small, since it is loaded in every Pod until Envoy takes over.
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from agent.cli.client import ApiClient
-from agent.cli.errors import ApiError, CommandError
+from agent.cli.client import list_servers, read_api_config
 from agent.cli.flags import Flags
+from http_client.api.blocking import ApiClient
+from http_client.api.protocol import ApiError
 from mesh import naming
 from model.errors import ACL_DISABLED, ACL_NOT_FOUND
-from model.go.errors import format_address
 
 
 class PodIdentity(NamedTuple):
@@ -29,23 +29,13 @@ class ServerPool:
 
     def __init__(self, flags: Flags, ca_file: str) -> None:
         self.names = [name.strip() for name in flags["servers"].split(",") if name.strip()]
-        self._port = flags["http-port"]
-        self._tls = {"ca-file": ca_file, "tls-server-name": naming.servers_name(flags["datacenter"])} if ca_file else {}
+        tls = {"ca-file": ca_file, "tls-server-name": naming.servers_name(flags["datacenter"])} if ca_file else {}
+        agents = list_servers(self.names, flags["http-port"], is_secure=bool(ca_file))
+        self._api = ApiClient(read_api_config(tls, {})._replace(agents=agents), timeout=30)
 
     def request(self, method: str, path: str, token: str = "", body: Any = None, **query: Any) -> Any:
-        """Send a request to the first available server. Raises ApiError, CommandError."""
-        error: Exception = CommandError("no servers found")
-        for name in list(self.names):
-            address = f"{'https' if self._tls else 'http'}://{format_address(name, self._port)}"
-            api = ApiClient(Flags({**self._tls, "http-addr": address, "token": token}, [], []), {}, timeout=30)
-            try:
-                return api.call(method, path, query, body=body)
-            except ApiError as api_error:
-                error = api_error
-                if api_error.status:
-                    break
-                self.names = [*self.names[1:], self.names[0]]  # Several Pods' threads may do this at the same time.
-        raise error
+        """Send a request to the first available server. Raises ApiError."""
+        return self._api.with_token(token).call(method, path, query, body)
 
 
 class PodLogin:

@@ -11,10 +11,11 @@ from typing import Any
 
 from agent.cli.commands.connect.envoy import exec_envoy, find_binary
 from agent.cli.commands.kubernetes.pod_login import PodIdentity, PodLogin, ServerPool
-from agent.cli.errors import ApiError, CommandError
+from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
 from agent.cli.output import fail
 from eventloop.backoff import Backoff, exponential
+from http_client.api.protocol import ApiError
 from mesh.envoy.bootstrap.config import Address, Bootstrap, BootstrapError, compose_bootstrap
 from model.go.errors import go_text
 

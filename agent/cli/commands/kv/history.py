@@ -6,11 +6,13 @@ import re
 from functools import partial
 from typing import Any
 
-from agent.cli.client import ApiClient, CommandError
+from agent.cli.client import create_client
 from agent.cli.commands.kv.keys import fits_path, parse_key, query_keys, retry_while_limited, transact
+from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, check_argument_count, check_format
 from agent.cli.output import fail, format_columns
 from agent.cli.terminal import printable, shorten
+from http_client.api.blocking import ApiClient
 from model.go.durations import format_duration
 
 _MAX_VALUE_WIDTH = 40
@@ -22,7 +24,7 @@ def history(flags: Flags) -> int:
     check_format(flags)
     key = parse_key(flags, optional=flags["recurse"])
     params = {"recurse": flags["recurse"], "since": flags["since"] or None, "limit": str(flags["limit"])}
-    result = ApiClient(flags).get(f"/v1/kv-history/{key}", **params)
+    result = create_client(flags).get(f"/v1/kv-history/{key}", **params)
     if flags["format"] == "json":
         print(json.dumps(result, indent=4))
         return 0
@@ -54,7 +56,7 @@ def rollback(flags: Flags) -> int:
     key = parse_key(flags, optional=flags["recurse"])
     if not flags["index"]:
         return fail("Error! Missing -index: `lictor kv history` shows the indexes")
-    api = ApiClient(flags)
+    api = create_client(flags)
     now, then = (_read_keys(api, key, flags["recurse"], index) for index in (None, flags["index"]))
     changed = [name for name in sorted(now | then) if _content(now.get(name)) != _content(then.get(name))]
     for name in changed:
@@ -102,14 +104,14 @@ def get_retention(flags: Flags) -> int:
     """Show the retention settings."""
     if problem := check_argument_count(flags):
         raise CommandError(problem)
-    return _print_retention(ApiClient(flags).get("/v1/operator/retention"))
+    return _print_retention(create_client(flags).get("/v1/operator/retention"))
 
 
 def set_retention(flags: Flags) -> int:
     """Change the given retention settings (compare-and-set)."""
     if problem := check_argument_count(flags):
         raise CommandError(problem)
-    api = ApiClient(flags)
+    api = create_client(flags)
     settings = api.get("/v1/operator/retention")
     if flags["key-history"] is not None:
         size = re.fullmatch(r"([0-9]{1,12})(?:([KM])I?)?B?", flags["key-history"].upper())

@@ -12,10 +12,13 @@ from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
-from agent.cli.client import ApiClient, ApiError, CommandError, error_from_response
+from agent.cli.client import create_client
+from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, check_argument_count
 from agent.cli.output import fail, write_bytes
 from agent.cli.terminal import printable
+from http_client.api.blocking import ApiClient
+from http_client.api.protocol import ApiError, status_error
 from model.errors import RETRY_IN, TOO_MANY_WRITES
 from model.go.errors import go_text
 
@@ -49,7 +52,7 @@ def query_keys(api: ApiClient, key: str, params: dict[str, Any]) -> Any:
     if status == 404 and not (body and params.get("at")):  # With a body, the history is unavailable.
         return None
     if status != 200:
-        raise error_from_response(status, body)
+        raise status_error(status, body)
     return json.loads(body)
 
 
@@ -70,7 +73,7 @@ def transact(api: ApiClient, **operation: Any) -> bool:
     if status == 409 and b"index is stale" in body:
         return False
     if status != 200:
-        raise error_from_response(status, body)
+        raise status_error(status, body)
     return True
 
 
@@ -120,7 +123,7 @@ def _format_details(pair: dict[str, Any], as_base64: bool) -> bytes:
 def get(flags: Flags) -> int:
     """Show a key, or all keys with a prefix."""
     key = parse_key(flags, optional=flags["keys"] or flags["recurse"])
-    api = ApiClient(flags)
+    api = create_client(flags)
     if flags["keys"]:
         if flags["at"]:
             return fail("Error! Only one of -at and -keys can be given")
@@ -199,7 +202,7 @@ def put(flags: Flags) -> int:
     elif flags["release"]:
         params["release"] = flags["session"]
         success, failure = "Lock released on", "Did not release lock"
-    if not ApiClient(flags).call("PUT", f"/v1/kv/{key}", params, data):
+    if not create_client(flags).call("PUT", f"/v1/kv/{key}", params, data):
         return fail(f"Error! {failure}")
     print(f"Success! {success}: {key}")
     if len(flags.arguments) == 1 and not params.keys() & {"acquire", "release"}:
@@ -221,7 +224,7 @@ def delete(flags: Flags) -> int:
     params: dict[str, Any] = {"recurse": flags["recurse"]}
     if flags["cas"]:
         params["cas"] = str(flags["modify-index"])
-    if not ApiClient(flags).call("DELETE", f"/v1/kv/{key}", params):
+    if not create_client(flags).call("DELETE", f"/v1/kv/{key}", params):
         return fail(f"Error! Did not delete key {key}: CAS failed")
     print(f"Success! Deleted keys with prefix: {key}" if flags["recurse"] else f"Success! Deleted key: {key}")
     return 0
@@ -232,7 +235,7 @@ def export(flags: Flags) -> int:
     key = parse_key(flags, optional=True)
     if flags["format"] != "json":
         return fail(f"Unknown format {flags['format']!r}: it must be json")
-    pairs = query_keys(ApiClient(flags), key, {"recurse": True}) or []
+    pairs = query_keys(create_client(flags), key, {"recurse": True}) or []
     rows = [{"key": pair["Key"], "flags": pair["Flags"], "value": pair["Value"] or ""} for pair in pairs]
     for row, pair in zip(rows, pairs, strict=True):
         if "ExpirationTime" in pair:
@@ -254,7 +257,7 @@ def import_(flags: Flags) -> int:
     except ValueError as error:
         return fail(f"Cannot unmarshal data: {error}")
     pairs = [_parse_import_entry(number, row, flags["prefix"]) for number, row in enumerate(_require_list(document))]
-    api = ApiClient(flags)
+    api = create_client(flags)
     if pairs:
         _check_import(api, pairs)
     for done, pair in enumerate(pairs):

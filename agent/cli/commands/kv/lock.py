@@ -9,9 +9,11 @@ from asyncio.subprocess import DEVNULL, Process
 
 from agent.cli.async_kv import HttpKv
 from agent.cli.child_process import build_command, extend_environment, guarded_group
-from agent.cli.client import ApiClient, ApiError
+from agent.cli.client import create_client
 from agent.cli.flags import Flags
 from agent.cli.output import fail
+from http_client.api.blocking import ApiClient
+from http_client.api.protocol import ApiError
 from kv.client import Lock, LockError, Semaphore
 from model.go.durations import SECOND
 from model.go.errors import go_text
@@ -35,7 +37,7 @@ def lock(flags: Flags) -> int:
         return fail("Number for 'monitor-retry' must be >= 0")
     if flags["try"] and flags["timeout"]:
         return fail("Only one of -timeout and -try can be given: they mean the same")
-    api = ApiClient(flags)
+    api = create_client(flags)
     try:
         api.get("/v1/status/leader")
     except ApiError as error:

@@ -12,7 +12,7 @@ from typing import Any, BinaryIO, cast
 
 import msgpack
 
-from agent.cli.client import ApiClient
+from agent.cli.client import create_client
 from agent.cli.commands.migrate import return_findings
 from agent.cli.commands.migrate.findings import (
     DIFFERS,
@@ -29,11 +29,12 @@ from agent.cli.commands.migrate.findings import (
     check_policy,
     exit_code,
 )
-from agent.cli.commands.operator.snapshot import download
-from agent.cli.errors import ApiError
 from agent.cli.flags import Flags
 from agent.cli.output import fail
+from agent.cli.snapshot_files import download
 from agent.cli.terminal import printable, printable_lines
+from http_client.api.blocking import ApiClient
+from http_client.api.protocol import ApiError
 from model.go.errors import go_text
 from model.kinds import EntryKind
 from model.structs.config_rpc import CONFIG_ENTRY_KINDS
@@ -65,7 +66,7 @@ def check(flags: Flags) -> int:
     consul_info: dict[str, Any] = {}
     if not flags["offline"]:
         try:
-            findings += _check_cluster(ApiClient(flags), consul_info)
+            findings += _check_cluster(create_client(flags), consul_info)
         except ApiError as error:
             if error.status or not (flags.arguments or flags["data-dir"]):
                 raise
@@ -109,7 +110,7 @@ def _find_losses(flags: Flags) -> list[Finding]:
     try:
         with open(flags["snapshot"], "rb") if flags["snapshot"] else tempfile.TemporaryFile() as archive:
             if not flags["snapshot"]:
-                download(ApiClient(flags), archive)
+                download(create_client(flags), archive)
                 archive.seek(0)
             with read_archive(archive)[1] as state:
                 return list(return_findings.check_snapshot(cast(BinaryIO, state)))

@@ -4,7 +4,8 @@ import json
 from typing import Any
 from urllib.parse import quote
 
-from agent.cli.client import ApiClient, CommandError
+from agent.cli.client import create_client
+from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, check_argument_count, check_format
 from agent.cli.output import fail, format_columns
 
@@ -27,14 +28,14 @@ def list_all(flags: Flags) -> int:
     """List the feature gates."""
     if problem := check_argument_count(flags):
         raise CommandError(problem)
-    return _print_gates(flags, ApiClient(flags).get("/v1/operator/features"))
+    return _print_gates(flags, create_client(flags).get("/v1/operator/features"))
 
 
 def get(flags: Flags) -> int:
     """Show a feature gate."""
     if len(flags.arguments) != 1:
         raise CommandError("The command needs one argument: the name of the feature gate")
-    return _print_gates(flags, [ApiClient(flags).get(f"/v1/operator/feature/{quote(flags.arguments[0], safe='')}")])
+    return _print_gates(flags, [create_client(flags).get(f"/v1/operator/feature/{quote(flags.arguments[0], safe='')}")])
 
 
 def change(flags: Flags) -> int:
@@ -44,7 +45,7 @@ def change(flags: Flags) -> int:
     name, state = flags.arguments
     index = flags["cas"] if flags["cas"] not in ("", "0", "null") else ""
     body = {"Enabled": _GATE_STATES[state]}
-    result = ApiClient(flags).put(f"/v1/operator/feature/{quote(name, safe='')}", body, cas=index)
+    result = create_client(flags).put(f"/v1/operator/feature/{quote(name, safe='')}", body, cas=index)
     if not result["Applied"]:
         return fail(f"Feature gate was not updated because policy index {index} did not match")
     return _print_gates(flags, [result["Feature"]])

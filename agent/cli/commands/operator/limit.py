@@ -7,7 +7,7 @@ import time
 from typing import Any
 from urllib.parse import quote
 
-from agent.cli.client import ApiClient
+from agent.cli.client import create_client
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, check_argument_count, check_format
 from agent.cli.output import format_columns
@@ -49,7 +49,7 @@ def _set(flags: Flags, match: dict[str, str]) -> int:
     }
     if flags["for"] > 0:
         entry["ExpirationTime"] = GoTime.from_unix_nanoseconds(time.time_ns() + flags["for"]).rfc3339()
-    ApiClient(flags).put("/v1/config", entry)
+    create_client(flags).put("/v1/config", entry)
     end = f"ends in {format_duration(flags['for'])}" if flags["for"] > 0 else "stays until you end it"
     print(f"{_describe_match(match)}: {rate:g} call{'s' * (rate != 1)} per second on each server.")
     print(f"The limit {end}. To end it now: lictor limit -end={name}")
@@ -58,7 +58,7 @@ def _set(flags: Flags, match: dict[str, str]) -> int:
 
 def _end(flags: Flags) -> int:
     name = flags["end"]
-    api = ApiClient(flags)
+    api = create_client(flags)
     if name not in {entry["Name"] for entry in api.get(PATH)}:
         raise CommandError(f'There is no limit "{name}": `lictor limit` lists them')
     api.call("DELETE", f"{PATH}/{quote(name, safe='')}")
@@ -67,7 +67,7 @@ def _end(flags: Flags) -> int:
 
 
 def _list(flags: Flags) -> int:
-    entries = ApiClient(flags).get(PATH)
+    entries = create_client(flags).get(PATH)
     if flags["format"] == "json":
         print(json.dumps(entries, indent=4))
         return 0

@@ -9,7 +9,7 @@ import fcntl
 import os
 from pathlib import Path
 
-from agent.cli.client import ApiClient
+from agent.cli.client import create_client
 from agent.cli.flags import Flags, check_argument_count
 from agent.cli.output import confirm, fail, format_columns
 from model.go.errors import go_text
@@ -51,7 +51,7 @@ def recover(flags: Flags) -> int:
 
 def _recover_running(flags: Flags) -> int:
     """Show the surviving servers, and restart the cluster from the best one after a confirmation."""
-    api = ApiClient(flags)
+    api = create_client(flags)
     cluster_state = api.get("/v1/operator/raft/recover")
     rows = [["Node", "Address", "State", "Last term", "Last entry"]]
     for voter in cluster_state["Voters"]:

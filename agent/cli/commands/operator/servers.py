@@ -3,7 +3,8 @@
 import json
 from typing import Any
 
-from agent.cli.client import ApiClient, CommandError
+from agent.cli.client import create_client
+from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, check_argument_count, check_format
 from agent.cli.output import fail, format_columns
 from agent.cli.terminal import printable
@@ -31,7 +32,7 @@ def _reject_arguments(flags: Flags) -> None:
 def raft_peers(flags: Flags) -> int:
     """List the Raft servers."""
     rows = [["Node", "ID", "Address", "State", "Voter", "RaftProtocol", "Commit Index", "Trails Leader By"]]
-    servers = ApiClient(flags).get("/v1/operator/raft/configuration")["Servers"]
+    servers = create_client(flags).get("/v1/operator/raft/configuration")["Servers"]
     leader_index = max((server["LastIndex"] for server in servers if server["Leader"]), default=0)
     for server in servers:
         state = "leader" if server["Leader"] else "follower"
@@ -56,7 +57,7 @@ def raft_remove(flags: Flags) -> int:
         return fail("Error removing peer: cannot remove both an address and an ID")
     if not flags["address"] and not flags["id"]:
         return fail("Error removing peer: an address or an ID is required for the peer to remove")
-    ApiClient(flags).call("DELETE", "/v1/operator/raft/peer", {"address": flags["address"], "id": flags["id"]})
+    create_client(flags).call("DELETE", "/v1/operator/raft/peer", {"address": flags["address"], "id": flags["id"]})
     description = f'address "{flags["address"]}"' if flags["address"] else f'id "{flags["id"]}"'
     print(f"Removed peer with {description}")
     return 0
@@ -65,7 +66,7 @@ def raft_remove(flags: Flags) -> int:
 def raft_transfer(flags: Flags) -> int:
     """Transfer leadership to another server."""
     _reject_arguments(flags)
-    result = ApiClient(flags).call("POST", "/v1/operator/raft/transfer-leader", {"id": flags["id"]})
+    result = create_client(flags).call("POST", "/v1/operator/raft/transfer-leader", {"id": flags["id"]})
     if not result or not result.get("Success"):
         return fail("Error transferring leadership: the servers did not confirm it")
     print("Success")
@@ -74,7 +75,7 @@ def raft_transfer(flags: Flags) -> int:
 
 def get_autopilot(flags: Flags) -> int:
     """Print autopilot's configuration."""
-    configuration = ApiClient(flags).get("/v1/operator/autopilot/configuration")
+    configuration = create_client(flags).get("/v1/operator/autopilot/configuration")
     for name in _AUTOPILOT_FIELDS.values():
         value = configuration[name]
         formatted = str(value).lower() if isinstance(value, bool) else value
@@ -84,7 +85,7 @@ def get_autopilot(flags: Flags) -> int:
 
 def set_autopilot(flags: Flags) -> int:
     """Change the given settings (compare-and-set)."""
-    api = ApiClient(flags)
+    api = create_client(flags)
     configuration = api.get("/v1/operator/autopilot/configuration")
     for flag, name in _AUTOPILOT_FIELDS.items():
         value = flags[flag]
@@ -99,7 +100,7 @@ def set_autopilot(flags: Flags) -> int:
 def autopilot_state(flags: Flags) -> int:
     """Print the health of the servers."""
     check_format(flags)
-    state = ApiClient(flags).get("/v1/operator/autopilot/state")
+    state = create_client(flags).get("/v1/operator/autopilot/state")
     print(json.dumps(state, indent=4) if flags["format"] == "json" else "\n".join(_format_state(state)) + "\n")
     return 0
 

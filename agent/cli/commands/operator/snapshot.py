@@ -4,22 +4,22 @@ import json
 import os
 import sys
 from collections import Counter
-from collections.abc import Callable
 from pathlib import Path
 from typing import IO, BinaryIO
 
 import msgpack
 
-from agent.cli.client import ApiClient, CommandError, error_from_response
+from agent.cli.client import create_client
+from agent.cli.errors import CommandError
 from agent.cli.flags import Flags, check_argument_count
 from agent.cli.output import fail
+from agent.cli.snapshot_files import download, open_private
 from agent.cli.terminal import printable
 from model.commands import CommandType
 from model.durable_files import sync_directory
 from model.go.errors import go_text
-from server.snapshot_archive import MAX_META, ArchiveError, ArchiveMeta, read_archive, verify_archive
+from server.snapshot_archive import MAX_META, ArchiveError, ArchiveMeta, read_archive
 
-CHUNK_SIZE = 1 << 20
 _NAME_PARTS = ("version", "dc", "node", "status")
 
 RECORD_NAMES = {
@@ -71,7 +71,7 @@ def _append_to_name(file: Path, flags: Flags) -> Path:
         print(f"Warning: -append-filename ignores {word!r}; it knows {', '.join(_NAME_PARTS)}.", file=sys.stderr)
     if wanted.isdisjoint(_NAME_PARTS):
         return file
-    agent = ApiClient(flags).get("/v1/agent/self")
+    agent = create_client(flags).get("/v1/agent/self")
     values = {
         "version": agent["Config"]["Version"],
         "dc": flags["datacenter"] or agent["Config"]["Datacenter"],
@@ -85,7 +85,7 @@ def _append_to_name(file: Path, flags: Flags) -> Path:
 def _save_verified(flags: Flags, file: Path, unverified: Path) -> int:
     try:
         with open(unverified, "w+b", opener=open_private) as target:
-            meta = download(ApiClient(flags), target)
+            meta = download(create_client(flags), target)
             os.fsync(target.fileno())
     except OSError as error:
         return fail(f"Error creating snapshot file: {go_text(error)}")
@@ -97,27 +97,6 @@ def _save_verified(flags: Flags, file: Path, unverified: Path) -> int:
     return 0
 
 
-def download(api: ApiClient, target: BinaryIO, write: Callable[[bytes], object] | None = None) -> ArchiveMeta:
-    """Write a snapshot to an empty file, through `write` if there is one, and verify it.
-
-    Raises ApiError, OSError, ArchiveError.
-    """
-    with api.open("GET", "/v1/snapshot") as response:
-        if response.status != 200:
-            raise error_from_response(response.status, response.read())
-        while chunk := response.read(CHUNK_SIZE):
-            (write or target.write)(chunk)
-    target.seek(0)
-    return verify_archive(target)
-
-
-def open_private(path: str, flags: int) -> int:
-    """Open a file that only its owner can read: snapshots contain tokens and the CA's key."""
-    number = os.open(path, flags, 0o600)
-    os.fchmod(number, 0o600)  # The file may exist from an earlier attempt.
-    return number
-
-
 def restore(flags: Flags) -> int:
     """Replace the cluster's state with that of a snapshot."""
     file = _parse_file_argument(flags)
@@ -126,9 +105,7 @@ def restore(flags: Flags) -> int:
     except OSError as error:
         return fail(f"Error opening snapshot file: {go_text(error)}")
     with source:
-        status, response_body, _ = ApiClient(flags).request("PUT", "/v1/snapshot", {}, source)
-    if status != 200:
-        raise error_from_response(status, response_body)
+        create_client(flags).request("PUT", "/v1/snapshot", {}, source).require(200)
     print("Restored snapshot")
     return 0
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from agent.cli.client import ApiClient
+from agent.cli.client import create_client
 from agent.cli.flags import Flags, check_argument_count
 from agent.cli.output import confirm, fail, format_columns
 
@@ -15,7 +15,7 @@ def take_over(flags: Flags) -> int:
     problem = check_argument_count(flags)
     if problem:
         return fail(problem)
-    api = ApiClient(flags)
+    api = create_client(flags)
     state = api.get("/v1/operator/takeover")
     rows = [["Node", "Address", "Server of", "Votes", "Leads", "Last entry"]]
     for server in state["Servers"]:

@@ -6,10 +6,11 @@ import sys
 import time
 from typing import Any
 
-from agent.cli.client import ApiClient, ApiError
+from agent.cli.client import create_client
 from agent.cli.flags import Flags, check_argument_count, check_format
 from agent.cli.output import fail, format_columns, write_bytes
 from agent.cli.terminal import printable, shorten
+from http_client.api.protocol import ApiError
 
 INTERVAL = 2.0
 """Seconds between refreshes."""
@@ -25,7 +26,7 @@ def top(flags: Flags) -> int:
     if problem := check_argument_count(flags):
         return fail(problem)
     check_format(flags)
-    api = ApiClient(flags)
+    api = create_client(flags)
     params = {"server": flags["server"], "by": flags["by"]}
     if flags["format"] == "json":
         print(json.dumps(api.get("/v1/internal/ui/load", **params), indent=4))

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from agent.cli.client import ApiClient
+from agent.cli.client import create_client
 from agent.cli.flags import Flags, check_argument_count
 from agent.cli.output import fail, format_columns
 
@@ -16,7 +16,7 @@ def instances(flags: Flags) -> int:
     if flags["billable"] and flags["connect"]:
         return fail("Cannot specify both -billable and -connect flags")
     all_datacenters = flags["all-datacenters"]
-    usage = ApiClient(flags).get("/v1/operator/usage", **({"global": ""} if all_datacenters else {}))["Usage"]
+    usage = create_client(flags).get("/v1/operator/usage", **({"global": ""} if all_datacenters else {}))["Usage"]
     parts = []
     if not flags["connect"]:
         parts.append(

@@ -8,9 +8,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from agent.cli.client import ApiClient, ApiError
 from agent.cli.run import run
 from gossip.serf.key_queries import decode_key
+from http_client.api.blocking import ApiClient
+from http_client.api.protocol import ApiError
 from mesh.entries import jwt_providers
 from model.structs.jwt import LocalJWKS
 

@@ -9,7 +9,7 @@ import pytest
 
 from agent.cli.commands.kubernetes import pod_proxy
 from agent.cli.commands.kubernetes.pod_login import PodIdentity, PodLogin, ServerPool
-from agent.cli.errors import ApiError
+from http_client.api.protocol import ApiError
 
 POD = PodIdentity("shop", "web-1", "u1", "n1-virtual")
 

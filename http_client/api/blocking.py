@@ -1,0 +1,113 @@
+"""The API client for commands and threads.
+
+Imports are deferred until the first request, so that commands start fast.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any, BinaryIO
+
+from http_client.api.protocol import REASON_HEADER, Address, ApiConfig, ApiError, ApiResponse, Params, status_error
+
+if TYPE_CHECKING:
+    from http_client.blocking import Response
+
+TIMEOUT = 660.0
+"""Seconds without data after which a request fails; longer than the longest blocking query."""
+
+
+class ApiClient:
+    """Sends each request to the first agent that responds. All requests raise ApiError if none does."""
+
+    def __init__(self, config: ApiConfig, timeout: float = TIMEOUT) -> None:
+        self.config = config
+        self._timeout = timeout
+
+    @property
+    def token(self) -> str:
+        return self.config.token
+
+    def with_token(self, token: str) -> ApiClient:
+        return ApiClient(self.config._replace(token=token), self._timeout)
+
+    def get(self, path: str, **params: Any) -> Any:
+        return self.call("GET", path, params)
+
+    def put(self, path: str, body: Any = None, **params: Any) -> Any:
+        return self.call("PUT", path, params, body)
+
+    def call(self, method: str, path: str, params: Params | None = None, body: Any = None) -> Any:
+        """Return the JSON in the response. Raises ApiError for invalid JSON and error statuses."""
+        import json
+
+        raw = body if isinstance(body, bytes) or body is None else json.dumps(body).encode()
+        content = self.request(method, path, params, raw).require(200).body
+        try:
+            return json.loads(content) if content.strip() else None
+        except (ValueError, RecursionError) as error:
+            address = self.config.agents.first
+            self.config.agents.mark_failed(address)
+            raise ApiError(f"{_display(address)} answers as no Consul agent does: {error}") from None
+
+    def request(
+        self, method: str, path: str, params: Params | None = None, body: bytes | BinaryIO | None = None
+    ) -> ApiResponse:
+        """Return the response, with any status."""
+        with self.open(method, path, params, body) as response:
+            content = response.read()
+        if response.status == 400 and not content and any(letter < " " or letter == "\x7f" for letter in path):
+            content = b"a name in a URL must not contain control characters"  # Consul gives no reason either.
+        return ApiResponse(response.status, content, response.head)
+
+    @contextlib.contextmanager
+    def stream(self, path: str, params: Params | None = None) -> Iterator[Response]:
+        """Yield the response to a GET before its body is read. Raises ApiError for error statuses."""
+        with self.open("GET", path, params) as response:
+            if response.status != 200:
+                raise status_error(response.status, response.read())
+            yield response
+
+    @contextlib.contextmanager
+    def open(
+        self, method: str, path: str, params: Params | None = None, body: bytes | BinaryIO | None = None
+    ) -> Iterator[Response]:
+        """Yield the response, with any status, before its body is read.
+
+        A body that is a file is sent from its position to its end, and only to the first agent.
+        """
+        from http_client.blocking import send
+        from http_client.response import ExchangeError
+
+        config, failure = self.config, ApiError("no servers found")
+        data, source = (body or b"", None) if isinstance(body, bytes | None) else (b"", body)
+        for address in config.agents:
+            request, may_repeat = config.compose_request(address, method, path, params, data), source is None
+            tls = config.load_tls() if address.scheme == "https" else None
+            try:
+                with send(request, self._timeout, tls, address.socket_path, source) as response:
+                    may_repeat = False
+                    if reason := response.head.get(REASON_HEADER):
+                        refusal = status_error(response.status, response.read())
+                        raise ApiError(f"{refusal}\n{reason}", response.status)
+                    yield response
+                    return
+            except ExchangeError as error:
+                config.agents.mark_failed(address)
+                failure = self._describe_failure(address, method, config.compose_target(path, params), str(error))
+                if not may_repeat:
+                    break
+        raise failure
+
+    def _describe_failure(self, address: Address, method: str, target: str, problem: str) -> ApiError:
+        if problem.startswith("x509: "):
+            problem = f"tls: failed to verify certificate: {problem}"
+        text = f'{method.capitalize()} "{_display(address)}{target}": {problem}'
+        advice = self.config.advise(address, problem)
+        return ApiError(f"{text}\n{advice}" if advice else text)
+
+
+def _display(address: Address) -> str:
+    """Return an address as the start of a URL, which a socket's path cannot be part of."""
+    return f"unix://{address.place.partition('/')[0]}" if address.socket_path else str(address)
