@@ -3,8 +3,7 @@
 import asyncio
 import logging
 import re
-import ssl
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from typing import Any, Generic, NamedTuple, TypeVar
 from urllib.parse import urlencode
@@ -15,6 +14,7 @@ from eventloop.backoff import UP_TO_HALF_LESS, Backoff
 from http_client.client import ConnectionPool, Response, send
 from http_client.request import Request, Tls
 from http_client.response import ExchangeError
+from kubernetes_controller.client.kubeconfig import Access
 from kubernetes_controller.client.objects import Metadata
 
 log = logging.getLogger("lictor.kubernetes")
@@ -48,15 +48,6 @@ class KubernetesError(Exception):
         super().__init__(text)
         self.status = status
         self.reason = reason
-
-
-class Access(NamedTuple):
-    """How to reach an API server. `token` returns the current token: Pod tokens rotate every hour."""
-
-    url: str
-    tls: ssl.SSLContext | None
-    token: Callable[[], str]
-    namespace: str = "default"
 
 
 class Status(msgspec.Struct, rename="camel"):

@@ -1,16 +1,18 @@
-"""Finds the API server and its credentials: inside a Pod, or by the kubeconfig file of `kubectl`."""
+"""Finds the API server and its credentials: inside a Pod, or by the kubeconfig file of `kubectl`.
+
+Agents use this to find Pods to join, so it imports nothing else of the controller.
+"""
 
 import base64
+import json
 import os
 import ssl
 import tempfile
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
-import yaml
-
-from kubernetes_controller.client.api import Access
+from model.go.errors import format_address, go_text
 from rpc.contexts import skip_verification, trusting_context, use_certificate
 
 ACCOUNT_DIRECTORY = Path("/var/run/secrets/kubernetes.io/serviceaccount")
@@ -21,80 +23,115 @@ class AccessError(Exception):
     """The API server cannot be found; the message says what is missing."""
 
 
+class Access(NamedTuple):
+    """How to reach an API server. `token` returns the current token: Pod tokens rotate every hour."""
+
+    url: str
+    tls: ssl.SSLContext | None
+    token: Callable[[], str]
+    namespace: str = "default"
+
+
 def find_access(file: str = "", environment: Mapping[str, str] = os.environ) -> Access:
-    """Find the API server by the named file, else by the Pod's account, else by `kubectl`'s file. Raises
-    AccessError.
+    """Find the API server by the named file, else by the Pod's account, else by `kubectl`'s file.
+
+    Raises AccessError or OSError.
     """
-    host = environment.get("KUBERNETES_SERVICE_HOST", "")
-    if not file and host and (ACCOUNT_DIRECTORY / "token").exists():
-        return _pod_access(host, environment.get("KUBERNETES_SERVICE_PORT") or "443")
-    file = file or environment.get("KUBECONFIG", "").split(os.pathsep)[0] or str(Path.home() / ".kube" / "config")
+    if not file and environment.get("KUBERNETES_SERVICE_HOST") and (ACCOUNT_DIRECTORY / "token").exists():
+        return read_service_account(environment)._replace(namespace=(ACCOUNT_DIRECTORY / "namespace").read_text())
+    path = Path(file or environment.get("KUBECONFIG", "").split(os.pathsep)[0] or Path.home() / ".kube" / "config")
     try:
-        parsed = yaml.safe_load(Path(file).read_text())
+        return read_kubeconfig(path)
     except OSError as error:
-        raise AccessError(f"this is not a Pod, and {file} cannot be read: {error.strerror}") from None
-    except (ValueError, yaml.YAMLError, RecursionError):
-        raise AccessError(f"{file} is not YAML") from None
+        raise AccessError(f"this is not a Pod, and {path} cannot be read: {error.strerror}") from None
+
+
+def read_service_account(environment: Mapping[str, str]) -> Access:
+    """Return the access of the Pod that this process runs in. Raises AccessError."""
     try:
-        return _kubeconfig_access(parsed, Path(file).parent)
-    except (KeyError, TypeError, StopIteration, AttributeError):
-        raise AccessError(f"{file} names no cluster and user in its current context") from None
+        port = int(environment.get("KUBERNETES_SERVICE_PORT") or 443)
+        url = f"https://{format_address(environment['KUBERNETES_SERVICE_HOST'], port)}"
+        token = _token_reader(ACCOUNT_DIRECTORY / "token")
+        return Access(url, trusting_context(str(ACCOUNT_DIRECTORY / "ca.crt")), token)
     except (OSError, ValueError) as error:
-        raise AccessError(f"{file}: {error}") from None
+        raise AccessError(f"cannot use the pod's service account: {go_text(error)}") from None
 
 
-def _pod_access(host: str, port: str) -> Access:
-    tls = _tls_context(str(ACCOUNT_DIRECTORY / "ca.crt"))
-    host = f"[{host}]" if ":" in host else host
-    token = _token_reader(ACCOUNT_DIRECTORY / "token")
-    return Access(f"https://{host}:{port}", tls, token, (ACCOUNT_DIRECTORY / "namespace").read_text())
+def read_kubeconfig(path: Path) -> Access:
+    """Return the access of a file's current context. Raises OSError if the file cannot be read, else AccessError."""
+    config = _parse(path)
+    try:
+        context = _find_by_name(config["contexts"], config["current-context"])["context"]
+        cluster = _find_by_name(config["clusters"], context["cluster"])["cluster"]
+        user = _find_by_name(config["users"], context["user"]).get("user") or {}
+        if user.get("exec") or user.get("auth-provider"):
+            raise ValueError("its user logs in through another program; create a token with `kubectl create token`")
+        url, token = cluster["server"].rstrip("/"), str(user.get("token") or "")
+        return Access(
+            url,
+            None if url.startswith("http:") else _create_tls_context(cluster, user, path.parent),
+            _token_reader(path.parent / user["tokenFile"], token) if user.get("tokenFile") else lambda: token,
+            context.get("namespace") or "default",
+        )
+    except (KeyError, TypeError, StopIteration, AttributeError):
+        raise AccessError(f"{path} names no cluster and user in its current context") from None
+    except (OSError, ValueError) as error:
+        raise AccessError(f"{path}: {error}") from None
 
 
-def _token_reader(file: Path) -> Callable[[], str]:
-    """Return a function that reads the token on each use: such files are renewed long before it expires."""
-    return lambda: file.read_text().strip()
-
-
-def _kubeconfig_access(config: Mapping[str, Any], directory: Path) -> Access:
-    """Return the access that a kubeconfig file describes; paths in it are relative to its directory."""
-    context = _find_by_name(config["contexts"], config["current-context"])["context"]
-    cluster = _find_by_name(config["clusters"], context["cluster"])["cluster"]
-    user = _find_by_name(config["users"], context["user"]).get("user") or {}
-    if "exec" in user or "auth-provider" in user:
-        raise ValueError("its user logs in through another program; create a token with `kubectl create token`")
-    authority = cluster.get("certificate-authority")
-    tls = _tls_context(str(directory / authority) if authority else "", cluster.get("certificate-authority-data"))
-    if cluster.get("insecure-skip-tls-verify"):
-        skip_verification(tls)
-    if "client-certificate" in user or "client-certificate-data" in user:
-        with tempfile.TemporaryDirectory() as temporary:
-            files = [
-                _credential_file(user, name, directory, Path(temporary))
-                for name in ("client-certificate", "client-key")
-            ]
-            use_certificate(tls, *files)
-    fixed = str(user.get("token") or "")
-    token = _token_reader(directory / user["tokenFile"]) if "tokenFile" in user else lambda: fixed
-    token()  # Fail early if the token cannot be read.
-    return Access(cluster["server"].rstrip("/"), tls, token, context.get("namespace") or "default")
+def _parse(path: Path) -> Any:
+    """Parse JSON or YAML. JSON is tried first, as YAML does not allow it to be indented with tabs."""
+    content = path.read_bytes()
+    try:
+        return json.loads(content)
+    except (ValueError, RecursionError):
+        import yaml
+    try:
+        return yaml.safe_load(content)
+    except (ValueError, yaml.YAMLError, RecursionError):
+        raise AccessError(f"{path} is not YAML") from None
 
 
 def _find_by_name(entries: list[dict[str, Any]], name: str) -> dict[str, Any]:
-    return next(entry for entry in entries if entry["name"] == name)
+    return next(entry for entry in entries if entry.get("name") == name)
 
 
-def _credential_file(user: Mapping[str, Any], name: str, directory: Path, temporary: Path) -> str:
-    """Return the path of a credential; one that is embedded in the kubeconfig has precedence and is written to a
-    file.
+def _token_reader(file: Path, fallback: str = "") -> Callable[[], str]:
+    """Return a function that reads the token on each use: such files are renewed long before it expires.
+
+    Both raise OSError if the file cannot be read and there is no `fallback`.
     """
-    if not user.get(f"{name}-data"):
-        return str(directory / user[name])
-    path = temporary / name
-    path.touch(0o600)
-    path.write_bytes(base64.b64decode(user[f"{name}-data"]))
-    return str(path)
+
+    def read() -> str:
+        try:
+            return file.read_text().strip()
+        except OSError:
+            if not fallback:
+                raise
+            return fallback
+
+    read()
+    return read
 
 
-def _tls_context(file: str, data: str | None = None) -> ssl.SSLContext:
-    text = base64.b64decode(data).decode() if data else ""
-    return trusting_context("" if text else file, pem=text)
+def _create_tls_context(cluster: Mapping[str, Any], user: Mapping[str, Any], directory: Path) -> ssl.SSLContext:
+    """Embedded data takes precedence over files, whose paths are relative to `directory`."""
+    if embedded := cluster.get("certificate-authority-data"):
+        context = trusting_context(pem=base64.b64decode(embedded).decode())
+    else:
+        file = cluster.get("certificate-authority")
+        context = trusting_context(str(directory / file) if file else "")
+    if cluster.get("insecure-skip-tls-verify"):
+        skip_verification(context)
+    if certificate := _read_credential(user, "client-certificate", directory):
+        with tempfile.NamedTemporaryFile(suffix=".pem") as pem_file:  # OpenSSL reads them from files only.
+            pem_file.write(certificate + b"\n" + _read_credential(user, "client-key", directory))
+            pem_file.flush()
+            use_certificate(context, pem_file.name)
+    return context
+
+
+def _read_credential(user: Mapping[str, Any], name: str, directory: Path) -> bytes:
+    if embedded := user.get(f"{name}-data"):
+        return base64.b64decode(embedded)
+    return (directory / str(user[name])).read_bytes() if user.get(name) else b""

@@ -2,7 +2,8 @@
 
 from typing import Any
 
-from kubernetes_controller.client.api import Access, KubernetesError
+from kubernetes_controller.client.api import KubernetesError
+from kubernetes_controller.client.kubeconfig import Access
 from kubernetes_controller.pods.injection import Injection
 
 INJECTION = Injection(image="lictor", servers="s")

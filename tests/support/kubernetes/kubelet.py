@@ -25,9 +25,9 @@ from typing import Any
 import aiohttp
 import msgspec
 
-from kubernetes_controller.client.api import Access, KubernetesApi, KubernetesError
+from kubernetes_controller.client.api import KubernetesApi, KubernetesError
 from kubernetes_controller.client.informer import Informer
-from kubernetes_controller.client.kubeconfig import find_access
+from kubernetes_controller.client.kubeconfig import Access, find_access
 from kubernetes_controller.client.objects import EndpointSlice, Resource, Service
 from tests.support.kubernetes import network
 from tests.support.kubernetes.containers import Container
