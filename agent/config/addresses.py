@@ -9,7 +9,8 @@ from agent.clouds.errors import CloudError
 from agent.config import interfaces
 from agent.config.interfaces import InterfaceAddress
 from agent.config.settings import ConfigError
-from agent.config.template import TemplateError, is_template, render
+from agent.config.template import is_template, render
+from model.go.template import TemplateError
 
 ANY = ("0.0.0.0", "::")
 

@@ -1,41 +1,23 @@
 """Templates for addresses, in the language of go-sockaddr: `{{ GetPrivateInterfaces | attr "address" }}`.
 
-Text outside double braces is literal. Inside is a pipeline: functions with arguments, each of which gets the previous
-result as its last argument. The list of addresses is a parameter, so nothing here queries the host. Control structures
-of Go's templates (`range`, `with`, `if`) are rejected.
+The list of addresses is a parameter, so nothing here queries the host. The language is that of `model.go.template`,
+without control structures.
 """
 
 import ipaddress
 import re
 from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple
+from functools import partial
+from typing import Any
 
 from agent.config.interfaces import InterfaceAddress
 from agent.config.reserved_networks import RFCS, is_in_networks
 from model.go.regexp import RegexpError, compile_regexp
+from model.go.template import Dialect, TemplateError, format_scalar, render_template
 
 MAX_TEMPLATE = 4096
 """The maximum length of a string with templates."""
-MAX_DEPTH = 8
-
-_TOKEN = re.compile(
-    r"""[ \t\r\n]*(?:(?P<text>"(?:[^"\\\n]|\\.)*")|(?P<raw>`[^`]*`)|(?P<number>[+-]?\d+)(?![\w.])
-    |(?P<name>[A-Za-z_]\w*)|(?P<sign>[|().]))""",
-    re.VERBOSE,
-)
-_CONTROL_KEYWORDS = frozenset(
-    ("range", "with", "if", "else", "end", "define", "template", "block", "break", "continue")
-)
 _TYPES = {"ip": (4, 6), "ipv4": (4,), "ipv6": (6,), "unix": ()}
-
-
-class TemplateError(ValueError):
-    """A template that cannot be evaluated; the text is the reason."""
-
-
-class _Token(NamedTuple):
-    kind: str
-    value: Any
 
 
 Addresses = list[InterfaceAddress]
@@ -50,56 +32,8 @@ def render(text: str, interfaces: Sequence[InterfaceAddress]) -> str:
     """Return the string with each template replaced by its result. Raises TemplateError."""
     if len(text) > MAX_TEMPLATE:
         raise TemplateError(f"the template has {len(text)} characters, {MAX_TEMPLATE} at most")
-    result, position = "", 0
-    while (begin := text.find("{{", position)) >= 0:
-        result += text[position:begin]
-        end = _find_closing(text, begin + 2)
-        expression = text[begin + 2 : end]
-        position = end + 2
-        if expression.startswith("-") and expression[1:2].isspace():
-            expression, result = expression[1:], result.rstrip()
-        if expression.endswith("-") and expression[-2:-1].isspace():
-            expression = expression[:-1]
-            position += len(text[position:]) - len(text[position:].lstrip())
-        if expression.strip().startswith("/*") and expression.strip().endswith("*/"):
-            continue
-        result += _format_result(_Evaluator(_tokenize(expression), interfaces).evaluate())
-    return result + text[position:]
-
-
-def _find_closing(text: str, position: int) -> int:
-    """Return the position of the closing braces, ignoring quoted ones."""
-    quote = ""
-    while position < len(text):
-        character = text[position]
-        if quote:
-            if character == "\\" and quote == '"':
-                position += 1
-            elif character == quote:
-                quote = ""
-        elif character in '"`':
-            quote = character
-        elif text.startswith("}}", position):
-            return position
-        position += 1
-    raise TemplateError("unclosed template: {{ without }}")
-
-
-def _tokenize(expression: str) -> list[_Token]:
-    tokens, position = [], 0
-    while position < len(expression.rstrip()):
-        match = _TOKEN.match(expression, position)
-        if match is None:
-            raise TemplateError(f"unexpected {expression[position:].strip()[:20]!r} in template")
-        position = match.end()
-        kind = str(match.lastgroup)
-        word = match.group(kind)
-        if kind == "text":
-            word = re.sub(r"\\(.)", lambda escape: {"n": "\n", "t": "\t"}.get(escape[1], escape[1]), word[1:-1])
-        elif kind == "raw":
-            kind, word = "text", word[1:-1]
-        tokens.append(_Token(kind, int(word) if kind == "number" else word))
-    return tokens
+    functions = {name: partial(_call_function, name, interfaces) for name in FUNCTIONS}
+    return render_template(text, list(interfaces), Dialect(functions, _format_result, has_blocks=False))
 
 
 def _format_result(value: Any) -> str:
@@ -107,88 +41,13 @@ def _format_result(value: Any) -> str:
         raise TemplateError(
             'the template results in a list of addresses: end it with attr "address" or join "address" " "'
         )
-    return str(value)
-
-
-class _Evaluator:
-    """Evaluates the tokens of a template."""
-
-    def __init__(self, tokens: list[_Token], interfaces: Sequence[InterfaceAddress]) -> None:
-        self._tokens = tokens
-        self._interfaces = interfaces
-        self._position = 0
-
-    def _peek(self) -> _Token | None:
-        return self._tokens[self._position] if self._position < len(self._tokens) else None
-
-    def evaluate(self) -> Any:
-        """Return the value of all tokens."""
-        if not self._tokens:
-            raise TemplateError("missing value: the template is empty")
-        value = self._evaluate_pipeline(0)
-        if (remaining := self._peek()) is not None:
-            raise TemplateError(f"unexpected {remaining.value!r} in template")
-        return value
-
-    def _evaluate_pipeline(self, depth: int) -> Any:
-        if depth > MAX_DEPTH:
-            raise TemplateError("the template is nested too deeply")
-        value = self._evaluate_command(depth, ())
-        while (token := self._peek()) is not None and token.value == "|" and token.kind == "sign":
-            self._position += 1
-            value = self._evaluate_command(depth, (value,))
-        return value
-
-    def _evaluate_command(self, depth: int, piped: tuple[Any, ...]) -> Any:
-        token = self._peek()
-        if token is None or (token.kind == "sign" and token.value in ("|", ")")):
-            raise TemplateError("missing value: a function is expected in the template")
-        if token.kind != "name":
-            if piped:
-                raise TemplateError(f"{token.value!r} is not a function that a value could be handed to")
-            return self._evaluate_argument(depth)
-        name = token.value
-        self._position += 1
-        if name in _CONTROL_KEYWORDS:
-            raise TemplateError(f'"{name}" is not supported in templates for addresses')
-        if name not in FUNCTIONS:
-            raise TemplateError(f'function "{name}" not defined')
-        arguments = []
-        while (next_token := self._peek()) is not None and not (
-            next_token.kind == "sign" and next_token.value in ("|", ")")
-        ):
-            arguments.append(self._evaluate_argument(depth))
-        return call_function(name, [*arguments, *piped], self._interfaces)
-
-    def _evaluate_argument(self, depth: int) -> Any:
-        token = self._peek()
-        assert token is not None
-        self._position += 1
-        if token.kind in ("text", "number"):
-            return token.value
-        if token.kind == "name":
-            self._position -= 1
-            name = token.value
-            if name not in FUNCTIONS:
-                raise TemplateError(f'function "{name}" not defined')
-            self._position += 1
-            return call_function(name, [], self._interfaces)
-        if token.value == ".":
-            return list(self._interfaces)
-        if token.value == "(":
-            value = self._evaluate_pipeline(depth + 1)
-            closing = self._peek()
-            if closing is None or closing.value != ")":
-                raise TemplateError("unclosed ( in template")
-            self._position += 1
-            return value
-        raise TemplateError(f"unexpected {token.value!r} in template")
+    return format_scalar(value)
 
 
 # Functions
 
 
-def call_function(name: str, arguments: list[Any], interfaces: Sequence[InterfaceAddress]) -> Any:
+def _call_function(name: str, interfaces: Sequence[InterfaceAddress], *arguments: Any) -> Any:
     """Call a function of the template language. Raises TemplateError."""
     kinds, function, needs_interfaces = FUNCTIONS[name]
     if len(arguments) != len(kinds):

@@ -14,11 +14,13 @@ from urllib.parse import urlsplit
 
 from mesh import telemetry_socket
 from mesh.envoy.bootstrap import consul_tags
-from mesh.envoy.bootstrap import template as bootstrap_template
 from mesh.envoy.bootstrap.metric_tags import OWNER, SOURCE, cluster_tags, upstream_tags
 from mesh.envoy.log_format import admin_log, file_log
 from mesh.naming import AGENT_CLUSTER, DEFAULT_NAMESPACE, DEFAULT_PARTITION
+from model.go.template import TemplateError, render_template
 
+TEMPLATE_SETTING = "envoy_bootstrap_json_tpl"
+"""A Go template that replaces the whole configuration."""
 _TYPE = "type.googleapis.com/envoy."
 WHOLE_HOST = "whole_host"
 """The key in `node.metadata` of an Envoy that is the proxy of all services of its host."""
@@ -106,14 +108,14 @@ class Bootstrap(NamedTuple):
 def compose_bootstrap(options: Bootstrap) -> dict[str, Any]:
     """Compose the whole document. Raises BootstrapError."""
     document = _compose_default(options)
-    template = str(options.settings.get(bootstrap_template.SETTING) or "")
+    template = str(options.settings.get(TEMPLATE_SETTING) or "")
     if not template:
         return document
     try:
-        written = bootstrap_template.render(template, _template_fields(options, document))
-    except bootstrap_template.TemplateError as error:
-        raise BootstrapError(f"{bootstrap_template.SETTING}: {error}") from None
-    return _parse_object({bootstrap_template.SETTING: written}, bootstrap_template.SETTING)
+        written = render_template(template, _template_fields(options, document))
+    except TemplateError as error:
+        raise BootstrapError(f"{TEMPLATE_SETTING}: {error}") from None
+    return _parse_object({TEMPLATE_SETTING: written}, TEMPLATE_SETTING)
 
 
 def _template_fields(options: Bootstrap, document: Mapping[str, Any]) -> dict[str, Any]:

@@ -7,7 +7,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from agent.config.interfaces import InterfaceAddress, list_host_addresses
-from agent.config.template import MAX_TEMPLATE, TemplateError, render
+from agent.config.template import MAX_TEMPLATE, render
+from model.go.template import TemplateError
 
 
 def _at(name: str, text: str, *flags: str, default: bool = False) -> InterfaceAddress:

@@ -5,10 +5,11 @@ from typing import Any
 
 from agent.cli.errors import CommandError
 from agent.cli.flags import Flags
-from agent.config.template import TemplateError, is_template, render
+from agent.config.template import is_template, render
 from http_client.api.blocking import ApiClient
 from mesh.envoy.bootstrap.config import Address
 from model.go.durations import SECOND
+from model.go.template import TemplateError
 from model.kinds import ServiceKind
 
 GATEWAYS = {
