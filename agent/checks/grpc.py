@@ -2,6 +2,7 @@
 
 import asyncio
 from http import HTTPStatus
+from typing import NamedTuple
 from urllib.parse import unquote
 
 from h2.config import H2Configuration
@@ -21,7 +22,7 @@ from agent.checks.dial import DialError
 from agent.checks.http import USER_AGENT
 from agent.checks.http2 import run_exchange
 from agent.checks.probe import DEFAULT_TIMEOUT, ProbeContext, Result
-from model.codec.protobuf import ProtobufError, decode_fields, string_field
+from model.codec.protobuf import UINT64, Message, ProtobufError
 from model.go.durations import SECOND
 from model.go.errors import split_address
 from model.kinds import CRITICAL, PASSING
@@ -39,21 +40,26 @@ _STATUS_NAMES = (
 _STATUS_OF_HTTP = {400: 13, 401: 16, 403: 7, 404: 12, 429: 14, 502: 14, 503: 14, 504: 14}
 
 
+class _HealthCheck(NamedTuple):
+    service: str = ""
+    status: int = 0
+
+
+_REQUEST = Message(_HealthCheck, service=1)
+_RESPONSE = Message(_HealthCheck, status=(1, UINT64))
+
+
 def encode_request(service: str) -> bytes:
-    """Encode a `HealthCheckRequest` with gRPC's prefix: field 1 is the service's name, omitted if empty."""
-    message = string_field(1, service)
+    """Encode a `HealthCheckRequest` with gRPC's prefix."""
+    message = _REQUEST.encode(_HealthCheck(service))
     return b"\x00" + len(message).to_bytes(4, "big") + message
 
 
 def decode_response(data: bytes) -> int:
-    """Decode the status of a `HealthCheckResponse` with gRPC's prefix: field 1, 0 (unknown) if omitted.
-
-    Raises ProtobufError.
-    """
+    """Decode the status of a `HealthCheckResponse` with gRPC's prefix. Raises ProtobufError."""
     if len(data) < 5 or data[0] != 0 or len(data) != 5 + int.from_bytes(data[1:5], "big"):
         raise ProtobufError("not one uncompressed message")
-    status = dict(decode_fields(data[5:])).get(1, 0)
-    return status if isinstance(status, int) else 0
+    return _RESPONSE.decode(data[5:]).status
 
 
 def format_status(code: int, description: str) -> str:

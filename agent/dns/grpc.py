@@ -1,30 +1,40 @@
 """Serves DNS over gRPC, for the lookups that `consul-dataplane` forwards from its services."""
 
 from collections.abc import Callable
+from typing import NamedTuple
 
 from agent.config.settings import Config
 from agent.dns.answer import Resolver
-from model.codec.protobuf import bytes_field
+from model.codec.protobuf import Message
 from rpc.caller import Caller
-from rpc.grpc.server import Method
+from rpc.grpc.server import Call, Method
 from rpc.grpc.status import CallError, Code
-from rpc.grpc.unary import Request, unary
+from rpc.grpc.unary import unary
 
 METHOD = "/hashicorp.consul.dns.DNSService/Query"
 TCP, UDP = 1, 2
 
 
+class _Packet(NamedTuple):
+    data: bytes = b""
+    protocol: int = 0
+
+
+_QUERY = Message(_Packet, data=1, protocol=2)
+_RESPONSE = Message(_Packet, data=1)
+
+
 def dns_calls(caller: Caller, config: Callable[[], Config], default_token: Callable[[], str]) -> dict[str, Method]:
     """Return the gRPC method, keyed by name. Lookups use the caller's token, or else the DNS port's token."""
 
-    async def query(request: Request) -> bytes:
-        protocol, packet = request.number(2), request.data(1)
+    async def query(args: _Packet, call: Call) -> _Packet:
+        packet, protocol = args
         if protocol not in (TCP, UDP):
             raise CallError(Code.INVALID_ARGUMENT, "error protocol type not set: PROTOCOL_UNSET_UNSPECIFIED")
-        resolver = Resolver(caller, config(), token=request.token or default_token())
-        response = await resolver.respond(packet, protocol == UDP, request.client)
+        resolver = Resolver(caller, config(), token=call.token or default_token())
+        response = await resolver.respond(packet, protocol == UDP, call.host)
         if response is None:
             raise CallError(Code.INTERNAL, "failure decoding dns request")
-        return bytes_field(1, response)
+        return _Packet(response)
 
-    return {METHOD: unary(query)}
+    return {METHOD: unary(_QUERY, _RESPONSE, query)}

@@ -17,10 +17,11 @@ and after some time, since the reason may lie on Envoy's host: a port that is in
 """
 
 from collections.abc import Callable, Iterable, Mapping
+from operator import attrgetter
 from typing import NamedTuple
 
 from mesh.envoy.resource import CLUSTER, ENDPOINTS, FILTER, LISTENER, ORDER, ROUTES, Resource, Resources
-from model.codec.protobuf import bytes_field
+from model.codec.protobuf import BYTES, Message, converted
 
 _WILDCARD_KINDS = frozenset((CLUSTER, LISTENER))
 """Kinds for which a proxy gets all resources; it requests the other kinds by name."""
@@ -50,11 +51,10 @@ class Response(NamedTuple):
 
     def encode(self) -> bytes:
         """Encode a `DeltaDiscoveryResponse`: its fields around resources that are encoded already."""
-        parts = [bytes_field(2, resource.encoded) for resource in self.resources]
-        parts.append(bytes_field(4, self.kind.encode()))
-        parts.append(bytes_field(5, self.nonce.encode()))
-        parts += [bytes_field(6, name.encode()) for name in self.removed]
-        return b"".join(parts)
+        return _RESPONSE.encode(self)
+
+
+_RESPONSE = Message(Response, resources=(2, converted(BYTES, attrgetter("encoded"))), kind=4, nonce=5, removed=6)
 
 
 class _Subscription:

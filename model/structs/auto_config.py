@@ -3,12 +3,10 @@
 Source: the notes on the RPC protocol; both are encoded as Protocol Buffers messages in a raw string.
 """
 
-from collections.abc import Callable
-from typing import Annotated, Any
+from typing import Annotated
 
-from model.codec.protobuf import ProtobufError
-from model.codec.protobuf_structs import StructCodec
-from model.codec.wire import Name, Wire, WireError, raw_bytes
+from model.codec.protobuf import Message
+from model.codec.wire import Name, Wire
 from model.structs.connect import CARoot, IndexedCARoots, IssuedCert
 
 
@@ -92,70 +90,52 @@ class AutoConfigResponse(Wire, frozen=True):
     extra_ca_certificates: list[str] | None = None
 
 
-_MESSAGES = StructCodec(
-    {
-        AutoConfigRequest: {
-            "datacenter": 1,
-            "node": 2,
-            "segment": 4,
-            "jwt": 5,
-            "consul_token": 6,
-            "csr": 7,
-            "partition": 8,
-        },
-        AutoConfigResponse: {"config": 1, "ca_roots": 2, "certificate": 3, "extra_ca_certificates": 4},
-        AutoConfigSettings: {"datacenter": 1, "primary_datacenter": 2, "node_name": 3, "acl": 5, "gossip": 7, "tls": 8},
-        AutoConfigAcl: {
-            "enabled": 1,
-            "policy_ttl": 2,
-            "role_ttl": 3,
-            "token_ttl": 4,
-            "down_policy": 5,
-            "default_policy": 6,
-            "enable_key_list_policy": 7,
-            "tokens": 8,
-            "enable_token_persistence": 10,
-        },
-        AutoConfigTokens: {"default": 4, "agent": 5},
-        AutoConfigGossip: {"encryption": 1, "retry_join": 2},
-        AutoConfigEncryption: {"key": 1, "verify_incoming": 2, "verify_outgoing": 3},
-        AutoConfigTls: {"verify_outgoing": 1, "verify_server_hostname": 2, "cipher_suites": 3, "min_version": 4},
-        IndexedCARoots: {"active_root_id": 1, "trust_domain": 2, "roots": 3},
-        CARoot: {
-            "id": 1,
-            "name": 2,
-            "serial_number": 3,
-            "signing_key_id": 4,
-            "external_trust_domain": 5,
-            "not_before": 6,
-            "not_after": 7,
-            "root_cert": 8,
-            "intermediate_certs": 9,
-            "active": 12,
-            "private_key_type": 14,
-            "private_key_bits": 15,
-        },
-        IssuedCert: {
-            "serial_number": 1,
-            "cert_pem": 2,
-            "agent": 6,
-            "agent_uri": 7,
-            "valid_after": 8,
-            "valid_before": 9,
-        },
-    }
+_ACL = Message(
+    AutoConfigAcl,
+    enabled=1,
+    policy_ttl=2,
+    role_ttl=3,
+    token_ttl=4,
+    down_policy=5,
+    default_policy=6,
+    enable_key_list_policy=7,
+    tokens=(8, Message(AutoConfigTokens, default=4, agent=5)),
+    enable_token_persistence=10,
+)
+_ENCRYPTION = Message(AutoConfigEncryption, key=1, verify_incoming=2, verify_outgoing=3)
+_SETTINGS = Message(
+    AutoConfigSettings,
+    datacenter=1,
+    primary_datacenter=2,
+    node_name=3,
+    acl=(5, _ACL),
+    gossip=(7, Message(AutoConfigGossip, encryption=(1, _ENCRYPTION), retry_join=2)),
+    tls=(8, Message(AutoConfigTls, verify_outgoing=1, verify_server_hostname=2, cipher_suites=3, min_version=4)),
+)
+_ROOT = Message(
+    CARoot,
+    id=1,
+    name=2,
+    serial_number=3,
+    signing_key_id=4,
+    external_trust_domain=5,
+    not_before=6,
+    not_after=7,
+    root_cert=8,
+    intermediate_certs=9,
+    active=12,
+    private_key_type=14,
+    private_key_bits=15,
+)
+_CERTIFICATE = Message(IssuedCert, serial_number=1, cert_pem=2, agent=6, agent_uri=7, valid_after=8, valid_before=9)
+_REQUEST = Message(AutoConfigRequest, datacenter=1, node=2, segment=4, jwt=5, consul_token=6, csr=7, partition=8)
+_RESPONSE = Message(
+    AutoConfigResponse,
+    config=(1, _SETTINGS),
+    ca_roots=(2, Message(IndexedCARoots, active_root_id=1, trust_domain=2, roots=(3, _ROOT))),
+    certificate=(3, _CERTIFICATE),
+    extra_ca_certificates=4,
 )
 
-
-def _protobuf_form(cls: type[Wire]) -> tuple[Callable[[Any], Any], Callable[[Any], Any]]:
-    def read(value: Any) -> Wire:
-        try:
-            return _MESSAGES.decode(cls, raw_bytes(value or "", cls.__name__))
-        except ProtobufError as error:
-            raise WireError(f"{cls.__name__}: {error}") from None
-
-    return _MESSAGES.encode, read
-
-
-AutoConfigRequest.WIRE_FORM = _protobuf_form(AutoConfigRequest)
-AutoConfigResponse.WIRE_FORM = _protobuf_form(AutoConfigResponse)
+AutoConfigRequest.WIRE_FORM = _REQUEST.encode, lambda value: _REQUEST.decode_raw_string(value or "")
+AutoConfigResponse.WIRE_FORM = _RESPONSE.encode, lambda value: _RESPONSE.decode_raw_string(value or "")

@@ -4,31 +4,13 @@ Each side subscribes to kinds of resources. It receives them, now and whenever t
 a request that has its nonce, and an error if the resource is invalid.
 """
 
-from typing import Annotated, TypeVar
+from typing import Annotated, Any, TypeVar
 
-from model.codec.protobuf_structs import StructCodec
+from model.codec.protobuf import Message
 from model.codec.wire import Name, Wire
-from model.structs.catalog import (
-    CheckServiceNode,
-    ConnectProxyConfig,
-    HealthCheck,
-    Node,
-    NodeService,
-    PeeredCallers,
-    PeeredDecisions,
-    PeeredPort,
-    PeeringServiceMeta,
-    ServiceAddress,
-    ServiceConnect,
-    ServicePort,
-    Weights,
-)
-from model.structs.peering import (
-    ExchangeSecretRequest,
-    ExchangeSecretResponse,
-    PeeringTrustBundle,
-    RemoteInfo,
-)
+from model.structs import catalog_messages, peering_messages
+from model.structs.catalog import CheckServiceNode, PeeredCallers, PeeredDecisions, PeeredPort, ServicePort
+from model.structs.peering import ExchangeSecretRequest, ExchangeSecretResponse, RemoteInfo
 
 W = TypeVar("W", bound=Wire)
 
@@ -114,77 +96,57 @@ class ServerAddresses(Wire, frozen=True):
     addresses: list[str] | None = None
 
 
-_MESSAGES = StructCodec(
-    {
-        PeerMessage: {"open": 1, "request": 2, "response": 3, "terminated": 4, "heartbeat": 5},
-        Open: {"peer_id": 1, "stream_secret": 2, "remote": 3},
-        RemoteInfo: {"partition": 1, "datacenter": 2},
-        Request: {"peer_id": 1, "response_nonce": 2, "resource_url": 3, "error": 5},
-        Problem: {"code": 1, "message": 2},
-        Response: {"nonce": 1, "resource_url": 2, "resource_id": 3, "resource": 4, "operation": 5},
-        Content: {"type_url": 1, "value": 2},
-        Nothing: {},
-        ServiceNames: {"services": 1},
-        Instances: {"nodes": 1},
-        ServerAddresses: {"addresses": 1},
-        PeeringTrustBundle: {"trust_domain": 1, "root_pems": 4, "exported_partition": 5},
-        ExchangeSecretRequest: {"peer_id": 1, "establishment_secret": 2},
-        ExchangeSecretResponse: {"stream_secret": 1},
-        CheckServiceNode: {"node": 1, "service": 2, "checks": 3},
-        Node: {"id": 1, "node": 2, "address": 3, "datacenter": 4, "tagged_addresses": 5, "meta": 6},
-        NodeService: {
-            "kind": 1,
-            "id": 2,
-            "service": 3,
-            "tags": 4,
-            "address": 5,
-            "meta": 6,
-            "port": 7,
-            "weights": 8,
-            "enable_tag_override": 9,
-            "proxy": 11,
-            "connect": 12,
-            "tagged_addresses": 15,
-            "socket_path": 17,
-            "ports": 20,  # Since Consul 1.22.
-        },
-        ServicePort: {"port": 1, "name": 2, "default": 3},
-        Weights: {"passing": 1, "warning": 2},
-        ServiceAddress: {"address": 1, "port": 2},
-        ConnectProxyConfig: {"destination_service_name": 1, "destination_service_id": 2},
-        ServiceConnect: {"native": 1, "peer_meta": 4},
-        PeeringServiceMeta: {
-            "sni": 1,
-            "spiffe_id": 2,
-            "protocol": 3,
-            "ports": 1000,
-            "callers": 1001,
-            "decisions": 1002,
-        },
-        PeeredCallers: {"names": 1},
-        PeeredDecisions: {"allowed": 1, "by_request": 2, "denied": 3},
-        PeeredPort: {"port": 1, "name": 2, "default": 3, "protocol": 4},
-        HealthCheck: {
-            "node": 1,
-            "check_id": 2,
-            "name": 3,
-            "status": 4,
-            "notes": 5,
-            "output": 6,
-            "service_id": 7,
-            "service_name": 8,
-            "service_tags": 9,
-            "type": 12,
-        },
-    }
+# Only these fields of an instance are sent to a peer, or accepted from one. Numbers from 1000 are lictor's own.
+_PEER_META = catalog_messages.PEER_META.extend(
+    ports=(1000, Message(PeeredPort, port=1, name=2, default=3, protocol=4)),
+    callers=(1001, Message(PeeredCallers, names=1)),
+    decisions=(1002, Message(PeeredDecisions, allowed=1, by_request=2, denied=3)),
 )
+_SERVICE = catalog_messages.SERVICE.select(
+    *("kind", "id", "service", "tags", "address", "meta", "port", "weights", "enable_tag_override"),
+    *("tagged_addresses", "socket_path"),
+    proxy=catalog_messages.PROXY.select("destination_service_name", "destination_service_id"),
+    connect=catalog_messages.CONNECT.select("native", peer_meta=_PEER_META),
+).extend(ports=(20, Message(ServicePort, port=1, name=2, default=3)))  # Since Consul 1.22.
+_INSTANCE = catalog_messages.INSTANCE.select(
+    node=catalog_messages.NODE.select("id", "node", "address", "datacenter", "tagged_addresses", "meta"),
+    service=_SERVICE,
+    checks=catalog_messages.CHECK.select(
+        "node", "check_id", "name", "status", "notes", "output", "service_id", "service_name", "service_tags", "type"
+    ),
+)
+_CONTENT = Message(Content, type_url=1, value=2)
+_PROBLEM = Message(Problem, code=1, message=2)
+_MESSAGES: dict[type, Message[Any]] = {
+    message.cls: message
+    for message in (
+        Message(
+            PeerMessage,
+            open=(1, Message(Open, peer_id=1, stream_secret=2, remote=(3, peering_messages.REMOTE))),
+            request=(2, Message(Request, peer_id=1, response_nonce=2, resource_url=3, error=(5, _PROBLEM))),
+            response=(
+                3,
+                Message(Response, nonce=1, resource_url=2, resource_id=3, resource=(4, _CONTENT), operation=5),
+            ),
+            terminated=(4, Message(Nothing)),
+            heartbeat=(5, Message(Nothing)),
+        ),
+        Message(ServiceNames, services=1),
+        Message(Instances, nodes=(1, _INSTANCE)),
+        Message(ServerAddresses, addresses=1),
+        peering_messages.BUNDLE.select("trust_domain", "root_pems", "exported_partition"),
+        Message(ExchangeSecretRequest, peer_id=1, establishment_secret=2),
+        Message(ExchangeSecretResponse, stream_secret=1),
+    )
+}
 
 
 def encode(value: Wire) -> bytes:
     """Encode a message or a resource."""
-    return _MESSAGES.encode(value)
+    return _MESSAGES[type(value)].encode(value)
 
 
 def decode(cls: type[W], data: bytes) -> W:
     """Decode a message or a resource. Raises ProtobufError."""
-    return _MESSAGES.decode(cls, data)
+    value: W = _MESSAGES[cls].decode(data)
+    return value

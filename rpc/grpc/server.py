@@ -46,6 +46,16 @@ class Call:
         self.client = client
         """The client's address, for logs."""
 
+    @property
+    def token(self) -> str:
+        """The client's ACL token, or ""."""
+        return self.metadata.get("x-consul-token", "")
+
+    @property
+    def host(self) -> str:
+        """The client's address without its port."""
+        return self.client.rpartition(":")[0]
+
     def send(self, message: bytes) -> None:
         """Send a message; it is queued until the client has room."""
         self._connection.http.send(self._number, message)

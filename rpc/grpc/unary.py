@@ -1,8 +1,9 @@
 """gRPC calls of one request and one response, and the status codes of endpoint errors."""
 
 from collections.abc import Awaitable, Callable
+from typing import NamedTuple, TypeVar
 
-from model.codec.protobuf import ProtobufError, decode_fields
+from model.codec.protobuf import Message, ProtobufError
 from model.errors import (
     ACL_DISABLED,
     ACL_NOT_FOUND,
@@ -18,7 +19,6 @@ from model.errors import (
 from rpc.grpc.server import Call, Method, coroutine
 from rpc.grpc.status import CallError, Code
 
-TOKEN = "x-consul-token"
 _FORWARDED = "rpc error making call: "
 _CODES = (
     (ACL_DISABLED, Code.FAILED_PRECONDITION),
@@ -33,50 +33,23 @@ _CODES = (
 )
 
 
-class Request:
-    """The fields of a request, read by their numbers. A missing field has the empty value of its type."""
-
-    def __init__(self, message: bytes, call: Call) -> None:
-        """Raises CallError when the message cannot be read."""
-        self.token = call.metadata.get(TOKEN, "")
-        self.client = call.client.rpartition(":")[0]
-        """The caller's address."""
-        try:
-            self._fields = list(decode_fields(message))
-        except ProtobufError as error:
-            raise CallError(Code.INVALID_ARGUMENT, f"the request cannot be read: {error}") from None
-
-    def number(self, field: int) -> int:
-        """Return a number, a bool or an enumeration's value."""
-        return next(
-            (value for number, value in reversed(self._fields) if number == field and isinstance(value, int)), 0
-        )
-
-    def data(self, field: int) -> bytes:
-        """Return bytes."""
-        return next(
-            (value for number, value in reversed(self._fields) if number == field and isinstance(value, bytes)), b""
-        )
-
-    def text(self, field: int) -> str:
-        """Return a string. Raises CallError."""
-        return _decode(self.data(field))
-
-    def strings(self, field: int) -> dict[str, str]:
-        """Return a map of strings. Raises CallError."""
-        entries = [value for number, value in self._fields if number == field and isinstance(value, bytes)]
-        try:
-            pairs = [dict(decode_fields(entry)) for entry in entries]
-        except ProtobufError as error:
-            raise CallError(Code.INVALID_ARGUMENT, f"the request cannot be read: {error}") from None
-        return {_decode(pair.get(1, b"")): _decode(pair.get(2, b"")) for pair in pairs}
+A = TypeVar("A")
+R = TypeVar("R")
 
 
-def _decode(value: int | bytes) -> str:
+class Empty(NamedTuple):
+    """The arguments or the reply of a method that has none."""
+
+
+EMPTY = Message(Empty)
+
+
+def decode_args(message: Message[A], data: bytes) -> A:
+    """Decode the arguments of a call. Raises CallError."""
     try:
-        return value.decode() if isinstance(value, bytes) else ""
-    except UnicodeDecodeError:
-        raise CallError(Code.INVALID_ARGUMENT, "the request cannot be read: a string is not UTF-8") from None
+        return message.decode(data)
+    except ProtobufError as error:
+        raise CallError(Code.INVALID_ARGUMENT, f"the request cannot be read: {error}") from None
 
 
 def call_error(error: RpcError, otherwise: Code = Code.UNKNOWN) -> CallError:
@@ -87,12 +60,12 @@ def call_error(error: RpcError, otherwise: Code = Code.UNKNOWN) -> CallError:
     return CallError(next((code for message, code in _CODES if message in text), otherwise), text)
 
 
-def unary(answer: Callable[[Request], Awaitable[bytes]]) -> Method:
+def unary(args: Message[A], reply: Message[R], answer: Callable[[A, Call], Awaitable[R]]) -> Method:
     """Make a method that responds with one message."""
 
-    async def handle(message: bytes, call: Call) -> None:
+    async def handle(data: bytes, call: Call) -> None:
         try:
-            call.send(await answer(Request(message, call)))
+            call.send(reply.encode(await answer(decode_args(args, data), call)))
         except RpcError as error:
             raise call_error(error) from None
 

@@ -22,14 +22,16 @@ from model.structs.peering import (
     PeeringTrustBundle,
     PeeringWrite,
 )
-from server.state.peering_records import (
+from model.structs.peering_messages import (
     BUNDLE,
+    BUNDLE_WRITE,
+    BY_ID,
+    BY_NAME,
     PEERING,
     SECRETS,
-    Message,
-    decode_bundle,
-    decode_peering,
-    decode_secrets,
+    SECRETS_STEP,
+    WRITE,
+    SecretsStep,
 )
 
 PEERINGS = "peering"
@@ -63,14 +65,16 @@ class Peerings:
     def records(self) -> list[Record]:
         """Peerings, bundles and secrets, each a raw string with protobuf in it."""
         return [
-            Record(CommandType.PEERING, Peering, self.rows.snapshot, self._load, PEERING.encode, decode_peering),
+            Record(
+                CommandType.PEERING, Peering, self.rows.snapshot, self._load, PEERING.encode, PEERING.decode_raw_string
+            ),
             Record(
                 CommandType.PEERING_TRUST_BUNDLE,
                 PeeringTrustBundle,
                 self.bundles.snapshot,
                 self._load_bundle,
                 BUNDLE.encode,
-                decode_bundle,
+                BUNDLE.decode_raw_string,
             ),
             Record(
                 CommandType.PEERING_SECRET,
@@ -78,7 +82,7 @@ class Peerings:
                 self.secrets.snapshot,
                 self.secrets.put,
                 SECRETS.encode,
-                decode_secrets,
+                SECRETS.decode_raw_string,
             ),
         ]
 
@@ -158,46 +162,40 @@ class Peerings:
 
     def apply_consul_command(self, index: int, request: ConsulPeering) -> None:
         """Apply a command of Consul's log, in which secrets change step by step and deletions name the peer."""
-        message, kind = Message(request.message), request.kind
+        message, kind = request.message, request.kind
         if kind == CONSUL_WRITE:
+            peering, step = WRITE.decode_raw_string(message)
             # Checked before anything is written: Consul does all of it or nothing.
-            secrets = [self._advance_secrets(Message(part)) for part in message.parts(2)]
-            for part in message.parts(1):
-                self.write(index, PeeringWrite(peering=decode_peering(part)))
-            for row_secrets in secrets:
-                self.secrets.put(row_secrets)
+            secrets = self._advance_secrets(step) if step is not None else None
+            self.write(index, PeeringWrite(peering=peering))
+            if secrets is not None:
+                self.secrets.put(secrets)
         elif kind == CONSUL_SECRETS:
-            self.secrets.put(self._advance_secrets(message))
+            self.secrets.put(self._advance_secrets(SECRETS_STEP.decode_raw_string(message)))
         elif kind == CONSUL_BUNDLE:
-            for part in message.parts(1):
-                self.put_bundle(index, decode_bundle(part))
+            if (bundle := BUNDLE_WRITE.decode_raw_string(message).bundle) is not None:
+                self.put_bundle(index, bundle)
         elif kind == CONSUL_BUNDLE_DELETE:
-            if self.bundles.delete(message.text(1)) is not None:
+            if self.bundles.delete(BY_NAME.decode_raw_string(message).name) is not None:
                 self._mark_bundles_changed(index)
-        else:
-            row = self.rows.get(message.text(1)) if kind == CONSUL_TERMINATE else self.find_by_name(message.text(1))
-            if row is not None and kind == CONSUL_TERMINATE:
+        elif kind == CONSUL_TERMINATE:
+            if (row := self.rows.get(BY_ID.decode_raw_string(message).id)) is not None:
                 self.write(index, PeeringWrite(peering=msgspec.structs.replace(row, state=TERMINATED)))
-            elif row is not None:
-                self.delete(index, PeeringDelete(id=row.id))
+        elif (row := self.find_by_name(BY_NAME.decode_raw_string(message).name)) is not None:
+            self.delete(index, PeeringDelete(id=row.id))
 
-    def _advance_secrets(self, message: Message) -> PeeringSecrets:
-        """Return the secrets after one step. Raises RpcError for a step that is out of sequence.
-
-        A step is a new token, its exchange for a stream secret, the first use of that secret, or a secret that the peer
-        issued.
-        """
-        current = self.secrets.get(message.text(1)) or PeeringSecrets(peering_id=message.text(1))
-        generated, exchanged, promoted, established = (message.message(field) for field in (2, 3, 4, 5))
-        if secret := generated.text(1):
-            return msgspec.structs.replace(current, establishment=secret)
-        if secret := exchanged.text(2):
-            if exchanged.text(1) != current.establishment:
+    def _advance_secrets(self, step: SecretsStep) -> PeeringSecrets:
+        """Return the secrets after one step. Raises RpcError for a step that is out of sequence."""
+        current = self.secrets.get(step.peering_id) or PeeringSecrets(peering_id=step.peering_id)
+        if step.generated:
+            return msgspec.structs.replace(current, establishment=step.generated)
+        if step.pending:
+            if step.exchanged != current.establishment:
                 raise RpcError("invalid establishment secret")
-            return msgspec.structs.replace(current, establishment="", pending=secret)
-        if (secret := promoted.text(1)) and secret != current.pending:
+            return msgspec.structs.replace(current, establishment="", pending=step.pending)
+        if step.promoted and step.promoted != current.pending:
             raise RpcError("invalid pending stream secret")
-        if secret := secret or established.text(1):
+        if secret := step.promoted or step.established:
             return msgspec.structs.replace(current, pending="", active=secret)
         return current
 

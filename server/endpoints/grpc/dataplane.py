@@ -4,17 +4,18 @@ bootstrap settings.
 
 import json
 import math
+from typing import Any, NamedTuple
 
 from mesh.envoy.log_format import admin_log
-from model.codec.protobuf import bytes_field, int_field, repeated_string_field, string_field, struct_field
+from model.codec.protobuf import Message
 from model.errors import RpcError
 from model.kinds import CONNECT_PROXY, CRITICAL, PROXY_KINDS, ServiceKind
 from model.store.watches import Watch
 from model.structs.catalog import AccessLogsConfig, CheckServiceNode, Node, NodeService
 from model.uuids import UUID
-from rpc.grpc.server import Method
+from rpc.grpc.server import Call, Method
 from rpc.grpc.status import CallError, Code
-from rpc.grpc.unary import Request, unary
+from rpc.grpc.unary import EMPTY, Empty, unary
 from server.endpoints.grpc.public import read_settled, require_current, require_token, stream
 from server.query.authorizer import Authorizer, authorizer
 from server.query.context import Context
@@ -40,40 +41,102 @@ _DEFAULT = "default"
 """The namespace and the partition of everything."""
 
 
+class _Feature(NamedTuple):
+    name: int
+    is_supported: bool
+
+
+class _Features(NamedTuple):
+    features: list[_Feature]
+
+
+class _BootstrapQuery(NamedTuple):
+    node_id: str = ""
+    node_name: str = ""
+    service_id: str = ""
+    proxy_id: str = ""
+
+
+class _Bootstrap(NamedTuple):
+    """The bootstrap settings of a proxy. `kind` and `node_id` are for dataplanes of the 1.16 era."""
+
+    kind: int
+    service: str
+    datacenter: str
+    config: dict[str, Any]
+    node_id: str
+    node_name: str
+    access_logs: list[str]
+    namespace: str = _DEFAULT
+    partition: str = _DEFAULT
+
+
+class _ServersQuery(NamedTuple):
+    wan: bool = False
+
+
+class _Server(NamedTuple):
+    id: str
+    address: str
+    version: str
+
+
+class _Servers(NamedTuple):
+    servers: list[_Server]
+
+
+_FEATURES_RESPONSE = Message(_Features, features=(1, Message(_Feature, name=1, is_supported=2)))
+_BOOTSTRAP_REQUEST = Message(_BootstrapQuery, node_id=1, node_name=2, service_id=3, proxy_id=6)
+_BOOTSTRAP_RESPONSE = Message(
+    _Bootstrap,
+    kind=1,
+    service=2,
+    namespace=3,
+    partition=4,
+    datacenter=5,
+    config=6,
+    node_id=7,
+    node_name=8,
+    access_logs=9,
+)
+_SERVERS_REQUEST = Message(_ServersQuery, wan=1)
+_SERVERS_RESPONSE = Message(_Servers, servers=(1, Message(_Server, id=1, address=2, version=3)))
+
+
 def dataplane_calls(context: Context) -> dict[str, Method]:
     """Return the methods by name."""
 
-    async def features(request: Request) -> bytes:
+    async def features(_: Empty, call: Call) -> _Features:
         await require_current(context, "DataplaneService.GetSupportedDataplaneFeatures")
-        await read_settled(context, request.token, require_token(context, request.token))
-        return b"".join(
-            bytes_field(1, int_field(1, name) + int_field(2, is_supported)) for name, is_supported in _FEATURES.items()
-        )
+        await read_settled(context, call.token, require_token(context, call.token))
+        return _Features([_Feature(name, is_supported) for name, is_supported in _FEATURES.items()])
 
-    async def bootstrap(request: Request) -> bytes:
+    async def bootstrap(args: _BootstrapQuery, call: Call) -> _Bootstrap:
         await require_current(context, "DataplaneService.GetEnvoyBootstrapParams")
         # Older dataplanes only fill in the service's ID; the newest fills in both.
-        node_id, node_name, proxy_id = request.text(1), request.text(2), request.text(6) or request.text(3)
+        proxy_id = args.proxy_id or args.service_id
 
-        def read(authz: Authorizer) -> bytes:
-            node = find_node(context.fsm.store, node_id, node_name)
+        def read(authz: Authorizer) -> _Bootstrap:
+            node = find_node(context.fsm.store, args.node_id, args.node_name)
             service = find_proxy(context.fsm.store, authz, node, proxy_id)
-            return encode_bootstrap(node, service, context.datacenter)
+            return _describe_proxy(node, service, context.datacenter)
 
         try:
-            return await read_settled(context, request.token, read)
+            return await read_settled(context, call.token, read)
         except CallError as error:
             if error.code is Code.NOT_FOUND:  # The refusal depends on the request, not on what exists.
-                authorizer(context, request.token).require("service", "read", proxy_id)
+                authorizer(context, call.token).require("service", "read", proxy_id)
             raise
 
-    def servers(request: Request, watch: Watch) -> bytes:
-        return encode_servers(context.fsm.store, watch, bool(request.number(1)))
+    def servers(args: _ServersQuery, watch: Watch) -> _Servers:
+        return _list_servers(context.fsm.store, watch, args.wan)
 
     return {
-        f"{DATAPLANE}GetSupportedDataplaneFeatures": unary(features),
-        f"{DATAPLANE}GetEnvoyBootstrapParams": unary(bootstrap),
-        f"{DISCOVERY}WatchServers": stream(context, "ServerDiscoveryService.WatchServers", servers),
+        f"{DATAPLANE}GetSupportedDataplaneFeatures": unary(EMPTY, _FEATURES_RESPONSE, features),
+        f"{DATAPLANE}GetEnvoyBootstrapParams": unary(_BOOTSTRAP_REQUEST, _BOOTSTRAP_RESPONSE, bootstrap),
+        f"{DISCOVERY}WatchServers": stream(
+            context, "ServerDiscoveryService.WatchServers", _SERVERS_REQUEST, _SERVERS_RESPONSE, servers
+        ),
     }
 
 
@@ -97,21 +160,15 @@ def find_proxy(store: Store, authz: Authorizer, node: Node, proxy_id: str) -> No
     return with_central_defaults(store, instance.service, None)
 
 
-def encode_bootstrap(node: Node, service: NodeService, datacenter: str) -> bytes:
-    """Return a `GetEnvoyBootstrapParamsResponse`. Fields 1 and 7 are for dataplanes of the 1.16 era."""
-    owner = service.proxy.destination_service_name or service.service
-    return b"".join(
-        (
-            int_field(1, _KINDS.get(service.kind, 0)),
-            string_field(2, owner),
-            string_field(3, _DEFAULT),
-            string_field(4, _DEFAULT),
-            string_field(5, datacenter),
-            struct_field(6, service.proxy.config or {}),
-            string_field(7, node.id),
-            string_field(8, node.node),
-            repeated_string_field(9, _access_logs(service.proxy.access_logs)),
-        )
+def _describe_proxy(node: Node, service: NodeService, datacenter: str) -> _Bootstrap:
+    return _Bootstrap(
+        kind=_KINDS.get(service.kind, 0),
+        service=service.proxy.destination_service_name or service.service,
+        datacenter=datacenter,
+        config=service.proxy.config or {},
+        node_id=node.id,
+        node_name=node.node,
+        access_logs=_access_logs(service.proxy.access_logs),
     )
 
 
@@ -146,15 +203,12 @@ def fair_share(store: Store) -> float:
     return proxies / servers * SHARE_MARGIN + MIN_SHARE if servers > 1 else math.inf
 
 
-def encode_servers(store: Store, watch: Watch, wan: bool) -> bytes:
-    """Return a `WatchServersResponse`: the servers by ID; `wan` selects the addresses for other datacenters."""
+def _list_servers(store: Store, watch: Watch, wan: bool) -> _Servers:
+    """Return the live servers, sorted by ID; `wan` selects the addresses for other datacenters."""
     servers = []
     for row in find_live_servers(store, watch):
         assert row.node is not None
         assert row.service is not None
         address = (row.node.tagged_addresses or {}).get("wan" if wan else "lan") or row.node.address
-        servers.append((row.node.id, address, (row.service.meta or {}).get("version", "")))
-    return b"".join(
-        bytes_field(1, string_field(1, server_id) + string_field(2, address) + string_field(3, version))
-        for server_id, address, version in sorted(servers)
-    )
+        servers.append(_Server(row.node.id, address, (row.service.meta or {}).get("version", "")))
+    return _Servers(sorted(servers))

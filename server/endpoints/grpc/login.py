@@ -2,13 +2,14 @@
 
 import asyncio
 from collections import Counter
+from typing import NamedTuple
 
-from model.codec.protobuf import bytes_field, string_field
+from model.codec.protobuf import Inline, Message
 from model.errors import ACL_NOT_FOUND, RpcError
-from model.structs.acl import ACLLoginParams, ACLLoginRequest, ACLLogoutRequest
-from rpc.grpc.server import Method
+from model.structs.acl import ACLLoginParams, ACLLoginRequest, ACLLogoutRequest, ACLToken
+from rpc.grpc.server import Call, Method
 from rpc.grpc.status import CallError, Code
-from rpc.grpc.unary import Request, call_error, unary
+from rpc.grpc.unary import EMPTY, Empty, call_error, unary
 from server.endpoints.grpc.public import REPLICATION_LAG
 from server.query.context import Context
 
@@ -22,38 +23,53 @@ _INVALID = "Invalid Login request"
 _FAILED_WRITE = ("raft apply failed", "failed to encode request")
 
 
+class _Login(NamedTuple):
+    auth_method: str = ""
+    bearer_token: str = ""
+    meta: dict[str, str] | None = None
+    datacenter: str = ""
+
+
+_LOGIN_REQUEST = Message(_Login, auth_method=1, bearer_token=2, meta=3, datacenter=6)
+_LOGIN_RESPONSE = Message(ACLToken, token=(1, Inline(accessor_id=1, secret_id=2)))
+_LOGOUT_REQUEST = Message(ACLLogoutRequest, token=1, datacenter=2)
+
+
 def login_calls(context: Context) -> dict[str, Method]:
     """Return the methods by name."""
     active_logins: Counter[str] = Counter()
 
-    async def login(request: Request) -> bytes:
-        if active_logins[request.client] >= MAX_LOGINS:
-            raise CallError(Code.RESOURCE_EXHAUSTED, f"{request.client} has {MAX_LOGINS} logins under way")
-        active_logins[request.client] += 1
+    async def login(args: _Login, call: Call) -> ACLToken:
+        if active_logins[call.host] >= MAX_LOGINS:
+            raise CallError(Code.RESOURCE_EXHAUSTED, f"{call.host} has {MAX_LOGINS} logins under way")
+        active_logins[call.host] += 1
         try:
-            return await _login(context, request)
+            return await _login(context, args)
         finally:
-            active_logins[request.client] -= 1
-            if not active_logins[request.client]:
-                del active_logins[request.client]
+            active_logins[call.host] -= 1
+            if not active_logins[call.host]:
+                del active_logins[call.host]
 
-    async def logout(request: Request) -> bytes:
-        return await _logout(context, request)
+    async def logout(args: ACLLogoutRequest, _: Call) -> Empty:
+        await _logout(context, args)
+        return Empty()
 
-    return {f"{SERVICE}Login": unary(login), f"{SERVICE}Logout": unary(logout)}
+    return {
+        f"{SERVICE}Login": unary(_LOGIN_REQUEST, _LOGIN_RESPONSE, login),
+        f"{SERVICE}Logout": unary(_LOGOUT_REQUEST, EMPTY, logout),
+    }
 
 
-async def _login(context: Context, request: Request) -> bytes:
-    credential = request.text(2)
-    if len(credential) > MAX_CREDENTIAL:
+async def _login(context: Context, args: _Login) -> ACLToken:
+    if len(args.bearer_token) > MAX_CREDENTIAL:
         raise CallError(Code.INVALID_ARGUMENT, f"bearer_token is longer than {MAX_CREDENTIAL} bytes")
-    auth = ACLLoginParams(auth_method=request.text(1), bearer_token=credential, meta=request.strings(3) or None)
+    auth = ACLLoginParams(auth_method=args.auth_method, bearer_token=args.bearer_token, meta=args.meta)
     try:
-        token = await context.call("ACL.Login", ACLLoginRequest(auth=auth, datacenter=request.text(6)))
+        token: ACLToken = await context.call("ACL.Login", ACLLoginRequest(auth=auth, datacenter=args.datacenter))
     except RpcError as error:
         raise _login_error(error) from None
     await _wait_for_token(context, token.secret_id)
-    return bytes_field(1, string_field(1, token.accessor_id) + string_field(2, token.secret_id))
+    return token
 
 
 def _login_error(error: RpcError) -> CallError:
@@ -74,14 +90,12 @@ async def _wait_for_token(context: Context, secret: str) -> None:
         await asyncio.sleep(0.01)
 
 
-async def _logout(context: Context, request: Request) -> bytes:
+async def _logout(context: Context, args: ACLLogoutRequest) -> None:
     """Delete a token. One that no longer exists is not an error: the caller may have missed the first response."""
-    secret = request.text(1)
-    if context.acl.settings.enabled and not secret:
+    if context.acl.settings.enabled and not args.token:
         raise CallError(Code.INVALID_ARGUMENT, "token is required")
     try:
-        await context.call("ACL.Logout", ACLLogoutRequest(token=secret, datacenter=request.text(2)))
+        await context.call("ACL.Logout", args)
     except RpcError as error:
         if not error.contains(ACL_NOT_FOUND):
             raise
-    return b""

@@ -5,85 +5,86 @@ other.
 """
 
 from collections.abc import Awaitable, Callable
-from typing import Any
+from typing import Any, NamedTuple, TypeVar
 
-from model.codec.protobuf import ProtobufError, bytes_field, decode_fields, int_field
+from model.codec.protobuf import Message
 from model.errors import PEERING_DISABLED, RpcError
 from model.go.durations import parse_duration
 from model.kinds import ServiceKind
-from model.structs.peering import PeeringQuery
-from rpc.grpc.server import Call, Method, coroutine
+from model.structs.peering import IndexedPeerings, IndexedTrustBundles, PeeringQuery
+from model.structs.peering_messages import BUNDLE, PEERING
+from rpc.grpc.server import Call, Method
 from rpc.grpc.status import CallError, Code
+from rpc.grpc.unary import unary
 from server.query.context import Context
-from server.state.peering_records import BUNDLE, PEERING
 
 SERVICE = "/hashicorp.consul.internal.peering.PeeringService/"
-ReadHandler = Callable[[Context, dict[int, str], dict[str, Any]], Awaitable[bytes]]
+
+R = TypeVar("R")
 
 
-async def _list_bundles(context: Context, request_fields: dict[int, str], options: dict[str, Any]) -> bytes:
+class _Subject(NamedTuple):
+    """What a call asks about: a peer, or a service and its kind."""
+
+    name: str = ""
+    kind: str = ""
+
+
+_SUBJECT = Message(_Subject, name=1, kind=4)
+# A reply with a single bundle or peering has the same bytes as a list of one.
+_BUNDLES = Message(IndexedTrustBundles, index=1, bundles=(2, BUNDLE))
+_PEERINGS = Message(IndexedPeerings, peerings=(1, PEERING), index=2)
+
+
+async def _list_bundles(context: Context, service: _Subject, options: dict[str, Any]) -> IndexedTrustBundles:
     """Return the roots of the peers that may call a service; for a mesh gateway, those of all peers."""
-    name = "" if request_fields.get(4) == ServiceKind.MESH_GATEWAY else request_fields.get(1, "")
-    if not name and request_fields.get(4) != ServiceKind.MESH_GATEWAY:
+    is_gateway = service.kind == ServiceKind.MESH_GATEWAY
+    if not service.name and not is_gateway:
         raise CallError(Code.UNKNOWN, "missing service name")
-    reply = await context.call("Peering.TrustBundles", PeeringQuery(name=name, **options))
-    return int_field(1, reply.index) + b"".join(bytes_field(2, BUNDLE.encode(bundle)) for bundle in reply.bundles or ())
+    args = PeeringQuery(name="" if is_gateway else service.name, **options)
+    reply: IndexedTrustBundles = await context.call("Peering.TrustBundles", args)
+    return reply
 
 
-async def _read_bundle(context: Context, request_fields: dict[int, str], options: dict[str, Any]) -> bytes:
+async def _read_bundle(context: Context, peer: _Subject, options: dict[str, Any]) -> IndexedTrustBundles:
     """Return the roots of one peer."""
     reply = await context.call("Peering.TrustBundles", PeeringQuery(**options))
-    bundle = next(
-        (candidate for candidate in reply.bundles or () if candidate.peer_name == request_fields.get(1)), None
-    )
-    return int_field(1, reply.index) + (bytes_field(2, BUNDLE.encode(bundle)) if bundle is not None else b"")
+    bundles = [bundle for bundle in reply.bundles or () if bundle.peer_name == peer.name]
+    return IndexedTrustBundles(index=reply.index, bundles=bundles)
 
 
-async def _list_peerings(context: Context, request_fields: dict[int, str], options: dict[str, Any]) -> bytes:
+async def _list_peerings(context: Context, _: _Subject, options: dict[str, Any]) -> IndexedPeerings:
     """Return all peers."""
-    reply = await context.call("Peering.List", PeeringQuery(**options))
-    return b"".join(bytes_field(1, PEERING.encode(peering)) for peering in reply.peerings or ()) + int_field(
-        2, reply.index
-    )
+    reply: IndexedPeerings = await context.call("Peering.List", PeeringQuery(**options))
+    return reply
 
 
-async def _read_peering(context: Context, request_fields: dict[int, str], options: dict[str, Any]) -> bytes:
+async def _read_peering(context: Context, peer: _Subject, options: dict[str, Any]) -> IndexedPeerings:
     """Return one peer."""
-    reply = await context.call("Peering.Read", PeeringQuery(name=request_fields.get(1, ""), **options))
-    return b"".join(bytes_field(1, PEERING.encode(peering)) for peering in reply.peerings or ())
-
-
-_HANDLERS: dict[str, ReadHandler] = {
-    "TrustBundleListByService": _list_bundles,
-    "TrustBundleRead": _read_bundle,
-    "PeeringList": _list_peerings,
-    "PeeringRead": _read_peering,
-}
+    reply: IndexedPeerings = await context.call("Peering.Read", PeeringQuery(name=peer.name, **options))
+    return reply
 
 
 def peering_calls(context: Context) -> dict[str, Method]:
     """Return the handlers of the calls about peers, by method."""
 
-    def method(handler: ReadHandler) -> Method:
-        async def handle(message: bytes, call: Call) -> None:
+    def method(reply: Message[R], read: Callable[[Context, _Subject, dict[str, Any]], Awaitable[R]]) -> Method:
+        async def answer(subject: _Subject, call: Call) -> R:
             try:
-                call.send(await handler(context, _decode_fields(message), _query_options(call)))
+                return await read(context, subject, _query_options(call))
             except RpcError as error:
                 if error.contains(PEERING_DISABLED):  # Client agents treat this code as an empty result.
                     raise CallError(Code.FAILED_PRECONDITION, error.text) from None
                 raise CallError(Code.UNKNOWN if error.is_denied else Code.UNAVAILABLE, error.text) from None
 
-        return coroutine(handle)
+        return unary(_SUBJECT, reply, answer)
 
-    return {SERVICE + name: method(handler) for name, handler in _HANDLERS.items()}
-
-
-def _decode_fields(message: bytes) -> dict[int, str]:
-    """Decode the fields of a request, all of which are strings. Raises CallError."""
-    try:
-        return {number: value.decode() for number, value in decode_fields(message) if isinstance(value, bytes)}
-    except (ProtobufError, UnicodeDecodeError) as error:
-        raise CallError(Code.INVALID_ARGUMENT, f"the request cannot be read: {error}") from None
+    return {
+        f"{SERVICE}TrustBundleListByService": method(_BUNDLES, _list_bundles),
+        f"{SERVICE}TrustBundleRead": method(_BUNDLES, _read_bundle),
+        f"{SERVICE}PeeringList": method(_PEERINGS, _list_peerings),
+        f"{SERVICE}PeeringRead": method(_PEERINGS.select("peerings"), _read_peering),
+    }
 
 
 def _query_options(call: Call) -> dict[str, Any]:
@@ -91,7 +92,7 @@ def _query_options(call: Call) -> dict[str, Any]:
     metadata = call.metadata
     try:
         return {
-            "token": metadata.get("x-consul-token", ""),
+            "token": call.token,
             "min_query_index": int(metadata.get("min-query-index", "0")),
             "max_query_time": parse_duration(metadata.get("max-query-time", "0s")),
             "allow_stale": metadata.get("allow-stale") == "true",

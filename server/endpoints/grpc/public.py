@@ -9,6 +9,7 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from eventloop.backoff import pause_before_retry
+from model.codec.protobuf import Message
 from model.errors import (
     ACL_NOT_FOUND,
     NO_LEADER,
@@ -18,7 +19,7 @@ from model.store import topics
 from model.store.watches import Watch
 from rpc.grpc.server import Call, Method, coroutine
 from rpc.grpc.status import CallError, Code
-from rpc.grpc.unary import Request, call_error
+from rpc.grpc.unary import call_error, decode_args
 from server.query.authorizer import Authorizer, authorizer
 from server.query.context import Context
 
@@ -28,26 +29,29 @@ REPLICATION_LAG = 1.0
 RECHECK = 60.0
 """Seconds after which a stream rechecks a token that may have expired."""
 
+A = TypeVar("A")
+T = TypeVar("T")
 
-def stream(context: Context, name: str, read: Callable[[Request, Watch], bytes]) -> Method:
+
+def stream(context: Context, name: str, args: Message[A], reply: Message[T], read: Callable[[A, Watch], T]) -> Method:
     """Make a method that sends the result of `read`, at once and after each change, to callers with any valid token.
 
     A caller that does not read gets nothing more until it does, and then only the newest message.
     """
 
-    async def handle(message: bytes, call: Call) -> None:
-        request = Request(message, call)
+    async def handle(data: bytes, call: Call) -> None:
+        request, token = decode_args(args, data), call.token
         last_response: bytes | None = None
         try:
             await require_current(context, name)
-            await read_settled(context, request.token, require_token(context, request.token))
+            await read_settled(context, token, require_token(context, token))
             while True:
                 await call.drain()
-                await context.acl.prepare(request.token)
-                authorizer(context, request.token)
+                await context.acl.prepare(token)
+                authorizer(context, token)
                 store, watch = context.fsm.store, Watch()
-                watch.track(topics.RIGHTS, topics.token_rights(request.token))
-                response = read(request, watch)
+                watch.track(topics.RIGHTS, topics.token_rights(token))
+                response = reply.encode(read(request, watch))
                 if response != last_response:
                     call.send(response)
                     last_response = response
@@ -77,9 +81,6 @@ def require_token(context: Context, token: str) -> Callable[[Authorizer], None]:
             raise CallError(Code.UNAUTHENTICATED, NO_TOKEN)
 
     return check
-
-
-T = TypeVar("T")
 
 
 async def read_settled(context: Context, token: str, read: Callable[[Authorizer], T]) -> T:

@@ -6,16 +6,15 @@ permissions, datacenters and forwarding are those of every other query.
 """
 
 import asyncio
-from collections.abc import Iterable
 from typing import NamedTuple
 
 import msgspec
 
-from model.codec.catalog_messages import INSTANCE
-from model.codec.protobuf import ProtobufError, bytes_field, decode_fields, int_field, string_field
+from model.codec.protobuf import OMIT_EMPTY, REJECT_UNKNOWN, UINT64, Inline, Message, ProtobufError, UnknownFieldError
 from model.errors import RpcError
 from model.go.durations import SECOND
-from model.structs.catalog import CheckServiceNode
+from model.structs.catalog import CheckServiceNode, Node, NodeService
+from model.structs.catalog_messages import INSTANCE, NODE, SERVICE
 from model.structs.catalog_rpc import ServiceSpecificRequest
 from rpc.grpc.server import Call, Method, coroutine
 from rpc.grpc.status import CallError, Code
@@ -32,53 +31,92 @@ BATCH_SIZE = 100
 MAX_UPDATE = 2 << 20
 """Maximum size of one update in bytes; clients accept 4 MiB."""
 _REGISTERED, _DEREGISTERED = 0, 1
-_REQUEST_FIELDS, _SUBJECT_FIELDS = frozenset(range(1, 11)), frozenset(range(1, 5))
-"""The fields of a request and of its subject. Newer ones are refused: one that narrows the view must not be ignored,
-as agents that leave the health filter to the servers would then hand out instances that are critical.
-"""
 _Key = tuple[str, str, str]
 
 
-class SubscribeRequest(NamedTuple):
-    """A parsed `SubscribeRequest`. `since` is the index of the client's current view, 0 for none."""
-
-    topic: int
-    service: str
-    token: str
-    since: int
-    datacenter: str
-    peer: str
+class _Subject(NamedTuple):
+    service: str = ""
+    namespace: str = ""
+    partition: str = ""
+    peer: str = ""
 
 
-def parse_request(message: bytes) -> SubscribeRequest:
-    """Parse a `SubscribeRequest`. Raises CallError."""
+class _Request(NamedTuple):
+    """A `SubscribeRequest`. Before Consul 1.13, the fields of `subject` were those of the request itself."""
+
+    topic: int = 0
+    token: str = ""
+    since: int = 0
+    """The index of the client's current view, 0 for none."""
+    datacenter: str = ""
+    subject: _Subject | None = None
+    is_wildcard: bool = False
+    service: str = ""
+    namespace: str = ""
+    partition: str = ""
+    peer: str = ""
+
+
+class _Event(NamedTuple):
+    """A message of the stream: the start or the end of a snapshot, or a batch of encoded changes."""
+
+    raft_index: int
+    ends_snapshot: bool = False
+    starts_snapshot: bool = False
+    batch: list[bytes] | None = None
+
+
+class _Change(NamedTuple):
+    """An event in a batch: the registration of an instance, or its removal."""
+
+    raft_index: int
+    op: int
+    instance: CheckServiceNode
+
+
+# Newer fields are refused: one that narrows the view must not be ignored, as agents that leave the health filter to the
+# servers would then hand out instances that are critical.
+_SUBJECT = Message(_Subject, REJECT_UNKNOWN, service=1, namespace=2, partition=3, peer=4)
+_REQUEST = Message(
+    _Request,
+    REJECT_UNKNOWN,
+    topic=1,
+    service=2,
+    token=3,
+    since=(4, UINT64),
+    datacenter=5,
+    namespace=6,
+    partition=7,
+    peer=8,
+    is_wildcard=9,
+    subject=(10, _SUBJECT),
+)
+_EVENT = Message(_Event, raft_index=1, ends_snapshot=2, starts_snapshot=3, event_batch=(4, Inline(OMIT_EMPTY, batch=1)))
+_INSTANCE_KEY = INSTANCE.select(node=NODE.select("node", "peer_name"), service=SERVICE.select("id", "peer_name"))
+_CHANGES = {
+    op: Message(_Change, raft_index=1, service_health=(10, Inline(op=1, instance=(2, instance))))
+    for op, instance in ((_REGISTERED, INSTANCE), (_DEREGISTERED, _INSTANCE_KEY))
+}
+
+
+def _parse_request(data: bytes) -> _Request:
+    """Return a valid request, with the service and the peer of its subject. Raises CallError."""
     try:
-        request_fields = dict(decode_fields(message))
-        # Before 1.13 the service was a field of the request itself, since then of its subject.
-        subject = request_fields.get(10)
-        subject_fields = (
-            dict(decode_fields(subject))
-            if isinstance(subject, bytes)
-            else {1: request_fields.get(2, b""), 4: request_fields.get(8, b"")}
-        )
-        newer = [*(request_fields.keys() - _REQUEST_FIELDS), *(subject_fields.keys() - _SUBJECT_FIELDS)]
-        if newer:
-            raise CallError(
-                Code.INVALID_ARGUMENT,
-                f"this server does not know field {newer[0]} of the subscription: set use_streaming_backend = false",
-            )
-        service, peer, token, datacenter = (
-            value.decode() if isinstance(value, bytes) else ""
-            for value in (subject_fields.get(1), subject_fields.get(4), request_fields.get(3), request_fields.get(5))
-        )
-    except (ProtobufError, UnicodeDecodeError) as error:
+        request = _REQUEST.decode(data)
+    except UnknownFieldError as error:
+        raise CallError(
+            Code.INVALID_ARGUMENT,
+            f"this server does not know field {error.number} of the subscription: set use_streaming_backend = false",
+        ) from None
+    except ProtobufError as error:
         raise CallError(Code.INVALID_ARGUMENT, f"the request cannot be read: {error}") from None
-    topic, since = request_fields.get(1, 0), request_fields.get(4, 0)
-    if not isinstance(topic, int) or topic not in (HEALTH, CONNECT):
-        raise CallError(Code.INVALID_ARGUMENT, f"topic {topic!r} is not served: only the health of services is")
-    if not service:
+    if request.subject is not None:
+        request = request._replace(service=request.subject.service, peer=request.subject.peer)
+    if request.topic not in (HEALTH, CONNECT):
+        raise CallError(Code.INVALID_ARGUMENT, f"topic {request.topic} is not served: only the health of services is")
+    if not request.service:
         raise CallError(Code.INVALID_ARGUMENT, "either WildcardSubject or NamedSubject.Key is required")
-    return SubscribeRequest(topic, service, token, since if isinstance(since, int) else 0, datacenter, peer)
+    return request
 
 
 def subscription_methods(context: Context) -> dict[str, Method]:
@@ -86,7 +124,7 @@ def subscription_methods(context: Context) -> dict[str, Method]:
 
     async def subscribe(message: bytes, call: Call) -> None:
         try:
-            await _Subscription(context, parse_request(message), call).run()
+            await _Subscription(context, _parse_request(message), call).run()
         except RpcError as error:
             raise CallError(Code.UNKNOWN if error.is_denied else Code.UNAVAILABLE, error.text) from None
 
@@ -94,7 +132,7 @@ def subscription_methods(context: Context) -> dict[str, Method]:
 
 
 class _Subscription:
-    def __init__(self, context: Context, request: SubscribeRequest, call: Call) -> None:
+    def __init__(self, context: Context, request: _Request, call: Call) -> None:
         self._context = context
         self._call = call
         self._has_view = request.since > 0
@@ -113,11 +151,13 @@ class _Subscription:
         """Send all instances, and then their changes, forever. Raises RpcError, CallError."""
         index, instances = await self._read(0)
         if self._has_view:
-            self._call.send(int_field(1, index) + int_field(3, True))
+            self._call.send(_EVENT.encode(_Event(index, starts_snapshot=True)))
         rows = list(instances.values())
         for start in range(0, len(rows), BATCH_SIZE):
-            await self._send(index, [_event(index, _REGISTERED, row) for row in rows[start : start + BATCH_SIZE]])
-        self._call.send(int_field(1, index) + int_field(2, True))
+            await self._send(
+                index, [_encode_change(index, _REGISTERED, row) for row in rows[start : start + BATCH_SIZE]]
+            )
+        self._call.send(_EVENT.encode(_Event(index, ends_snapshot=True)))
         self._instances = instances
         while True:
             last_index = index
@@ -139,7 +179,7 @@ class _Subscription:
         size = 0
         for op, rows in ((_DEREGISTERED, removed), (_REGISTERED, changed)):
             for row in rows:
-                events.append(_event(index, op, row))
+                events.append(_encode_change(index, op, row))
                 size += len(events[-1])
                 if size > MAX_UPDATE:  # All changes of an index must arrive in one message, or the client starts over.
                     raise CallError(Code.ABORTED, "too much has changed at once: begin anew")
@@ -148,8 +188,8 @@ class _Subscription:
         if events:
             await self._send(index, events)
 
-    async def _send(self, index: int, events: Iterable[bytes]) -> None:
-        self._call.send(int_field(1, index) + bytes_field(4, b"".join(bytes_field(1, event) for event in events)))
+    async def _send(self, index: int, events: list[bytes]) -> None:
+        self._call.send(_EVENT.encode(_Event(index, batch=events)))
         await self._call.drain()
 
 
@@ -158,13 +198,8 @@ def _key(row: CheckServiceNode) -> _Key:
     return (node.peer_name if node else "", node.node if node else "", service.id if service else "")
 
 
-def _event(index: int, op: int, row: CheckServiceNode) -> bytes:
-    """Encode the registration of an instance, or its removal."""
+def _encode_change(index: int, op: int, row: CheckServiceNode) -> bytes:
     if op == _DEREGISTERED:
         peer, node, service = _key(row)
-        instance = bytes_field(1, string_field(2, node) + string_field(9, peer)) + bytes_field(
-            2, string_field(2, service) + string_field(18, peer)
-        )
-    else:
-        instance = INSTANCE.encode(row)
-    return int_field(1, index) + bytes_field(10, int_field(1, op) + bytes_field(2, instance))
+        row = CheckServiceNode(node=Node(node=node, peer_name=peer), service=NodeService(id=service, peer_name=peer))
+    return _CHANGES[op].encode(_Change(index, op, row))

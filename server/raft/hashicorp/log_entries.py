@@ -16,7 +16,7 @@ from typing import Any, Final
 import msgpack
 import msgspec
 
-from model.codec.protobuf import ProtobufError, decode_fields
+from model.codec.protobuf import UINT64, Message, ProtobufError
 from model.commands import IGNORE_IF_UNKNOWN, CommandType, encode_command
 from model.structs.peering import ConsulPeering
 from server.raft.chunking import MAX_CHUNKS, encode_chunk
@@ -65,6 +65,18 @@ class LogEntry(msgspec.Struct, frozen=True, gc=False):
     kind: int
     data: bytes
     extensions: bytes = b""
+
+
+class _ChunkInfo(msgspec.Struct, frozen=True):
+    """The extension of an entry that holds a part of a command."""
+
+    operation: int = 0
+    position: int = 0
+    total: int = 0
+    next_extensions: bytes = b""
+
+
+_CHUNK_INFO = Message(_ChunkInfo, operation=(1, UINT64), position=(2, UINT64), total=(3, UINT64), next_extensions=4)
 
 
 def to_log_entry(record: Mapping[Any, Any]) -> LogEntry:
@@ -130,11 +142,10 @@ def _translate_command(index: int, term: int, data: bytes) -> Entry:
 def _encode_chunk(index: int, term: int, data: bytes, extensions: bytes) -> bytes:
     """Encode a part of a command that was too large for one entry."""
     try:
-        extension = dict(decode_fields(extensions))
+        number, position, total, next_extensions = msgspec.structs.astuple(_CHUNK_INFO.decode(extensions))
     except ProtobufError as error:
         raise UnknownEntry(f"entry {index} of Consul's log has an extension that cannot be read: {error}") from None
-    number, position, total = (extension.get(field, 0) for field in (1, 2, 3))
-    if not (isinstance(number, int) and isinstance(position, int) and isinstance(total, int)) or extension.get(4):
+    if next_extensions:
         raise UnknownEntry(f"entry {index} of Consul's log has an extension that lictor does not know")
     if not position < total <= MAX_CHUNKS:
         raise UnknownEntry(f"entry {index} of Consul's log is part {position} of {total} of a command")

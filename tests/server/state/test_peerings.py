@@ -8,7 +8,6 @@ from typing import Any
 import msgspec
 import pytest
 
-from model.codec.protobuf import bytes_field
 from model.codec.wire import WireError
 from model.commands import CommandType, encode_command
 from model.errors import RpcError
@@ -28,9 +27,10 @@ from model.structs.peering import (
     PeeringTrustBundle,
     PeeringWrite,
 )
+from model.structs.peering_messages import BUNDLE, PEERING
 from server.fsm import Fsm
-from server.state.peering_records import BUNDLE, PEERING
 from tests.server.state.peering_rows import EAST
+from tests.support.protobuf import field
 
 SECRETS = PeeringSecrets(peering_id=EAST.id, establishment="e", pending="p", active="a")
 
@@ -124,10 +124,10 @@ def test_commands_of_consuls_log_change_secrets_step_by_step() -> None:
         return made.apply(CommandType.CONSUL_PEERING, ConsulPeering(kind=kind, message=message))
 
     def step(number: int, *texts: bytes) -> bytes:
-        said = b"".join(bytes_field(at, one) for at, one in enumerate(texts, 1))
-        return bytes_field(1, EAST.id.encode()) + bytes_field(number, said)
+        said = b"".join(field(at, one) for at, one in enumerate(texts, 1))
+        return field(1, EAST.id.encode()) + field(number, said)
 
-    change(35, bytes_field(1, PEERING.encode(EAST)) + bytes_field(2, step(2, b"token")))
+    change(35, field(1, PEERING.encode(EAST)) + field(2, step(2, b"token")))
     assert state.find_by_name("east") is not None
     assert state.secrets.get(EAST.id) == PeeringSecrets(peering_id=EAST.id, establishment="token")
     with pytest.raises(RpcError, match="invalid establishment secret"):
@@ -138,17 +138,17 @@ def test_commands_of_consuls_log_change_secrets_step_by_step() -> None:
         with pytest.raises(RpcError, match="invalid"):
             change(
                 35,
-                bytes_field(1, PEERING.encode(msgspec.structs.replace(EAST, state=TERMINATED))) + bytes_field(2, wrong),
+                field(1, PEERING.encode(msgspec.structs.replace(EAST, state=TERMINATED))) + field(2, wrong),
             )
     assert [one.state for one in state.list_all()[0]] == [EAST.state]
     change(40, step(4, b"stream"))
     assert state.secrets.get(EAST.id) == PeeringSecrets(peering_id=EAST.id, active="stream")
 
-    change(38, bytes_field(1, BUNDLE.encode(PeeringTrustBundle(peer_name="east", root_pems=["r"]))))
+    change(38, field(1, BUNDLE.encode(PeeringTrustBundle(peer_name="east", root_pems=["r"]))))
     assert [one.root_pems for one in state.all_bundles()[0]] == [["r"]]
-    change(39, bytes_field(1, b"east"))
+    change(39, field(1, b"east"))
     assert not state.all_bundles()[0]
-    change(37, bytes_field(1, EAST.id.encode()))
+    change(37, field(1, EAST.id.encode()))
     assert [one.state for one in state.list_all()[0]] == [TERMINATED]
-    change(36, bytes_field(1, b"east"))
+    change(36, field(1, b"east"))
     assert not state.list_all()[0] and state.secrets.get(EAST.id) is None

@@ -2,31 +2,37 @@
 
 import asyncio
 from types import SimpleNamespace
-from typing import Any, cast
+from typing import Any, NamedTuple, cast
 
 import pytest
 
-from model.codec.protobuf import string_field
+from model.codec.protobuf import Message
 from model.errors import ACL_NOT_FOUND, NO_LEADER, RpcError
 from model.store.watches import Watch, WatchRegistry
 from model.structs.acl import ACLToken
 from rpc.grpc.server import Call, Handler, Method
 from rpc.grpc.status import CallError, Code
-from rpc.grpc.unary import call_error
+from rpc.grpc.unary import EMPTY, call_error
 from server.endpoints.grpc.login import MAX_LOGINS, SERVICE, login_calls
 from server.endpoints.grpc.public import read_settled, stream
 from server.query.authorizer import ALLOW_ALL, Authorizer
 from server.query.context import Context
 from server.request_limits import RequestLimits
+from tests.support.protobuf import field
 from tests.support.waiting import until_async
+
+
+class Reply(NamedTuple):
+    text: str
 
 
 class FakeCall:
     """A caller that reads only on demand."""
 
     def __init__(self, client: str = "10.0.0.1:999") -> None:
-        self.metadata = {"x-consul-token": "secret"}
+        self.token = "secret"
         self.client = client
+        self.host = client.rpartition(":")[0]
         self.sent: list[bytes] = []
         self.status: Code | None = None
         self.reads = asyncio.Event()
@@ -90,12 +96,12 @@ async def test_caller_that_does_not_read_is_sent_the_newest_answer_only() -> Non
     watches = context.fsm.store.watches
     state = 0
 
-    def read(request: Any, watch: Watch) -> bytes:
+    def read(request: Any, watch: Watch) -> Reply:
         watch.track(("row",))
-        return str(state).encode()
+        return Reply(str(state))
 
     caller = FakeCall()
-    handler = caller.ask(stream(context, "Test.Watch", read))
+    handler = caller.ask(stream(context, "Test.Watch", EMPTY, Message(Reply, text=1), read))
     await until_async(lambda: watches.waiting_reads)
     caller.reads.clear()
     while state < 99:
@@ -104,7 +110,7 @@ async def test_caller_that_does_not_read_is_sent_the_newest_answer_only() -> Non
         await asyncio.sleep(0)
     caller.reads.set()
     await until_async(lambda: len(caller.sent) > 1 and watches.waiting_reads)
-    assert caller.sent == [b"0", b"99"]
+    assert caller.sent == [field(1, "0"), field(1, "99")]
     handler.on_close()
     await until_async(lambda: not watches.waiting_reads)
 
@@ -138,6 +144,6 @@ def test_forwarded_errors_keep_their_code_and_lose_their_prefix() -> None:
 async def test_overlong_credential_is_rejected() -> None:
     login = login_calls(cast(Context, fake_context()))[f"{SERVICE}Login"]
     caller = FakeCall()
-    caller.ask(login, string_field(1, "pods") + string_field(2, "x" * (65 << 10)))
+    caller.ask(login, field(1, "pods") + field(2, "x" * (65 << 10)))
     await until_async(lambda: caller.status is not None)
     assert caller.status is Code.INVALID_ARGUMENT

@@ -9,10 +9,10 @@ from typing import Any, NamedTuple
 import grpc
 import pytest
 
-from model.codec.protobuf import bytes_field, decode_fields, int_field, string_field
 from server.endpoints.grpc.peering import SERVICE as PEERING
 from server.endpoints.grpc.subscribe import METHOD
 from tests.support.process import Agent, dev_agent, free_ports
+from tests.support.protobuf import field, fields
 
 
 class Heard(NamedTuple):
@@ -24,19 +24,19 @@ class Heard(NamedTuple):
 
 
 def heard(message: bytes) -> Heard:
-    event: dict[int, Any] = dict(decode_fields(message))
+    event: dict[int, Any] = dict(fields(message))
     instances = {}
-    for _, one in decode_fields(event.get(4, b"")):
+    for _, one in fields(event.get(4, b"")):
         assert isinstance(one, bytes)
-        update: dict[int, Any] = dict(decode_fields(dict(decode_fields(one))[10]))  # type: ignore[arg-type]
-        instance: dict[int, Any] = dict(decode_fields(update[2]))
-        instances[dict(decode_fields(instance[2]))[2].decode()] = update.get(1, 0) == 0  # type: ignore[union-attr]
+        update: dict[int, Any] = dict(fields(dict(fields(one))[10]))
+        instance: dict[int, Any] = dict(fields(update[2]))
+        instances[dict(fields(instance[2]))[2].decode()] = update.get(1, 0) == 0
     return Heard(event[1], next(kind for kind in event if kind != 1), instances)
 
 
 def request(service: str, topic: int = 1, since: int = 0, datacenter: str = "") -> bytes:
-    subject = bytes_field(10, string_field(1, service))
-    return int_field(1, topic) + int_field(4, since) + string_field(5, datacenter) + subject
+    subject = field(10, field(1, service))
+    return field(1, topic) + field(4, since) + field(5, datacenter) + subject
 
 
 @asynccontextmanager
@@ -98,10 +98,10 @@ async def test_one_connection_has_all_subscriptions_of_an_agent(server_port: int
         (METHOD, request("web", topic=7), grpc.StatusCode.INVALID_ARGUMENT),
         (METHOD, request(""), grpc.StatusCode.INVALID_ARGUMENT),
         (METHOD, b"\xff\xff", grpc.StatusCode.INVALID_ARGUMENT),
-        (METHOD, request("web") + int_field(11, 1), grpc.StatusCode.INVALID_ARGUMENT),
+        (METHOD, request("web") + field(11, 1), grpc.StatusCode.INVALID_ARGUMENT),
         (
             METHOD,
-            int_field(1, 1) + bytes_field(10, string_field(1, "web") + int_field(5, 1)),
+            field(1, 1) + field(10, field(1, "web") + field(5, 1)),
             grpc.StatusCode.INVALID_ARGUMENT,
         ),
         (METHOD, request("web", datacenter="dc9"), grpc.StatusCode.UNAVAILABLE),
@@ -122,18 +122,18 @@ async def test_client_agents_read_peerings_and_wait_for_changes(tmp_path: Path) 
 
             async def ask(name: str, message: bytes = b"", since: int = 0) -> dict[int, Any]:
                 options = (("min-query-index", str(since)), ("max-query-time", "1m0s"), ("allow-stale", "true"))
-                return dict(decode_fields(await made.unary_unary(PEERING + name)(message, metadata=options)))
+                return dict(fields(await made.unary_unary(PEERING + name)(message, metadata=options)))
 
-            assert set(await ask("TrustBundleListByService", string_field(1, "web"))) == {1}
-            assert set(await ask("TrustBundleRead", string_field(1, "west"))) == {1}
+            assert set(await ask("TrustBundleListByService", field(1, "web"))) == {1}
+            assert set(await ask("TrustBundleRead", field(1, "west"))) == {1}
             none = await ask("PeeringList")
             assert set(none) == {2}
             waiting = asyncio.create_task(ask("PeeringList", since=none[2]))
             await asyncio.to_thread(agent.json, "POST", "/v1/peering/token", {"PeerName": "west"})
             changed = await waiting
             assert changed[2] > none[2]
-            assert dict(decode_fields(changed[1]))[2] == b"west"
-            assert dict(decode_fields((await ask("PeeringRead", string_field(1, "west")))[1]))[2] == b"west"
+            assert dict(fields(changed[1]))[2] == b"west"
+            assert dict(fields((await ask("PeeringRead", field(1, "west")))[1]))[2] == b"west"
 
 
 @pytest.fixture(scope="module")

@@ -3,7 +3,6 @@
 import msgpack
 import pytest
 
-from model.codec.protobuf import bytes_field, int_field
 from model.codec.wire import unpack
 from model.commands import CommandType
 from model.structs.peering import ConsulPeering
@@ -12,6 +11,7 @@ from server.raft.chunking import ChunkReassembler
 from server.raft.errors import UnknownEntry
 from server.raft.hashicorp.log_entries import COMMANDS, LogEntry, decode_configuration, decode_record, translate_entry
 from server.raft.protocol import messages as m
+from tests.support.protobuf import field
 
 KV = b"\x02" + msgpack.packb({"Op": "set"}, use_bin_type=False)
 
@@ -70,7 +70,7 @@ def test_changes_of_peerings_keep_their_message() -> None:
     assert entry.data[0] == CommandType.CONSUL_PEERING
     assert unpack(ConsulPeering, entry.data[1:]) == ConsulPeering(kind=40, message=b"message")
     with pytest.raises(UnknownEntry, match="part of a command of type 40 that is too long"):
-        translate_entry(LogEntry(7, 3, 0, b"\x28message", int_field(1, 7) + int_field(3, 2)))
+        translate_entry(LogEntry(7, 3, 0, b"\x28message", field(1, 7) + field(3, 2)))
 
 
 def test_ignorable_commands_change_nothing() -> None:
@@ -80,18 +80,14 @@ def test_ignorable_commands_change_nothing() -> None:
 
 def test_chunks_of_large_commands_are_reassembled() -> None:
     def part(index: int, operation: int, position: int, data: bytes) -> m.Entry:
-        return translate_entry(
-            LogEntry(index, 3, 0, data, int_field(1, operation) + int_field(2, position) + int_field(3, 2))
-        )
+        return translate_entry(LogEntry(index, 3, 0, data, field(1, operation) + field(2, position) + field(3, 2)))
 
     assembler = ChunkReassembler()
     entries = [part(1, 2**63 + 1, 0, b"\x02ab"), part(2, 9, 0, b"\x02cd"), part(3, 2**63 + 1, 1, b"ef")]
     assert [assembler.add(entry.data) for entry in entries] == [None, None, b"\x02abef"]
 
 
-@pytest.mark.parametrize(
-    "extension", [b"\xff", int_field(1, 1) + int_field(2, 2) + int_field(3, 2), int_field(3, 2) + bytes_field(4, b"x")]
-)
+@pytest.mark.parametrize("extension", [b"\xff", field(1, 1) + field(2, 2) + field(3, 2), field(3, 2) + field(4, b"x")])
 def test_extensions_other_than_chunks_are_rejected(extension: bytes) -> None:
     with pytest.raises(UnknownEntry):
         translate_entry(LogEntry(7, 3, 0, KV, extension))

@@ -1,4 +1,4 @@
-"""Structs as messages of Protocol Buffers."""
+"""The Protocol Buffers messages of auto-config and of peers."""
 
 import pytest
 
@@ -13,9 +13,9 @@ from model.structs.auto_config import (
     AutoConfigSettings,
     AutoConfigTokens,
 )
-from model.structs.catalog import NodeService
+from model.structs.catalog import CheckServiceNode, NodeService
 from model.structs.connect import CARoot, IndexedCARoots, IssuedCert
-from model.structs.peer_stream import PeerMessage, decode, encode
+from model.structs.peer_stream import Instances, PeerMessage, decode, encode
 
 
 def test_a_message_has_the_published_numbers() -> None:
@@ -52,5 +52,5 @@ def test_decoding_time_is_bounded(raw: bytes) -> None:
 
 
 def test_numbers_have_the_signs_of_their_fields() -> None:
-    service = NodeService(port=-1)
-    assert decode(NodeService, encode(service)) == service
+    instances = Instances(nodes=[CheckServiceNode(service=NodeService(port=-1))])
+    assert decode(Instances, encode(instances)) == instances
