@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from enum import IntEnum
+from functools import lru_cache
 
 from hpack.hpack import encode_integer
 from hyperframe.exceptions import HyperframeError, InvalidFrameError
@@ -138,7 +139,7 @@ def encode_headers(stream: int, fields: list[tuple[str, str]], last: bool) -> by
     HPACK's tables (RFC 7541) are not used, so no connection has to keep one for the few headers that we send.
     """
     # First announce that our table is empty: a receiver with a small table requires that (RFC 7541, 4.2).
-    block = b"\x20" + b"".join(b"\0" + _encode_string(name) + _encode_string(value) for name, value in fields)
+    block = b"\x20" + b"".join(map(_encode_header, fields))
     fragments = [block[at : at + MAX_FRAME_PAYLOAD] for at in range(0, len(block), MAX_FRAME_PAYLOAD)]
     frames = []
     for at, fragment in enumerate(fragments):
@@ -150,6 +151,7 @@ def encode_headers(stream: int, fields: list[tuple[str, str]], last: bool) -> by
     return b"".join(frames)
 
 
-def _encode_string(text: str) -> bytes:
-    data = text.encode()
-    return bytes(encode_integer(len(data), 7)) + data
+@lru_cache(maxsize=16)
+def _encode_header(field: tuple[str, str]) -> bytes:
+    """Encode a header as a literal. Nearly all responses have the same three."""
+    return b"\0" + b"".join(encode_integer(len(data), 7) + data for data in map(str.encode, field))
