@@ -6,4 +6,6 @@ answer        resolves one query, from its bytes to its response
 names         a query's name -> what to look up, pure
 records       instances -> their order and their resource records
 wire          bytes -> question, response -> bytes truncated to fit, pure
+recursors     forwards other names to other servers, and asks them for the addresses of hosts
+lookups       the queries for those addresses and their responses, with dnslib, pure
 """

@@ -5,11 +5,10 @@ import logging
 import random
 import resource
 import socket
-import struct
 import time
 
 from agent.config.settings import Config
-from agent.dns.wire import AAAA, REFUSED, SERVFAIL, A, Labels, Malformed, Record, parse_addresses
+from agent.dns.wire import AAAA, REFUSED, SERVFAIL, A, Labels, Malformed, Record
 from eventloop.resolver import connection_target, resolve_host
 
 log = logging.getLogger("lictor.agent.dns")
@@ -18,6 +17,8 @@ MAX_FORWARDED = 2048
 """Maximum number of queries waiting for recursors at once."""
 _TRUNCATED = 0x02
 """The TC flag, in the third byte of a response."""
+_LARGE_RESPONSE = 4096
+"""Bytes above which a response is parsed in a thread: it may have thousands of records."""
 _WARNING_INTERVAL = 10.0
 _forwarded = 0
 _last_warning = float("-inf")
@@ -77,16 +78,18 @@ async def addresses(name: Labels, kind: int, config: Config) -> list[Record]:
 async def _resolve(name: Labels, kind: int, config: Config) -> list[Record]:
     if not config.recursors:
         return []
-    header = struct.pack("!HHHHHH", random.getrandbits(16), 0x100, 1, 0, 0, 0)
-    encoded_name = b"".join(bytes((len(label),)) + label for label in name) + b"\0"
-    packet = header + encoded_name + struct.pack("!HH", kind, 1)
+    from agent.dns import lookups  # Most agents never need dnslib.
+
+    packet = lookups.pack_query(name, kind)
     response = await pass_on(packet, config, True)
     if response is not None and response[2] & _TRUNCATED:
         response = await pass_on(packet, config, False) or response
     if response is None:
         return []
     try:
-        return parse_addresses(response)
+        if len(response) > _LARGE_RESPONSE:
+            return await asyncio.to_thread(lookups.parse_addresses, response)
+        return lookups.parse_addresses(response)
     except Malformed:
         log.warning("cannot read the response of a recursor")
         return []

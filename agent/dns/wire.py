@@ -123,14 +123,18 @@ def parse(packet: bytes) -> Question:
     if questions != 1:
         raise Malformed("there is not one question")
     try:
-        name, offset = _parse_name(packet, 12)
+        name, offset = parse_name(packet, 12)
         kind, klass = _PAIR.unpack_from(packet, offset)
         size, subnet = 0, None
         offset += 4
         for number in range(answers + authorities + additionals):
-            offset, record, record_class = _parse_record(packet, offset)
-            if number >= answers + authorities and record.kind == OPT:
-                size, subnet = max(record_class, 1), _find_subnet(record.data)
+            offset = parse_name(packet, offset)[1] + _RECORD.size
+            record_kind, record_class, _, length = _RECORD.unpack_from(packet, offset - _RECORD.size)
+            offset += length
+            if offset > len(packet):
+                raise Malformed("a record is cut")
+            if number >= answers + authorities and record_kind == OPT:
+                size, subnet = max(record_class, 1), _find_subnet(packet[offset - length : offset])
     except (struct.error, IndexError) as error:
         raise Malformed(str(error)) from None
     return Question(
@@ -138,27 +142,8 @@ def parse(packet: bytes) -> Question:
     )
 
 
-def parse_addresses(packet: bytes) -> list[Record]:
-    """Return the addresses and aliases in another server's response. Raises Malformed."""
-    records = []
-    try:
-        _, _, questions, answers, _, _ = _HEADER.unpack_from(packet)
-        offset = 12
-        for _ in range(questions):
-            offset = _parse_name(packet, offset)[1] + 4
-        for _ in range(answers):
-            offset, record, _ = _parse_record(packet, offset)
-            if record.kind in (CNAME, DNAME):
-                target, _ = _parse_name(packet, offset - len(record.data))
-                records.append(Record(record.name, record.kind, record.ttl, targets=(target,)))
-            elif (record.kind, len(record.data)) in ((A, 4), (AAAA, 16)):
-                records.append(record)
-    except (struct.error, IndexError) as error:
-        raise Malformed(str(error)) from None
-    return records
-
-
-def _parse_name(packet: bytes, at: int) -> tuple[Labels, int]:
+def parse_name(packet: bytes, at: int) -> tuple[Labels, int]:
+    """Return the name at an offset, and the offset after it. Raises Malformed, or IndexError if the packet ends."""
     labels: list[bytes] = []
     end = 0
     jumps = 0
@@ -182,16 +167,6 @@ def _parse_name(packet: bytes, at: int) -> tuple[Labels, int]:
     if not fits(name):
         raise Malformed("a name is too long")
     return name, end or at + 1
-
-
-def _parse_record(packet: bytes, at: int) -> tuple[int, Record, int]:
-    """Return the offset after a record, the record with its data as it is, and its class."""
-    name, at = _parse_name(packet, at)
-    kind, klass, ttl, length = _RECORD.unpack_from(packet, at)
-    data = packet[at + 10 : at + 10 + length]
-    if len(data) != length:
-        raise Malformed("a record is cut")
-    return at + 10 + length, Record(name, kind, ttl, data), klass
 
 
 def _find_subnet(data: bytes) -> ClientSubnet | None:

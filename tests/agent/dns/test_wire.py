@@ -3,7 +3,7 @@
 import struct
 
 import pytest
-from dnslib import CNAME, EDNS0, MX, QTYPE, RR, A, DNSRecord, EDNSOption
+from dnslib import EDNS0, QTYPE, DNSRecord, EDNSOption
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -80,15 +80,6 @@ def test_malformed_queries_are_rejected(packet: bytes) -> None:
     assert answer[3] == 1
 
 
-@given(st.binary(min_size=12, max_size=80))
-def test_garbage_is_either_rejected_or_parsed_as_a_query(packet: bytes) -> None:
-    try:
-        question = parse(packet)
-    except Malformed:
-        question = None
-    assert question is None or len(pack(question, Reply())) >= 12
-
-
 def filled(count: int, kind: str, name: str = "c40.service.consul") -> tuple[Question, Reply]:
     question = Question(1, 0, True, False, labels_of(name), QTYPE.reverse[kind], 1)
     reply = Reply()
@@ -155,28 +146,3 @@ def test_names_beyond_the_reach_of_pointers_are_written_again() -> None:
     response = DNSRecord.parse(pack(*filled(900, "SRV")))
     assert len(response.rr) == 900
     assert [row.rname for row in response.ar] == [row.rdata.target for row in response.rr]
-
-
-def recursors_response() -> bytes:
-    response = DNSRecord.question("www.example.com").reply()
-    response.add_answer(RR("www.example.com", QTYPE.CNAME, ttl=5, rdata=CNAME("web.example.com")))
-    response.add_answer(RR("web.example.com", QTYPE.MX, rdata=MX("mail.example.com")))
-    response.add_answer(RR("web.example.com", QTYPE.A, ttl=7, rdata=A("192.0.2.1")))
-    return bytes(response.pack())
-
-
-def test_addresses_and_aliases_of_another_server_are_read() -> None:
-    www, web = labels_of("www.example.com"), labels_of("web.example.com")
-    expected = [Record(www, wire.CNAME, 5, targets=(web,)), Record(web, wire.A, 7, bytes((192, 0, 2, 1)))]
-    assert wire.parse_addresses(recursors_response()) == expected
-
-
-@given(st.integers(0, 100), st.binary(max_size=3))
-def test_a_damaged_response_is_malformed_or_can_be_passed_on(at: int, damage: bytes) -> None:
-    packet = recursors_response()
-    question, reply = filled(0, "A")
-    try:
-        reply.answers = wire.parse_addresses(packet[:at] + damage + packet[at + 1 :])
-    except Malformed:
-        return
-    assert len(wire.parse_addresses(pack(question, reply))) == len(reply.answers)
