@@ -21,8 +21,10 @@ _PLAIN_HEAD = re.compile(
 )
 _NON_ASCII = re.compile(rb"[\x80-\xff]")
 _ABSOLUTE = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://([^/?]*)(.*)", re.DOTALL)
-_NOT_PLAIN = ("Transfer-Encoding", "Expect", "Connection", "Upgrade", "Content-Encoding")
-"""Headers that a plain request does not have (except for `Connection: keep-alive`)."""
+_NOT_PLAIN = ("Transfer-Encoding", "Expect", "Upgrade", "Content-Encoding")
+"""Headers that a plain request does not have."""
+_CONNECTION = ("Connection", "Proxy-Connection")
+"""Headers that it has only with the value `keep-alive`."""
 
 
 class Plain(msgspec.Struct, frozen=True, gc=False):
@@ -58,8 +60,12 @@ def _parse_lines(lines: bytes) -> tuple[CIMultiDictProxy[str], int] | None:
         name, _, value = line.partition(":")
         headers.add(name, value.strip(" \t"))
     for name in _NOT_PLAIN:
-        if name in headers and headers[name].lower() != "keep-alive":
+        if name in headers:
             return None
+    for name in _CONNECTION:
+        for value in headers.getall(name, ()):
+            if value.lower() != "keep-alive":
+                return None
     length = 0
     if "Content-Length" in headers:
         text = headers["Content-Length"]
