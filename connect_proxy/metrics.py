@@ -1,8 +1,11 @@
-"""The proxy's metrics for Prometheus, at an address of their own."""
+"""The proxy's metrics for Prometheus, at an address of their own. Imported only if there is such an address."""
 
 import asyncio
 import contextlib
-from collections.abc import Iterator
+from typing import NamedTuple
+
+from prometheus_client import Metric, generate_latest
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
 from connect_proxy.listeners import Listeners
 
@@ -11,38 +14,44 @@ _TIMEOUT = 10.0
 """Seconds for a whole request and its response."""
 
 
-def render_metrics(listeners: Listeners) -> str:
-    """Render the current metrics in Prometheus' text format."""
-    return "\n".join(_lines(listeners)) + "\n"
+class ProxyCollector(NamedTuple):
+    """Reads the proxy's metrics for prometheus-client."""
 
+    listeners: Listeners
 
-def _lines(listeners: Listeners) -> Iterator[str]:
-    state = listeners.state
-    service = state.service.replace("\\", "\\\\").replace('"', '\\"')
-    label = f'service="{service}"'
-    yield "# HELP lictor_proxy_open_connections Connections that the proxy carries now."
-    yield "# TYPE lictor_proxy_open_connections gauge"
-    yield f"lictor_proxy_open_connections{{{label}}} {listeners.connection_count}"
-    yield "# HELP lictor_proxy_connections_total Connections, by what became of them."
-    yield "# TYPE lictor_proxy_connections_total counter"
-    for result, count in sorted(state.counters.items()):
-        yield f'lictor_proxy_connections_total{{{label},result="{result}"}} {count}'
-    yield "# HELP lictor_proxy_bytes_total Bytes of connections that have ended, from and to their callers."
-    yield "# TYPE lictor_proxy_bytes_total counter"
-    for direction in ("received", "sent"):
-        yield f'lictor_proxy_bytes_total{{{label},direction="{direction}"}} {state.bytes[direction]}'
+    def collect(self) -> list[Metric]:
+        """Return the current values."""
+        state = self.listeners.state
+        current = GaugeMetricFamily(
+            "lictor_proxy_open_connections", "Connections that the proxy carries now.", labels=["service"]
+        )
+        current.add_metric([state.service], self.listeners.connection_count)
+        results = CounterMetricFamily(
+            "lictor_proxy_connections", "Connections, by what became of them.", labels=["service", "result"]
+        )
+        for result, count in sorted(state.counters.items()):
+            results.add_metric([state.service, result], count)
+        traffic = CounterMetricFamily(
+            "lictor_proxy_bytes",
+            "Bytes of connections that have ended, from and to their callers.",
+            labels=["service", "direction"],
+        )
+        for direction in ("received", "sent"):
+            traffic.add_metric([state.service, direction], state.bytes[direction])
+        return [current, results, traffic]
 
 
 class MetricsServer:
     """Serves GET /metrics."""
 
-    def __init__(self, listeners: Listeners) -> None:
+    def __init__(self, listeners: Listeners, address: str, port: int) -> None:
         self._listeners = listeners
+        self._address = address, port
         self._server: asyncio.Server | None = None
 
-    async def start(self, address: str, port: int) -> None:
+    async def start(self) -> None:
         """Listen. Raises OSError when the port is in use."""
-        self._server = await asyncio.start_server(self._handle, address, port)
+        self._server = await asyncio.start_server(self._handle, *self._address)
 
     async def _handle(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Serve one request per connection: Prometheus scrapes every few seconds, and reads nothing but this page."""
@@ -63,13 +72,12 @@ def compose_response(head: bytes, listeners: Listeners) -> bytes:
     """Compose the whole response to a request with this head."""
     method, _, target = head.partition(b" ")
     path = target.partition(b" ")[0].partition(b"?")[0]
-    status, content_type, text = "200 OK", _CONTENT_TYPE, ""
+    status, content_type = "200 OK", _CONTENT_TYPE
     if path != b"/metrics":
-        status, content_type, text = "404 Not Found", "text/plain", "metrics are at /metrics\n"
+        status, content_type, body = "404 Not Found", "text/plain", b"metrics are at /metrics\n"
     elif method not in (b"GET", b"HEAD"):
-        status, content_type, text = "405 Method Not Allowed", "text/plain", "metrics are read with GET\n"
+        status, content_type, body = "405 Method Not Allowed", "text/plain", b"metrics are read with GET\n"
     else:
-        text = render_metrics(listeners)
-    body = text.encode()
+        body = generate_latest(ProxyCollector(listeners))
     lines = (f"HTTP/1.1 {status}", f"Content-Type: {content_type}", f"Content-Length: {len(body)}", "Connection: close")
     return "\r\n".join((*lines, "", "")).encode() + (b"" if method == b"HEAD" else body)

@@ -9,12 +9,13 @@ from typing import TYPE_CHECKING, Protocol
 
 from connect_proxy.handover import Handover, inherit_sockets, socket_name
 from connect_proxy.listeners import Listeners
-from connect_proxy.metrics import MetricsServer
 from connect_proxy.source import SourceError
 from mesh.snapshot.parts import Snapshot
 
 if TYPE_CHECKING:
     from sys import UnraisableHookArgs
+
+    from connect_proxy.metrics import MetricsServer
 
 log = logging.getLogger("lictor.connect.proxy")
 
@@ -86,11 +87,14 @@ class _Runner:
     async def _start(self, snapshot: Snapshot) -> None:
         inherited = await asyncio.to_thread(inherit_sockets, socket_name(snapshot))
         self._listeners = listeners = Listeners(snapshot, inherited)
+        if self._metrics_address is not None:  # Before there is traffic that the import would delay.
+            from connect_proxy.metrics import MetricsServer
+
+            self._metrics = MetricsServer(listeners, *self._metrics_address)
         await listeners.apply(snapshot)
         self._handover = Handover(socket_name(snapshot), lambda: listeners.sockets, self._stop.set)
-        if self._metrics_address is not None:
-            self._metrics = MetricsServer(listeners)
-            await self._metrics.start(*self._metrics_address)
+        if self._metrics is not None:
+            await self._metrics.start()
 
     async def close(self, drain: float) -> None:
         """Stop accepting, and let connections finish."""

@@ -1,6 +1,7 @@
 """`TelemetryDriver`: closes the intervals of this process's metrics and sends them to the configured sinks."""
 
 import asyncio
+import importlib
 import logging
 import socket
 import sys
@@ -15,7 +16,6 @@ from agent.telemetry.formats import (
     SeriesCursor,
     format_dump,
     format_json,
-    format_prometheus,
     format_statsd,
     pack_datagrams,
 )
@@ -59,6 +59,8 @@ class TelemetryDriver:
         self._last_interval: Interval | None = None
         self._unsubscribers = [registry.on_roll(sources), registry.on_roll(update_process_gauges)]
         self._stream_count = 0
+        self._scrape_lock = asyncio.Lock()
+        """Scrapes take turns, so that many at once cannot occupy all threads."""
         self._dump: asyncio.Future[None] | None = None
 
     async def start(self) -> None:
@@ -66,6 +68,8 @@ class TelemetryDriver:
         settings = self.settings
         self._registry.begin(time.time())
         self._tasks.keep("closing the intervals of metrics", self._close_intervals)
+        if settings.prometheus_retention > 0:  # The import would hold the loop during the first scrape.
+            await asyncio.to_thread(importlib.import_module, "agent.telemetry.prometheus")
         if settings.statsd_address:
             self._tasks.run("sending metrics to statsd", self._send_datagrams(settings.statsd_address, None))
         if settings.dogstatsd_address:
@@ -100,12 +104,15 @@ class TelemetryDriver:
         """Return the last finished interval, as in /v1/agent/metrics."""
         return format_json(self._registry.latest_interval(), self.naming)
 
-    def prometheus(self) -> bytes | None:
+    async def prometheus(self) -> bytes | None:
         """Return all metrics in Prometheus' format; None if that is disabled."""
         if self.settings.prometheus_retention <= 0:
             return None
-        text = format_prometheus(self._registry.poll_gauges(), self._registry.series(), self.naming)
-        return text.encode("utf-8", "replace")
+        from agent.telemetry.prometheus import format_prometheus, take_readings
+
+        async with self._scrape_lock:
+            readings = take_readings(self._registry.poll_gauges(), self._registry.series())
+            return await asyncio.to_thread(format_prometheus, readings, self.naming)
 
     def dump(self) -> None:
         """Write the last finished interval to standard error, without waiting for its reader."""

@@ -1,4 +1,4 @@
-"""The formats of exported metrics: Consul's JSON, Prometheus' text, and statsd lines.
+"""The formats of exported metrics: Consul's JSON and statsd lines, and the names in all formats.
 
 Everything here is pure.
 """
@@ -10,9 +10,8 @@ from collections.abc import Iterable
 from typing import Any
 
 from agent.config.settings import Telemetry
-from model.metrics import INTERVAL, MAX_RECENT, Counter, Interval, Labels, MetricValue, Sample, Summary, quantiles
+from model.metrics import INTERVAL, Counter, Interval, Labels, MetricValue, Sample, Summary
 
-QUANTILES = (0.5, 0.9, 0.99)
 _FOR_PROMETHEUS = re.compile(r"[^A-Za-z0-9_:]")
 _FOR_STATSD = re.compile(r"[:|@\s]")
 _FOR_TAGS = re.compile(r"[|,\s#]")
@@ -129,75 +128,10 @@ def format_dump(interval: Interval, naming: MetricNames) -> str:
     return "\n".join(lines)
 
 
-# Prometheus
-
-
-def format_prometheus(gauges: Iterable[MetricValue], series: Iterable[Counter], naming: MetricNames) -> str:
-    """Format gauges and series in Prometheus' text format, version 0.0.4.
-
-    Counters keep Consul's names, which lack the usual suffix `_total`.
-    """
-    families: dict[tuple[str, str], list[str]] = {}
-    for gauge in gauges:
-        if isinstance(gauge.value, Summary):
-            continue
-        # Names that differ only in characters that Prometheus does not allow are merged.
-        for metric in dict.fromkeys(map(prometheus_name, naming.full_names(gauge.name, True))):
-            families.setdefault((metric, "gauge"), []).append(
-                f"{metric}{_format_labels(gauge.labels)} {_format_value(gauge.value)}"
-            )
-    for counter in series:
-        for metric in map(prometheus_name, naming.full_names(counter.name, False)):
-            kind = "summary" if isinstance(counter, Sample) else "counter"
-            families.setdefault((metric, kind), []).extend(_format_series(metric, counter))
-    text = []
-    seen: set[str] = set()
-    for (metric, kind), lines in sorted(families.items()):
-        if metric in seen:
-            continue  # A name has only one type.
-        seen.add(metric)
-        text += [f"# HELP {metric} {metric}", f"# TYPE {metric} {kind}", *lines]
-    return "\n".join(text) + "\n" if text else ""
-
-
-def _format_series(metric: str, counter: Counter) -> list[str]:
-    """Return the lines of a counter or summary."""
-    total, count = counter.total + counter.sum, counter.total_count + counter.count
-    if not isinstance(counter, Sample):
-        return [f"{metric}{_format_labels(counter.labels)} {_format_value(total)}"]
-    recent = counter.latest_values(MAX_RECENT if counter.count else 0)
-    lines = [
-        f"{metric}{_format_labels((*counter.labels, ('quantile', f'{quantile:g}')))} {_format_value(value)}"
-        for quantile, value in zip(QUANTILES, quantiles(recent, QUANTILES), strict=True)
-    ]
-    lines.append(f"{metric}_sum{_format_labels(counter.labels)} {_format_value(total)}")
-    lines.append(f"{metric}_count{_format_labels(counter.labels)} {count}")
-    return lines
-
-
 def prometheus_name(name: str) -> str:
     """Convert a name to the characters that Prometheus allows."""
     converted = _FOR_PROMETHEUS.sub("_", name)
     return f"_{converted}" if converted[:1].isdigit() else converted
-
-
-def _format_labels(labels: Labels) -> str:
-    if not labels:
-        return ""
-    pairs = ",".join(f'{prometheus_name(name)}="{_escape(value)}"' for name, value in labels)
-    return f"{{{pairs}}}"
-
-
-def _escape(text: str) -> str:
-    return text.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n")
-
-
-def _format_value(value: float) -> str:
-    if math.isnan(value):
-        return "NaN"
-    if math.isinf(value):
-        return "+Inf" if value > 0 else "-Inf"
-    return repr(_to_json_number(float(value)))
 
 
 # statsd and similar

@@ -8,12 +8,13 @@ import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from prometheus_client import generate_latest
 
 from connect_proxy import identity
 from connect_proxy.balance import RoundRobin
 from connect_proxy.handover import Handover, inherit_sockets, socket_name
 from connect_proxy.listeners import Listeners
-from connect_proxy.metrics import render_metrics
+from connect_proxy.metrics import ProxyCollector
 from mesh.naming import ServiceIdentity, parse_identity
 from mesh.snapshot.parts import (
     ClientTls,
@@ -161,7 +162,8 @@ async def test_the_next_process_takes_the_sockets_over(mesh: Mesh) -> None:
     await mesh.web.close(0.1)
     assert await mesh.call() == b"hello"
     assert successor.state.counters["accepted"] == 1
-    assert 'lictor_proxy_connections_total{service="web",result="accepted"} 1' in render_metrics(successor)
+    exposition = generate_latest(ProxyCollector(successor))
+    assert b'lictor_proxy_connections_total{result="accepted",service="web"} 1.0\n' in exposition
     await successor.close(0.1)
     handover.close()
     assert await asyncio.to_thread(inherit_sockets, socket_name(mesh.web_snapshot)) == {}

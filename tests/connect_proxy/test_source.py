@@ -88,7 +88,7 @@ async def test_only_get_metrics_is_served() -> None:
     listeners = Listeners(snapshot_of(Authority(), "web"))
     head, _, body = compose_response(b"GET /metrics?x=1 HTTP/1.1\r\n\r\n", listeners).partition(b"\r\n\r\n")
     assert head.startswith(b"HTTP/1.1 200 OK\r\n") and f"Content-Length: {len(body)}\r\n".encode() in head
-    assert b'lictor_proxy_open_connections{service="web"} 0\n' in body
+    assert b'lictor_proxy_open_connections{service="web"} 0.0\n' in body
     assert compose_response(b"GET / HTTP/1.1\r\n\r\n", listeners).startswith(b"HTTP/1.1 404 ")
     assert compose_response(b"POST /metrics HTTP/1.1\r\n\r\n", listeners).startswith(b"HTTP/1.1 405 ")
     assert compose_response(b"\r\n\r\n", listeners).startswith(b"HTTP/1.1 404 ")

@@ -1,10 +1,13 @@
 """Metrics in every export format, and from a running agent."""
 
+import asyncio
 import json
 import math
 import os
 import signal
 import socket
+import subprocess
+import sys
 import threading
 from pathlib import Path
 from typing import Any
@@ -14,15 +17,16 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from agent.config.settings import Telemetry
 from agent.http.middleware.route_metrics import MeasuredRoutes, shown_path
+from agent.telemetry.driver import TelemetryDriver
 from agent.telemetry.formats import (
     MetricNames,
     SeriesCursor,
     format_dump,
     format_json,
-    format_prometheus,
     format_statsd,
     pack_datagrams,
 )
+from agent.telemetry.prometheus import format_prometheus, take_readings
 from model.metrics import MAX_RECENT, Metrics
 from tests.support.process import Agent
 
@@ -36,6 +40,10 @@ def _filled() -> Metrics:
     metrics.set_gauge("raft.peers", 3.0)
     metrics.set_gauge("autopilot.healthy", math.nan)
     return metrics
+
+
+def _exposition(metrics: Metrics, naming: MetricNames) -> str:
+    return format_prometheus(take_readings(metrics.poll_gauges(), metrics.series()), naming).decode()
 
 
 def test_json_matches_consuls_format() -> None:
@@ -76,11 +84,11 @@ def test_json_matches_consuls_format() -> None:
 def test_prometheus_can_parse_the_exposition_format() -> None:
     metrics = _filled()
     naming = MetricNames(Telemetry(prometheus_retention=60.0, metrics_prefix="my.own-prefix"), "host.1")
-    text = format_prometheus(metrics.poll_gauges(), metrics.series(), naming)
+    text = _exposition(metrics, naming)
     families = {family.name: family for family in text_string_to_metric_families(text)}
     assert families["my_own_prefix_host_1_raft_peers"].samples[0].value == 3
     assert math.isnan(families["my_own_prefix_host_1_autopilot_healthy"].samples[0].value)
-    assert "# TYPE my_own_prefix_raft_apply counter\nmy_own_prefix_raft_apply 3\n" in text
+    assert "# TYPE my_own_prefix_raft_apply counter\nmy_own_prefix_raft_apply 3.0\n" in text
     times = families["my_own_prefix_api_http"]
     assert times.type == "summary"
     found = {(sample.name, sample.labels.get("quantile", "")): sample.value for sample in times.samples}
@@ -96,7 +104,7 @@ def test_metrics_keep_their_names_from_all_versions() -> None:
     metrics.sample("intention.apply").add(1.5)
     metrics.counter("cache.fetch_success").add()
     naming = MetricNames(Telemetry(), "")
-    text = format_prometheus(metrics.poll_gauges(), metrics.series(), naming)
+    text = _exposition(metrics, naming)
     assert sorted(family.name for family in text_string_to_metric_families(text)) == [
         *("consul_cache_fetch_success", "consul_consul_cache_fetch_success", "consul_consul_intention_apply"),
         *("consul_consul_state_nodes", "consul_intention_apply", "consul_mesh_active_root_ca_expiry"),
@@ -116,10 +124,41 @@ def test_metrics_keep_their_names_from_all_versions() -> None:
     assert blocked.full_names("state.nodes", True) == ["consul.state.nodes"]
 
 
+def test_names_and_types_in_prometheus_are_consuls_whatever_their_suffix() -> None:
+    metrics = Metrics()
+    metrics.counter("a").add()
+    metrics.set_gauge("a", 2)  # A name has only one type.
+    metrics.counter("b.total", label=" consul_b_total_total \udcff").add()
+    metrics.set_gauge("c.total", 3)
+    assert _exposition(metrics, MetricNames(Telemetry(), "")).splitlines() == [
+        *("# HELP consul_a consul_a", "# TYPE consul_a counter", "consul_a 1.0"),
+        *("# HELP consul_b_total consul_b_total", "# TYPE consul_b_total counter"),
+        'consul_b_total{label=" consul_b_total_total ?"} 1.0',
+        *("# HELP consul_c_total consul_c_total", "# TYPE consul_c_total gauge", "consul_c_total 3.0"),
+    ]
+
+
+async def test_a_scrape_is_formatted_outside_the_loop_from_the_values_at_its_start() -> None:
+    metrics = Metrics()
+    counter = metrics.counter("a")
+    counter.add()
+    driver = TelemetryDriver(Telemetry(prometheus_retention=60.0), lambda _: None, metrics)
+    scrape = asyncio.create_task(driver.prometheus())
+    await asyncio.sleep(0)
+    assert not scrape.done()
+    counter.add()
+    assert b"\nconsul_a 1.0\n" in (await scrape or b"")
+
+
+def test_prometheus_client_is_not_imported_until_it_is_needed() -> None:
+    code = "import sys, agent.agent, connect_proxy.runner; sys.exit('prometheus_client' in sys.modules)"
+    assert subprocess.run([sys.executable, "-c", code]).returncode == 0
+
+
 def test_labels_cannot_break_the_format() -> None:
     metrics = Metrics()
     metrics.counter("serf.events.a b\nc", who='x"y\\z\n').add()
-    text = format_prometheus([], metrics.series(), MetricNames(Telemetry(), ""))
+    text = _exposition(metrics, MetricNames(Telemetry(), ""))
     (family,) = text_string_to_metric_families(text)
     assert family.samples[0].labels == {"who": 'x"y\\z\n'}
     (line,) = format_statsd([], SeriesCursor().read_updates(metrics.series()), MetricNames(Telemetry(), ""))

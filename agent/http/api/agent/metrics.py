@@ -20,7 +20,7 @@ async def metrics(request: ApiRequest) -> Any:
     telemetry = request.agent.telemetry
     if request.param("format") != "prometheus":
         return telemetry.json()
-    text = telemetry.prometheus()
+    text = await telemetry.prometheus()
     if text is None:
         return ApiResponse(b"", 200, "", {"X-Consul-Reason": PROMETHEUS_OFF})
     return ApiResponse(text, 200, PROMETHEUS)
