@@ -15,7 +15,7 @@ from agent.cluster.wan_addresses import translate_addresses
 from agent.http.context import AgentContext
 from agent.http.descriptions import Operation
 from eventloop.offload import BUDGET, run_or_offload
-from model.acl.authorizer import ANONYMOUS_SECRET, Authorizer
+from model.acl.authorizer import ANONYMOUS_SECRET, Access, Authorizer, Resource
 from model.acl.rules import NAMED_RESOURCES
 from model.codec.wire import Wire
 from model.errors import (
@@ -155,7 +155,7 @@ class ApiRequest:
         """Return the permissions of the request's token. Raises RpcError for an unknown token."""
         return await self.agent.access.authorizer(self.token)
 
-    async def require(self, resource: str, access: str, name: str = "") -> None:
+    async def require(self, resource: Resource, access: Access, name: str = "") -> None:
         """Raise RpcError unless the request's token may do this."""
         (await self.authorizer()).require(resource, access, name)
 

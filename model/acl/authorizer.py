@@ -1,6 +1,24 @@
 """The interface for checking a token's permissions."""
 
-from typing import Protocol
+from typing import Literal, Protocol
+
+# Not enumerations: the type checker finds a misspelling in a literal too, and a check costs no attribute lookup.
+Resource = Literal[
+    "acl",
+    "agent",
+    "event",
+    "intention",
+    "key",
+    "keyring",
+    "mesh",
+    "node",
+    "operator",
+    "peering",
+    "query",
+    "service",
+    "session",
+]
+Access = Literal["read", "list", "write", "write-prefix"]
 
 ANONYMOUS_SECRET = "anonymous"
 """The secret of the token that stands in when a request has none."""
@@ -13,13 +31,13 @@ class Authorizer(Protocol):
     def allows_all(self) -> bool:
         """Whether all access except to "acl" is allowed, so that rows need not be checked individually."""
 
-    def allowed(self, resource: str, access: str, name: str = "") -> bool:
+    def allowed(self, resource: Resource, access: Access, name: str = "") -> bool:
         """Return whether `access` ("read", "list" …) to a resource ("key", "service", "operator" …) is allowed."""
 
-    def allowed_every(self, resource: str, access: str) -> bool:
+    def allowed_every(self, resource: Resource, access: Access) -> bool:
         """Return whether `access` to all resources of a kind is allowed, whatever their names."""
 
-    def allowed_some(self, resource: str, access: str) -> bool:
+    def allowed_some(self, resource: Resource, access: Access) -> bool:
         """Return whether `access` to any resource of a kind is allowed."""
 
     def key_read(self, key: str) -> bool:
@@ -37,10 +55,10 @@ class Authorizer(Protocol):
     def session_read(self, node: str) -> bool:
         """Return whether the sessions of a node may be read."""
 
-    def require(self, resource: str, access: str, name: str = "") -> None:
+    def require(self, resource: Resource, access: Access, name: str = "") -> None:
         """Raise RpcError with Consul's text ("Permission denied …") unless it is allowed."""
 
-    def require_every(self, resource: str, access: str) -> None:
+    def require_every(self, resource: Resource, access: Access) -> None:
         """Raise RpcError unless `access` to all resources of a kind is allowed."""
 
 

@@ -2,9 +2,10 @@
 
 from collections.abc import Iterable
 
+from model.acl.authorizer import Access, Resource
 from model.acl.rules import Grants, Level, Rules
 
-ACCESSES = {
+ACCESSES: dict[Resource, tuple[Access, ...]] = {
     **dict.fromkeys(("acl", "keyring", "operator", "mesh", "peering"), ("read", "write")),
     **dict.fromkeys(("agent", "event", "intention", "node", "query", "session"), ("read", "write")),
     "service": ("read", "write"),
@@ -27,7 +28,7 @@ class RuleEvaluator:
         }
         self._unwritable = {kind: _fold_unwritable(rules.named[kind]) for kind in _CASE_INSENSITIVE}
 
-    def decide(self, resource: str, access: str, name: str = "") -> bool | None:
+    def decide(self, resource: Resource, access: Access, name: str = "") -> bool | None:
         """Evaluate one kind of access (see `ACCESSES`) to a named resource, or to the cluster-wide `resource`."""
         needed = _REQUIRED_LEVELS[access]
         grants = self._rules.named.get(resource)
@@ -42,7 +43,7 @@ class RuleEvaluator:
         level = self.level(resource, name)
         return None if level is None else level >= needed
 
-    def _evades_by_case(self, resource: str, name: str) -> bool:
+    def _evades_by_case(self, resource: Resource, name: str) -> bool:
         """Return whether a rule that forbids writes would be the most specific one for another spelling of a name."""
         grants, unwritable = self._rules.named[resource], self._unwritable[resource]
         if name in grants.exact:
@@ -57,7 +58,7 @@ class RuleEvaluator:
                 return True
         return False
 
-    def level(self, resource: str, name: str) -> Level | None:
+    def level(self, resource: Resource, name: str) -> Level | None:
         """Return the level for a name: that of its exact rule, or else that of the longest matching prefix."""
         grants = self._rules.named[resource]
         exact = grants.exact.get(name)
@@ -65,15 +66,15 @@ class RuleEvaluator:
             return exact
         return self._longest_prefix_level(resource, name)
 
-    def decide_all(self, resource: str, access: str) -> bool | None:
+    def decide_all(self, resource: Resource, access: Access) -> bool | None:
         """Evaluate access to all resources of a kind, whatever their names."""
         return self._decide_for_all(self._rules.named[resource], _REQUIRED_LEVELS[access])
 
-    def decide_any(self, resource: str, access: str) -> bool | None:
+    def decide_any(self, resource: Resource, access: Access) -> bool | None:
         """Evaluate access to any resource of a kind."""
         return self._decide_for_any(self._rules.named[resource], _REQUIRED_LEVELS[access])
 
-    def _longest_prefix_level(self, resource: str, name: str) -> Level | None:
+    def _longest_prefix_level(self, resource: Resource, name: str) -> Level | None:
         prefixes = self._rules.named[resource].prefix
         for length in self._lengths[resource]:
             if length <= len(name):
@@ -82,7 +83,7 @@ class RuleEvaluator:
                     return level
         return None
 
-    def _decide_cluster(self, resource: str, needed: Level) -> bool | None:
+    def _decide_cluster(self, resource: Resource, needed: Level) -> bool | None:
         level = self._rules.cluster.get(resource)
         if level is None and resource in _IMPLIED_BY_OPERATOR:
             level = self._rules.cluster.get("operator")

@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from enum import IntEnum
 from typing import Any, NamedTuple
 
+from model.acl.authorizer import Resource
 from model.budget import charge
 from model.go.text import go_quote
 from model.parsers.config_json import HclError
@@ -45,7 +46,7 @@ class ResourceKind(NamedTuple):
     enterprise: bool
 
 
-NAMED_RESOURCES = {
+NAMED_RESOURCES: dict[Resource, ResourceKind] = {
     "agent": ResourceKind("AgentRule", "Node", False),
     "key": ResourceKind("KeyRule", "Prefix", True),
     "node": ResourceKind("NodeRule", "Name", True),
@@ -173,7 +174,7 @@ def _parse_cluster_rule(rules: Rules, name: str, value: Any) -> None:
     _add_grant(rules.cluster, name, level)
 
 
-def _parse_named_rule(rules: Rules, kind: str, suffix: str, label: str, body: dict[str, Any]) -> None:
+def _parse_named_rule(rules: Rules, kind: Resource, suffix: str, label: str, body: dict[str, Any]) -> None:
     where = f"{kind}{suffix}"
     body = {key.casefold(): value for key, value in body.items()}
     policy = _to_string(body.get("policy", ""), f"{where}.policy")
@@ -219,7 +220,7 @@ def _to_string(value: Any, where: str) -> str:
     raise RulesError(f"Failed to parse ACL rules: {where}: expected a text")
 
 
-def _format_rule(kind: str, label: str, policy: str, intentions: str) -> str:
+def _format_rule(kind: Resource, label: str, policy: str, intentions: str) -> str:
     """Format a rule as Go prints it in Consul's errors."""
     resource_kind = NAMED_RESOURCES[kind]
     fields = [f"{resource_kind.label}:{go_quote(label)}", f"Policy:{go_quote(policy)}"]

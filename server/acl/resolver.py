@@ -6,7 +6,7 @@ from functools import lru_cache, partial
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from eventloop.offload import Unanswered, run_or_offload
-from model.acl.authorizer import ANONYMOUS_SECRET
+from model.acl.authorizer import ANONYMOUS_SECRET, Access, Resource
 from model.acl.decisions import RuleEvaluator
 from model.acl.identities import ANONYMOUS_ID, MANAGEMENT_RULES, node_policy, service_policy
 from model.acl.rules import NAMED_RESOURCES, Level, Rules, RulesError, merge_rules, parse_rules, parse_stored_rules
@@ -30,7 +30,7 @@ MANAGEMENT_SECRET_KEY = "server-management-token"
 """The system metadata key of the secret for the servers' own calls."""
 MANAGEMENT = parse_rules(MANAGEMENT_RULES)
 
-_CLUSTER_RESOURCES = ("keyring", "operator", "mesh", "peering")
+_CLUSTER_RESOURCES: tuple[Resource, ...] = ("keyring", "operator", "mesh", "peering")
 """Cluster-wide resources that affect access to rows; permissions for "acl" are always checked."""
 
 _WHY_ANONYMOUS = "The anonymous token is used implicitly when a request does not specify a token."
@@ -70,19 +70,19 @@ class TokenAuthorizer:
         all_named = all(self.allowed_every(kind, "write") for kind in (*NAMED_RESOURCES, "intention"))
         self.allows_all = all_named and all(self.allowed(kind, "write") for kind in _CLUSTER_RESOURCES)
 
-    def allowed(self, resource: str, access: str, name: str = "") -> bool:
+    def allowed(self, resource: Resource, access: Access, name: str = "") -> bool:
         """Return whether access is allowed; without a matching rule the default applies, except for "acl"."""
         decided = self._decisions.decide(resource, access, name)
         if decided is None:
             return self._allow and resource != "acl"
         return decided
 
-    def allowed_every(self, resource: str, access: str) -> bool:
+    def allowed_every(self, resource: Resource, access: Access) -> bool:
         """Return whether access to all resources of a kind is allowed."""
         decided = self._decisions.decide_all(resource, access)
         return self._allow if decided is None else decided
 
-    def allowed_some(self, resource: str, access: str) -> bool:
+    def allowed_some(self, resource: Resource, access: Access) -> bool:
         """Return whether access to any resource of a kind is allowed."""
         decided = self._decisions.decide_any(resource, access)
         return self._allow if decided is None else decided
@@ -108,17 +108,17 @@ class TokenAuthorizer:
         """Return whether the sessions of a node may be read."""
         return self.allowed("session", "read", node)
 
-    def require(self, resource: str, access: str, name: str = "") -> None:
+    def require(self, resource: Resource, access: Access, name: str = "") -> None:
         """Raise RpcError with Consul's text unless access is allowed."""
         if not self.allowed(resource, access, name):
             raise self.permission_error(resource, access, name)
 
-    def require_every(self, resource: str, access: str) -> None:
+    def require_every(self, resource: Resource, access: Access) -> None:
         """Raise RpcError unless access to all resources of a kind is allowed."""
         if not self.allowed_every(resource, access):
             raise self.permission_error(resource, access, f"all {resource}s")
 
-    def permission_error(self, resource: str, access: str, name: str) -> RpcError:
+    def permission_error(self, resource: Resource, access: Access, name: str) -> RpcError:
         """Return the error that names the missing permission."""
         permission = f"{resource}:{access.removesuffix('-prefix')}"
         target = f" on {go_quote(name)}" if name else ""

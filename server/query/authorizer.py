@@ -1,19 +1,27 @@
 """The interface by which endpoints check the permissions of a token."""
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from model.acl.authorizer import ALLOW_ALL, Authorizer
 
 if TYPE_CHECKING:
     from server.query.context import Context
 
-__all__ = ["Authorizer", "authorizer"]
+__all__ = ["Authorizer", "CallArgs", "authorizer"]
 
 
-def authorizer(context: "Context", token: str) -> Authorizer:
-    """Return the permissions of a token. Every endpoint starts here.
+class CallArgs(Protocol):
+    """The arguments of a call, as far as they decide its permissions."""
+
+    @property
+    def token(self) -> str:
+        """The secret of the caller's token."""
+
+
+def authorizer(context: "Context", args: CallArgs) -> Authorizer:
+    """Return the permissions of a call. Every endpoint starts here, so its checks name only resources.
 
     Raises RpcError when access control is enabled and no token has this secret.
     """
     resolver = context.acl
-    return resolver.authorizer(token) if resolver.settings.enabled else ALLOW_ALL
+    return resolver.authorizer(args.token) if resolver.settings.enabled else ALLOW_ALL

@@ -50,7 +50,7 @@ _STUB_FIELDS = ACLAuthMethodListStub.__struct_fields__
 def read_method(context: Context, args: ACLAuthMethodGetRequest, watch: Watch | None) -> ACLAuthMethodResponse:
     """Return one auth method by its name. Its private key is hidden whenever token secrets are."""
     check_logins_enabled(context)
-    authz = authorizer(context, args.token)
+    authz = authorizer(context, args)
     authz.require("acl", "read")
     method, index = context.fsm.store.acl.method(args.auth_method_name, watch)
     if method is not None and method.type == OIDC and not authz.allowed("acl", "write"):
@@ -62,7 +62,7 @@ def read_method(context: Context, args: ACLAuthMethodGetRequest, watch: Watch | 
 def list_methods(context: Context, args: ACLAuthMethodListRequest, watch: Watch | None) -> ACLAuthMethodListResponse:
     """Return all auth methods by name, without their settings."""
     check_logins_enabled(context)
-    authorizer(context, args.token).require("acl", "read")
+    authorizer(context, args).require("acl", "read")
     methods, index = context.fsm.store.acl.all_methods(watch)
     stubs = [ACLAuthMethodListStub(**{name: getattr(method, name) for name in _STUB_FIELDS}) for method in methods]
     return ACLAuthMethodListResponse(auth_methods=stubs, index=index)
@@ -72,7 +72,7 @@ def list_methods(context: Context, args: ACLAuthMethodListRequest, watch: Watch 
 async def set_method(context: Context, args: ACLAuthMethodSetRequest) -> ACLAuthMethod:
     """Create or replace an auth method, and return it as it is stored. The provider of its keys is queried once."""
     check_logins_enabled(context)
-    authorizer(context, args.token).require("acl", "write")
+    authorizer(context, args).require("acl", "write")
     method = _validate_method(context, args.auth_method)
     try:
         await context.credentials.check_reachable(method.type, method.config)
@@ -121,7 +121,7 @@ def _validate_method(context: Context, method: ACLAuthMethod) -> ACLAuthMethod:
 async def delete_method(context: Context, args: ACLAuthMethodDeleteRequest) -> bool:
     """Delete an auth method, its binding rules and the tokens of its logins; False when it does not exist."""
     check_logins_enabled(context)
-    authorizer(context, args.token).require("acl", "write")
+    authorizer(context, args).require("acl", "write")
     existing, _ = context.fsm.store.acl.method(args.auth_method_name)
     if existing is None:
         return False
@@ -134,7 +134,7 @@ async def delete_method(context: Context, args: ACLAuthMethodDeleteRequest) -> b
 def read_rule(context: Context, args: ACLBindingRuleGetRequest, watch: Watch | None) -> ACLBindingRuleResponse:
     """Return one binding rule by its ID."""
     check_logins_enabled(context)
-    authorizer(context, args.token).require("acl", "read")
+    authorizer(context, args).require("acl", "read")
     check_uuid(args.binding_rule_id, "binding rule")
     rule, index = context.fsm.store.acl.binding_rule(args.binding_rule_id, watch)
     return ACLBindingRuleResponse(binding_rule=rule, index=index)
@@ -144,7 +144,7 @@ def read_rule(context: Context, args: ACLBindingRuleGetRequest, watch: Watch | N
 def list_rules(context: Context, args: ACLBindingRuleListRequest, watch: Watch | None) -> ACLBindingRuleListResponse:
     """Return all binding rules, or those of an auth method."""
     check_logins_enabled(context)
-    authorizer(context, args.token).require("acl", "read")
+    authorizer(context, args).require("acl", "read")
     rules, index = context.fsm.store.acl.binding_rules(args.auth_method, watch)
     return ACLBindingRuleListResponse(binding_rules=rules, index=index)
 
@@ -154,7 +154,7 @@ def list_rules(context: Context, args: ACLBindingRuleListRequest, watch: Watch |
 async def set_rule(context: Context, args: ACLBindingRuleSetRequest) -> ACLBindingRule:
     """Create or replace a binding rule, and return it as it is stored."""
     check_logins_enabled(context)
-    authorizer(context, args.token).require("acl", "write")
+    authorizer(context, args).require("acl", "write")
     acl = context.fsm.store.acl
     rule = args.binding_rule
     if rule.id:
@@ -194,7 +194,7 @@ async def set_rule(context: Context, args: ACLBindingRuleSetRequest) -> ACLBindi
 async def delete_rule(context: Context, args: ACLBindingRuleDeleteRequest) -> bool:
     """Delete a binding rule; False when it does not exist."""
     check_logins_enabled(context)
-    authorizer(context, args.token).require("acl", "write")
+    authorizer(context, args).require("acl", "write")
     check_uuid(args.binding_rule_id, "binding rule")
     existing, _ = context.fsm.store.acl.binding_rule(args.binding_rule_id)
     if existing is None:

@@ -21,7 +21,7 @@ async def sign(context: Context, args: CASignRequest) -> SignedResponse:
         raise RpcError(NOT_ALLOWED)
     if not context.connect_enabled:
         raise RpcError(CONNECT_NOT_ENABLED)
-    authz = authorizer(context, args.token)
+    authz = authorizer(context, args)
 
     def check(identity: LeafIdentity) -> None:
         if not isinstance(identity, AgentIdentity):

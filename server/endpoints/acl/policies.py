@@ -1,10 +1,12 @@
 """ACL: policies, and the authorization of individual access requests."""
 
 from functools import partial
+from typing import cast
 
 import msgspec
 
 from eventloop.offload import run_or_offload
+from model.acl.authorizer import Access, Resource
 from model.acl.decisions import ACCESSES
 from model.acl.hashes import policy_hash
 from model.acl.identities import BUILTIN_POLICIES
@@ -29,7 +31,12 @@ from model.structs.acl import (
     ACLPolicySetRequest,
     RemoteACLAuthorizationRequest,
 )
-from server.endpoints.acl.validation import check_enabled, check_policy_name, generate_id, is_uuid
+from server.endpoints.acl.validation import (
+    assign_id,
+    check_enabled,
+    check_policy_name,
+    require_acl,
+)
 from server.query.authorizer import authorizer
 from server.query.context import Context
 from server.query.registry import local, read, write
@@ -42,8 +49,7 @@ _STUB_FIELDS = ACLPolicyListStub.__struct_fields__
 @read("ACL.PolicyRead")
 def read_policy(context: Context, args: ACLPolicyGetRequest, watch: Watch | None) -> ACLPolicyResponse:
     """Return one policy, by ID or name."""
-    check_enabled(context)
-    authorizer(context, args.token).require("acl", "read")
+    require_acl(context, args, "read")
     acl = context.fsm.store.acl
     if args.policy_id:
         check_uuid(args.policy_id, "policy")
@@ -56,8 +62,7 @@ def read_policy(context: Context, args: ACLPolicyGetRequest, watch: Watch | None
 @read("ACL.PolicyList")
 def list_policies(context: Context, args: ACLPolicyListRequest, watch: Watch | None) -> ACLPolicyListResponse:
     """Return all policies, without their rules, by name."""
-    check_enabled(context)
-    authorizer(context, args.token).require("acl", "read")
+    require_acl(context, args, "read")
     policies, index = context.fsm.store.acl.all_policies(watch)
     stubs = [ACLPolicyListStub(**{name: getattr(policy, name) for name in _STUB_FIELDS}) for policy in policies]
     return ACLPolicyListResponse(policies=sorted(stubs, key=lambda stub: stub.name) or None, index=index)
@@ -66,8 +71,7 @@ def list_policies(context: Context, args: ACLPolicyListRequest, watch: Watch | N
 @read("ACL.PolicyBatchRead")
 def read_policies(context: Context, args: ACLPolicyBatchGetRequest, watch: Watch | None) -> ACLPolicyBatchResponse:
     """Return the policies with these IDs that exist."""
-    check_enabled(context)
-    authorizer(context, args.token).require("acl", "read")
+    require_acl(context, args, "read")
     acl = context.fsm.store.acl
     policies = [acl.policy(policy_id, watch) for policy_id in args.policy_ids or ()]
     index = max((policy_index for _, policy_index in policies), default=0)
@@ -89,29 +93,16 @@ def resolve_policies(context: Context, args: ACLPolicyBatchGetRequest, watch: Wa
 @one_at_a_time
 async def set_policy(context: Context, args: ACLPolicySetRequest) -> ACLPolicy:
     """Create or replace a policy, and return it as it is stored."""
-    check_enabled(context)
-    authorizer(context, args.token).require("acl", "write")
+    require_acl(context, args, "write")
     acl = context.fsm.store.acl
     policy = args.policy
     check_policy_name(policy.name)
-    same_name, _ = acl.policy_by_name(policy.name)
-    if not policy.id:
-        if same_name is not None:
-            raise RpcError(f"Invalid Policy: A Policy with Name {go_quote(policy.name)} already exists")
-        policy = msgspec.structs.replace(policy, id=generate_id(context, acl.policies))
-    else:
-        if not is_uuid(policy.id):
-            raise RpcError("Policy ID invalid UUID")
-        existing, _ = acl.policy(policy.id)
-        if existing is None:
-            raise RpcError(f"cannot find policy {policy.id}")
-        if same_name is not None and same_name.id != policy.id:
-            raise RpcError(f"Invalid Policy: A policy with name {go_quote(policy.name)} already exists")
-        if policy.id in BUILTIN_POLICIES:
-            if policy.datacenters:
-                raise RpcError(f"Changing the Datacenters of the {existing.name} policy is not permitted")
-            if policy.rules != existing.rules:
-                raise RpcError(f"Changing the Rules for the builtin {existing.name} policy is not permitted")
+    policy = assign_id(context, policy, acl.policies, acl.policy_by_name(policy.name)[0], "policy")
+    if policy.id in BUILTIN_POLICIES and (existing := acl.policies.get(policy.id)) is not None:
+        if policy.datacenters:
+            raise RpcError(f"Changing the Datacenters of the {existing.name} policy is not permitted")
+        if policy.rules != existing.rules:
+            raise RpcError(f"Changing the Rules for the builtin {existing.name} policy is not permitted")
     try:
         await run_or_offload(partial(parse_rules, policy.rules))
     except RulesError as error:
@@ -126,8 +117,7 @@ async def set_policy(context: Context, args: ACLPolicySetRequest) -> ACLPolicy:
 @one_at_a_time
 async def delete_policy(context: Context, args: ACLPolicyDeleteRequest) -> str:
     """Delete a policy; returns its name, "" when it does not exist."""
-    check_enabled(context)
-    authorizer(context, args.token).require("acl", "write")
+    require_acl(context, args, "write")
     check_uuid(args.policy_id, "policy")
     policy, _ = context.fsm.store.acl.policy(args.policy_id)
     if policy is None:
@@ -142,19 +132,16 @@ async def delete_policy(context: Context, args: ACLPolicyDeleteRequest) -> str:
 async def authorize(context: Context, args: RemoteACLAuthorizationRequest) -> list[ACLAuthorizationResponse]:
     """Return for each access whether the token allows it. Raises RpcError for an invalid access."""
     check_enabled(context)
-    authz = authorizer(context, args.token)
+    authz = authorizer(context, args)
     decisions = []
-    for access_request in args.requests or ():
-        if access_request.resource not in ACCESSES:
-            raise RpcError(f"Invalid ACL resource requested: {go_quote(access_request.resource)}")
-        if access_request.access not in ACCESSES[access_request.resource]:
-            raise RpcError(f"Invalid access level for {access_request.resource} resource: {access_request.access}")
+    for request in args.requests or ():
+        resource, access = cast(Resource, request.resource), cast(Access, request.access)
+        if resource not in ACCESSES:
+            raise RpcError(f"Invalid ACL resource requested: {go_quote(resource)}")
+        if access not in ACCESSES[resource]:
+            raise RpcError(f"Invalid access level for {resource} resource: {access}")
+        allow = authz.allowed(resource, access, request.segment)
         decisions.append(
-            ACLAuthorizationResponse(
-                resource=access_request.resource,
-                access=access_request.access,
-                segment=access_request.segment,
-                allow=authz.allowed(access_request.resource, access_request.access, access_request.segment),
-            )
+            ACLAuthorizationResponse(resource=resource, access=access, segment=request.segment, allow=allow)
         )
     return decisions

@@ -6,7 +6,6 @@ from model.acl.hashes import role_hash
 from model.acl.templates import templated_policies
 from model.commands import CommandType
 from model.errors import RpcError
-from model.go.text import go_quote
 from model.store.watches import Watch
 from model.structs.acl import (
     ACLRole,
@@ -23,15 +22,14 @@ from model.structs.acl import (
 )
 from server.compat.newer_fields import require_known_fields
 from server.endpoints.acl.validation import (
+    assign_id,
     check_enabled,
     check_role_name,
-    generate_id,
-    is_uuid,
     normalize_links,
     normalize_node_identities,
     normalize_service_identities,
+    require_acl,
 )
-from server.query.authorizer import authorizer
 from server.query.context import Context
 from server.query.registry import read, write
 from server.query.writes import one_at_a_time, propose
@@ -41,8 +39,7 @@ from server.state.acl import check_uuid
 @read("ACL.RoleRead")
 def read_role(context: Context, args: ACLRoleGetRequest, watch: Watch | None) -> ACLRoleResponse:
     """Return one role, by ID or name."""
-    check_enabled(context)
-    authorizer(context, args.token).require("acl", "read")
+    require_acl(context, args, "read")
     acl = context.fsm.store.acl
     if args.role_id:
         check_uuid(args.role_id, "role")
@@ -55,8 +52,7 @@ def read_role(context: Context, args: ACLRoleGetRequest, watch: Watch | None) ->
 @read("ACL.RoleList")
 def list_roles(context: Context, args: ACLRoleListRequest, watch: Watch | None) -> ACLRoleListResponse:
     """Return all roles, or those with a policy, by name."""
-    check_enabled(context)
-    authorizer(context, args.token).require("acl", "read")
+    require_acl(context, args, "read")
     if args.policy:
         check_uuid(args.policy, "role")
     roles, index = context.fsm.store.acl.all_roles(watch)
@@ -68,8 +64,7 @@ def list_roles(context: Context, args: ACLRoleListRequest, watch: Watch | None) 
 @read("ACL.RoleBatchRead")
 def read_roles(context: Context, args: ACLRoleBatchGetRequest, watch: Watch | None) -> ACLRoleBatchResponse:
     """Return the roles with these IDs that exist."""
-    check_enabled(context)
-    authorizer(context, args.token).require("acl", "read")
+    require_acl(context, args, "read")
     acl = context.fsm.store.acl
     roles = [acl.role(role_id, watch) for role_id in args.role_ids or ()]
     index = max((role_index for _, role_index in roles), default=0)
@@ -91,23 +86,11 @@ def resolve_roles(context: Context, args: ACLRoleBatchGetRequest, watch: Watch |
 @one_at_a_time
 async def set_role(context: Context, args: ACLRoleSetRequest) -> ACLRole:
     """Create or replace a role, and return it as it is stored."""
-    check_enabled(context)
-    authorizer(context, args.token).require("acl", "write")
+    require_acl(context, args, "write")
     acl = context.fsm.store.acl
     role = args.role
     check_role_name(role.name)
-    same_name, _ = acl.role_by_name(role.name)
-    if not role.id:
-        if same_name is not None:
-            raise RpcError(f"Invalid Role: A Role with Name {go_quote(role.name)} already exists")
-        role = msgspec.structs.replace(role, id=generate_id(context, acl.roles))
-    else:
-        if not is_uuid(role.id):
-            raise RpcError("Role ID invalid UUID")
-        if acl.role(role.id)[0] is None:
-            raise RpcError(f"cannot find role {role.id}")
-        if same_name is not None and same_name.id != role.id:
-            raise RpcError(f"Invalid Role: A role with name {go_quote(role.name)} already exists")
+    role = assign_id(context, role, acl.roles, acl.role_by_name(role.name)[0], "role")
     services = normalize_service_identities(role.service_identities, "role")
     nodes = normalize_node_identities(role.node_identities, "role")
     templated = templated_policies(role.templated_policies)
@@ -134,8 +117,7 @@ async def set_role(context: Context, args: ACLRoleSetRequest) -> ACLRole:
 @one_at_a_time
 async def delete_role(context: Context, args: ACLRoleDeleteRequest) -> str:
     """Delete a role; returns its name, "" when it does not exist."""
-    check_enabled(context)
-    authorizer(context, args.token).require("acl", "write")
+    require_acl(context, args, "write")
     check_uuid(args.role_id, "role")
     role, _ = context.fsm.store.acl.role(args.role_id)
     if role is None:

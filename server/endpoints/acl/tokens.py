@@ -44,6 +44,7 @@ from server.endpoints.acl.validation import (
     normalize_links,
     normalize_node_identities,
     normalize_service_identities,
+    require_acl,
 )
 from server.query.authorizer import Authorizer, authorizer
 from server.query.context import Context
@@ -67,7 +68,7 @@ def read_token(context: Context, args: ACLTokenGetRequest, watch: Watch | None) 
         token = acl.token_by_secret(args.token_id)
         index = acl.token(token.accessor_id if token else "", watch)[1]
     else:
-        authz = authorizer(context, args.token)
+        authz = authorizer(context, args)
         authz.require("acl", "read")
         check_uuid(args.token_id, "token")
         token, index = acl.token(args.token_id, watch)
@@ -98,9 +99,7 @@ def _redact(token: ACLToken) -> ACLToken:
 @read("ACL.TokenList")
 def list_tokens(context: Context, args: ACLTokenListRequest, watch: Watch | None) -> ACLTokenListResponse:
     """Return all tokens, or those of a policy, a role or an auth method; secrets need write permission."""
-    check_enabled(context)
-    authz = authorizer(context, args.token)
-    authz.require("acl", "read")
+    authz = require_acl(context, args, "read")
     if sum(1 for criterion in (args.policy, args.role, args.service_name, args.auth_method) if criterion) > 1:
         raise RpcError("can only filter by one of policy, role, serviceName, or methodName at a time")
     for identifier in (args.policy, args.role):
@@ -135,9 +134,7 @@ def _to_stub(token: ACLToken, authz: Authorizer) -> ACLTokenListStub:
 @read("ACL.TokenBatchRead")
 def read_tokens(context: Context, args: ACLTokenBatchGetRequest, watch: Watch | None) -> ACLTokenBatchResponse:
     """Return the tokens with these accessors that exist."""
-    check_enabled(context)
-    authz = authorizer(context, args.token)
-    authz.require("acl", "read")
+    authz = require_acl(context, args, "read")
     redacted = not authz.allowed("acl", "write")
     acl = context.fsm.store.acl
     rows = [acl.token(accessor, watch) for accessor in args.accessor_ids or ()]
@@ -151,8 +148,7 @@ def read_tokens(context: Context, args: ACLTokenBatchGetRequest, watch: Watch | 
 @write("ACL.TokenSet")
 async def set_token(context: Context, args: ACLTokenSetRequest) -> ACLToken:
     """Create a token, or replace its permissions; returns it as it is stored."""
-    check_enabled(context)
-    authorizer(context, args.token).require("acl", "write")
+    require_acl(context, args, "write")
     token = args.acl_token
     for name, legacy in (("Rules", token.rules), ("Type", token.type)):
         if legacy:  # Only older agents send them. Dropping them would change the token's permissions.
@@ -296,8 +292,7 @@ async def _store(context: Context, token: ACLToken) -> ACLToken | None:
 @write("ACL.TokenClone")
 async def clone_token(context: Context, args: ACLTokenSetRequest) -> ACLToken:
     """Create another token with the same permissions."""
-    check_enabled(context)
-    authorizer(context, args.token).require("acl", "write")
+    require_acl(context, args, "write")
     original, _ = context.fsm.store.acl.token(args.acl_token.accessor_id)
     if original is None or is_expired(original, context.now_nanoseconds()):
         raise RpcError(TOKEN_NOT_FOUND)
@@ -320,8 +315,7 @@ async def clone_token(context: Context, args: ACLTokenSetRequest) -> ACLToken:
 @write("ACL.TokenDelete")
 async def delete_token(context: Context, args: ACLTokenDeleteRequest) -> str:
     """Delete a token; returns its accessor, "" when it does not exist."""
-    check_enabled(context)
-    authorizer(context, args.token).require("acl", "write")
+    require_acl(context, args, "write")
     if args.token_id == ANONYMOUS_ID:
         raise RpcError("Delete operation not permitted on the anonymous token")
     if not is_uuid(args.token_id):

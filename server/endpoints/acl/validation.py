@@ -6,6 +6,7 @@ from typing import Any
 
 import msgspec
 
+from model.acl.authorizer import Access
 from model.acl.identities import RESERVED_PREFIX
 from model.errors import ACL_DISABLED, RpcError
 from model.go.text import go_quote
@@ -16,8 +17,9 @@ from model.structs.acl import (
     ACLServiceIdentity,
 )
 from model.uuids import UUID
+from server.query.authorizer import Authorizer, CallArgs, authorizer
 from server.query.context import Context
-from server.state.acl import Acl, check_uuid
+from server.state.acl import Acl, Named, check_uuid
 
 _POLICY_NAME = re.compile(r"[A-Za-z0-9\-_]+(/[A-Za-z0-9\-_]*)?", re.ASCII)
 _MAX_POLICY_NAME = 128
@@ -31,6 +33,14 @@ def check_enabled(context: Context) -> None:
     """Raise RpcError while access control is disabled."""
     if not context.acl.enabled:
         raise RpcError(ACL_DISABLED)
+
+
+def require_acl(context: Context, args: CallArgs, access: Access) -> Authorizer:
+    """Return the permissions of a call. Raises RpcError unless access control is enabled and the call has `access`."""
+    check_enabled(context)
+    authz = authorizer(context, args)
+    authz.require("acl", access)
+    return authz
 
 
 def check_logins_enabled(context: Context) -> None:
@@ -77,6 +87,25 @@ def generate_id(context: Context, existing: Table[str, Any] | SecondaryIndex[str
         candidate = context.uuid()
         if candidate not in existing and not is_reserved(candidate):
             return candidate
+
+
+def assign_id(context: Context, row: Named, table: Table[str, Named], same_name: Named | None, kind: str) -> Named:
+    """Return a new policy or role with a generated ID, and one that replaces another unchanged.
+
+    Raises RpcError if its ID is unknown, or if `same_name`, the stored row with its name, is another one.
+    """
+    title, name = kind.title(), go_quote(row.name)
+    if not row.id:
+        if same_name is not None:
+            raise RpcError(f"Invalid {title}: A {title} with Name {name} already exists")
+        return msgspec.structs.replace(row, id=generate_id(context, table))
+    if not is_uuid(row.id):
+        raise RpcError(f"{title} ID invalid UUID")
+    if row.id not in table:
+        raise RpcError(f"cannot find {kind} {row.id}")
+    if same_name is not None and same_name.id != row.id:
+        raise RpcError(f"Invalid {title}: A {kind} with name {name} already exists")
+    return row
 
 
 def normalize_service_identities(

@@ -63,7 +63,7 @@ from server.state.store import Store
 @write("Catalog.Register")
 async def register(context: Context, args: RegisterRequest) -> Empty:
     """Register a node with its services and checks."""
-    authz = authorizer(context, args.token)
+    authz = authorizer(context, args)
     request = prepare_registration(args, context.datacenter)
     if request.service is not None:
         try:
@@ -88,7 +88,7 @@ async def register(context: Context, args: RegisterRequest) -> Empty:
 @write("Catalog.Deregister")
 async def deregister(context: Context, args: DeregisterRequest) -> Empty:
     """Deregister a node, a service or a check."""
-    authz = authorizer(context, args.token)
+    authz = authorizer(context, args)
     if not args.node:
         raise RpcError("Must provide node")
     if args.peer_name:
@@ -127,7 +127,7 @@ async def list_datacenters(context: Context, args: DatacentersRequest) -> list[s
 @read("Catalog.ListNodes")
 def list_nodes(context: Context, args: DCSpecificRequest, watch: Watch | None) -> Selection:
     """Return all nodes."""
-    store, authz = context.fsm.store, authorizer(context, args.token)
+    store, authz = context.fsm.store, authorizer(context, args)
     rows, index = store.catalog.for_peer(args.peer_name).list_nodes(watch)
     return Selection(
         authz,
@@ -145,7 +145,7 @@ def list_nodes(context: Context, args: DCSpecificRequest, watch: Watch | None) -
 @read("Catalog.ListServices")
 def list_services(context: Context, args: DCSpecificRequest, watch: Watch | None) -> Selection:
     """Return the service names with their tags."""
-    catalog, authz = context.fsm.store.catalog.for_peer(args.peer_name), authorizer(context, args.token)
+    catalog, authz = context.fsm.store.catalog.for_peer(args.peer_name), authorizer(context, args)
 
     def reply(services: dict[str, list[str]], hidden: bool) -> IndexedServices:
         visible: dict[str, list[str] | None] = {name: list(tags) for name, tags in services.items()}
@@ -187,7 +187,7 @@ def list_services(context: Context, args: DCSpecificRequest, watch: Watch | None
 @read("Catalog.ServiceList")
 def service_list(context: Context, args: DCSpecificRequest, watch: Watch | None) -> IndexedServiceList:
     """Return the service names without tags."""
-    store, authz = context.fsm.store, authorizer(context, args.token)
+    store, authz = context.fsm.store, authorizer(context, args)
     services, index = store.catalog.for_peer(args.peer_name).service_names(watch)
     seen = [ServiceRef(name=name) for name in services if authz.service_read(name)]
     return IndexedServiceList(services=seen, index=index, results_filtered_by_acls=len(seen) < len(services))
@@ -196,7 +196,7 @@ def service_list(context: Context, args: DCSpecificRequest, watch: Watch | None)
 @read("Catalog.ServiceNodes")
 def service_nodes(context: Context, args: ServiceSpecificRequest, watch: Watch | None) -> Selection | Unanswered:
     """Return the instances of a service, or of its proxies."""
-    store, authz = context.fsm.store, authorizer(context, args.token)
+    store, authz = context.fsm.store, authorizer(context, args)
     if not args.service_name and not args.service_address:
         raise RpcError("Must provide service name")
     catalog = store.catalog.for_peer(args.peer_name)
@@ -255,7 +255,7 @@ def _select_node_services(
     """Select the services of a node; `reply` also gets the node, the index and whether something is hidden."""
     if not args.node:
         raise RpcError("Must provide node")
-    store, authz = context.fsm.store, authorizer(context, args.token)
+    store, authz = context.fsm.store, authorizer(context, args)
     node, services, index = store.catalog.for_peer(args.peer_name).node_services(args.node, watch)
     if args.merge_central_config:
         index = max(index, store.config_entries.index)
@@ -306,7 +306,7 @@ def node_service_list(context: Context, args: NodeSpecificRequest, watch: Watch 
 @read("Catalog.GatewayServices")
 def gateway_services(context: Context, args: ServiceSpecificRequest, watch: Watch | None) -> IndexedGatewayServices:
     """Return the services behind a gateway."""
-    store, authz = context.fsm.store, authorizer(context, args.token)
+    store, authz = context.fsm.store, authorizer(context, args)
     if not args.service_name:
         raise RpcError("Must provide gateway name")
     authz.require("service", "read", args.service_name)
@@ -318,6 +318,6 @@ def gateway_services(context: Context, args: ServiceSpecificRequest, watch: Watc
 @read("Catalog.VirtualIPForService")
 def virtual_ip(context: Context, args: ServiceSpecificRequest, watch: Watch | None) -> str:
     """Return the virtual address of a service, or ""."""
-    store, authz = context.fsm.store, authorizer(context, args.token)
+    store, authz = context.fsm.store, authorizer(context, args)
     authz.require("service", "read", args.service_name)
     return store.virtual_ips.address(args.service_name, watch, args.peer_name)

@@ -25,7 +25,7 @@ MAX_QUEUED = 5 * 128
 @write("Coordinate.Update")
 async def update(context: Context, args: CoordinateUpdateRequest) -> Empty:
     """Queue a node's coordinate for the next batch."""
-    authz = authorizer(context, args.token)
+    authz = authorizer(context, args)
     authz.require("node", "write", stored_node_name(context.fsm.store, args.node))
     row = Coordinate(node=args.node, segment=args.segment, coord=args.coord)
     if args.coord is None or len(args.coord.vec or ()) != DIMENSIONS:
@@ -61,7 +61,7 @@ def _visible(rows: list[Coordinate], index: int, authz: Authorizer) -> IndexedCo
 @read("Coordinate.ListNodes")
 def list_nodes(context: Context, args: DCSpecificRequest, watch: Watch | None) -> IndexedCoordinates:
     """Return the coordinates of all nodes."""
-    store, authz = context.fsm.store, authorizer(context, args.token)
+    store, authz = context.fsm.store, authorizer(context, args)
     rows, index = store.coordinates.list_all(watch)
     return _visible(rows, index, authz)
 
@@ -69,7 +69,7 @@ def list_nodes(context: Context, args: DCSpecificRequest, watch: Watch | None) -
 @read("Coordinate.Node")
 def node(context: Context, args: NodeSpecificRequest, watch: Watch | None) -> IndexedCoordinates:
     """Return the coordinates of one node."""
-    store, authz = context.fsm.store, authorizer(context, args.token)
+    store, authz = context.fsm.store, authorizer(context, args)
     authz.require("node", "read", args.node)
     rows, index = store.coordinates.list_of_node(args.node, watch)
     return _visible(rows, index, authz)

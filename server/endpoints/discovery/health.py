@@ -65,7 +65,7 @@ def _select_checks(
 @read("Health.ChecksInState")
 def checks_in_state(context: Context, args: ChecksInStateRequest, watch: Watch | None) -> Selection:
     """Return the checks with a status, or all for "any"."""
-    catalog, authz = context.fsm.store.catalog.for_peer(args.peer_name), authorizer(context, args.token)
+    catalog, authz = context.fsm.store.catalog.for_peer(args.peer_name), authorizer(context, args)
     checks, index = catalog.checks_in_state(args.state, watch)
     if args.node_meta_filters:  # Then a change of a node may change the result, too.
         index = max(index, catalog.list_nodes(watch)[1])
@@ -75,7 +75,7 @@ def checks_in_state(context: Context, args: ChecksInStateRequest, watch: Watch |
 @read("Health.NodeChecks")
 def node_checks(context: Context, args: NodeSpecificRequest, watch: Watch | None) -> Selection:
     """Return the checks of a node and of its services."""
-    catalog, authz = context.fsm.store.catalog.for_peer(args.peer_name), authorizer(context, args.token)
+    catalog, authz = context.fsm.store.catalog.for_peer(args.peer_name), authorizer(context, args)
     checks_and_index = catalog.node_checks(args.node, watch)
     return _select_checks(
         catalog, checks_and_index, args.filter, None, QuerySource(), authz, not authz.node_read(args.node)
@@ -85,7 +85,7 @@ def node_checks(context: Context, args: NodeSpecificRequest, watch: Watch | None
 @read("Health.ServiceChecks")
 def service_checks(context: Context, args: ServiceSpecificRequest, watch: Watch | None) -> Selection:
     """Return the checks of a service's instances."""
-    catalog, authz = context.fsm.store.catalog.for_peer(args.peer_name), authorizer(context, args.token)
+    catalog, authz = context.fsm.store.catalog.for_peer(args.peer_name), authorizer(context, args)
     if not args.service_name:
         raise RpcError("Must provide service name")
     checks_and_index = catalog.service_checks(args.service_name, watch)
@@ -98,7 +98,7 @@ def service_checks(context: Context, args: ServiceSpecificRequest, watch: Watch 
 @read("Health.ServiceNodes")
 def service_nodes(context: Context, args: ServiceSpecificRequest, watch: Watch | None) -> Selection | Unanswered:
     """Return the instances of a service (or its proxies) with all their checks."""
-    store, authz = context.fsm.store, authorizer(context, args.token)
+    store, authz = context.fsm.store, authorizer(context, args)
     if not args.service_name:
         raise RpcError("Must provide service name")
     if (args.ingress or args.connect) and not authz.service_read(args.service_name):

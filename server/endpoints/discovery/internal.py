@@ -55,7 +55,7 @@ def _node_info(catalog: CatalogTables, node: Node, authz: Authorizer) -> tuple[N
 @read("Internal.NodeInfo")
 def node_info(context: Context, args: NodeSpecificRequest, watch: Watch | None) -> IndexedNodeDump:
     """Return one node with its services and checks."""
-    store, authz = context.fsm.store, authorizer(context, args.token)
+    store, authz = context.fsm.store, authorizer(context, args)
     catalog = store.catalog.for_peer(args.peer_name)
     node, _, index = catalog.node_services(args.node, watch)
     if not authz.node_read(node.node if node is not None else args.node):
@@ -69,7 +69,7 @@ def node_info(context: Context, args: NodeSpecificRequest, watch: Watch | None) 
 @read("Internal.NodeDump")
 def node_dump(context: Context, args: DCSpecificRequest, watch: Watch | None) -> Selection:
     """Return all nodes with their services and checks."""
-    store, authz = context.fsm.store, authorizer(context, args.token)
+    store, authz = context.fsm.store, authorizer(context, args)
     _, index = store.catalog.all_instances(watch)
     some_hidden = False
 
@@ -93,7 +93,7 @@ def node_dump(context: Context, args: DCSpecificRequest, watch: Watch | None) ->
 @read("Internal.ServiceDump")
 def service_dump(context: Context, args: ServiceDumpRequest, watch: Watch | None) -> Selection:
     """Return all instances, or those of one kind, with their nodes and checks."""
-    store, authz = context.fsm.store, authorizer(context, args.token)
+    store, authz = context.fsm.store, authorizer(context, args)
     catalog = store.catalog.for_peer(args.peer_name)
     if args.use_service_kind:
         rows, index = catalog.instances_of_kind(args.service_kind, watch)
@@ -127,7 +127,7 @@ def service_dump(context: Context, args: ServiceDumpRequest, watch: Watch | None
 @read("Internal.CatalogOverview")
 def catalog_overview(context: Context, args: DCSpecificRequest, watch: Watch | None) -> CatalogSummary:
     """Return counts of nodes, services and checks by health."""
-    if not authorizer(context, args.token).allowed("operator", "read"):
+    if not authorizer(context, args).allowed("operator", "read"):
         raise RpcError(f"{PERMISSION_DENIED}: token with AccessorID '' lacks permission 'operator:read'")
     catalog = context.fsm.store.catalog
     nodes = [_worst_status(check.status for check in catalog.instance_checks(node.node, "")) for node in catalog.nodes]
@@ -164,7 +164,7 @@ def _summary(name: str, statuses: list[str]) -> HealthSummary:
 @local("Internal.ProxyReports")
 async def proxy_reports(context: Context, args: ProxyReportsRequest) -> ProxyReportsResponse:
     """Query this datacenter's agents about the proxies of a service, on behalf of another datacenter."""
-    authorizer(context, args.token).require("service", "write", args.service)
+    authorizer(context, args).require("service", "write", args.service)
     query = ProxyQuery(service=args.service, skip=args.skip)
     try:
         responses = await context.query(PROXY_QUERY, pack(query), (args.nodes or [])[:MAX_AGENTS])
@@ -178,6 +178,6 @@ async def event_fire(context: Context, args: EventFireRequest) -> EventFireRespo
     """Broadcast a user event."""
     if not args.name:
         raise RpcError("Must provide event name")
-    authorizer(context, args.token).require("event", "write", args.name)
+    authorizer(context, args).require("event", "write", args.name)
     await context.fire_event(args.name, args.payload or b"")
     return EventFireResponse(index=1, known_leader=context.raft.leader is not None)

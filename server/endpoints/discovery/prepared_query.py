@@ -45,7 +45,7 @@ async def apply(context: Context, args: PreparedQueryRequest) -> str:
     query = args.query
     if query is None:
         raise RpcError("Must provide a prepared query")
-    authz = authorizer(context, args.token)
+    authz = authorizer(context, args)
     rows = context.fsm.store.queries.rows
     if args.op == "create":
         if query.id:
@@ -131,7 +131,7 @@ def _can_read(query: PreparedQuery, authz: Authorizer) -> bool:
 def get(context: Context, args: PreparedQuerySpecificRequest, watch: Watch | None) -> IndexedPreparedQueries:
     """Return one query by its ID."""
     _check_id(args.query_id)
-    authz = authorizer(context, args.token)
+    authz = authorizer(context, args)
     query, index = context.fsm.store.queries.get(args.query_id, watch)
     if query is None:
         raise RpcError(QUERY_NOT_FOUND)
@@ -144,7 +144,7 @@ def get(context: Context, args: PreparedQuerySpecificRequest, watch: Watch | Non
 @read("PreparedQuery.List")
 def list_queries(context: Context, args: DCSpecificRequest, watch: Watch | None) -> IndexedPreparedQueries:
     """Return all queries."""
-    authz = authorizer(context, args.token)
+    authz = authorizer(context, args)
     rows, index = context.fsm.store.queries.list_all(watch)
     seen = [_redact_token(row, authz) for row in rows if _can_read(row, authz)]
     return IndexedPreparedQueries(queries=seen, index=index, results_filtered_by_acls=len(seen) < len(rows))
@@ -160,7 +160,7 @@ def _resolve(context: Context, args: PreparedQueryExecuteRequest) -> PreparedQue
 @read("PreparedQuery.Explain")
 def explain(context: Context, args: PreparedQueryExecuteRequest, watch: Watch | None) -> PreparedQueryExplainResponse:
     """Return the rendered query that a name resolves to."""
-    authz = authorizer(context, args.token)
+    authz = authorizer(context, args)
     query = _resolve(context, args)
     if not _can_read(query, authz):
         raise RpcError(PERMISSION_DENIED)
@@ -171,7 +171,7 @@ def explain(context: Context, args: PreparedQueryExecuteRequest, watch: Watch | 
 def execute(context: Context, args: PreparedQueryExecuteRequest, watch: Watch | None) -> PreparedQueryExecuteResponse:
     """Return the local instances that a query matches, in random order or nearest first."""
     query = _resolve(context, args)
-    authz = authorizer(context, query.token or args.token)
+    authz = authorizer(context, query if query.token else args)
     service = query.service
     if args.connect:
         service = msgspec.structs.replace(service, connect=True)
@@ -204,7 +204,7 @@ async def execute_with_failover(
 
     def find_in_peer(peer: str) -> list[CheckServiceNode]:
         service = msgspec.structs.replace(query.service, peer=peer, connect=args.connect or query.service.connect)
-        nodes, _ = _find_healthy(context, service, authorizer(context, query.token or args.token))
+        nodes, _ = _find_healthy(context, service, authorizer(context, query if query.token else args))
         return nodes[: args.limit] if args.limit > 0 else nodes
 
     return await execute_failover(context, args, query, result, find_in_peer)
@@ -218,7 +218,7 @@ def execute_remote(
     service = args.query.service
     if args.connect:
         service = msgspec.structs.replace(service, connect=True)
-    nodes, hidden = _find_healthy(context, service, authorizer(context, args.query.token or args.token))
+    nodes, hidden = _find_healthy(context, service, authorizer(context, args.query if args.query.token else args))
     return PreparedQueryExecuteResponse(
         service=service.service,
         nodes=nodes[: args.limit] if args.limit > 0 else nodes,

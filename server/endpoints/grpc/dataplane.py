@@ -125,7 +125,7 @@ def dataplane_calls(context: Context) -> dict[str, Method]:
             return await read_settled(context, call.token, read)
         except CallError as error:
             if error.code is Code.NOT_FOUND:  # The refusal depends on the request, not on what exists.
-                authorizer(context, call.token).require("service", "read", proxy_id)
+                authorizer(context, call).require("service", "read", proxy_id)
             raise
 
     def servers(args: _ServersQuery, watch: Watch) -> _Servers:

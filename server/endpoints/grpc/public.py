@@ -17,6 +17,7 @@ from model.errors import (
 )
 from model.store import topics
 from model.store.watches import Watch
+from model.structs.base import Query
 from rpc.grpc.server import Call, Method, coroutine
 from rpc.grpc.status import CallError, Code
 from rpc.grpc.unary import call_error, decode_args
@@ -48,7 +49,7 @@ def stream(context: Context, name: str, args: Message[A], reply: Message[T], rea
             while True:
                 await call.drain()
                 await context.acl.prepare(token)
-                authorizer(context, token)
+                authorizer(context, Query(token=token))
                 store, watch = context.fsm.store, Watch()
                 watch.track(topics.RIGHTS, topics.token_rights(token))
                 response = reply.encode(read(request, watch))
@@ -94,7 +95,7 @@ async def read_settled(context: Context, token: str, read: Callable[[Authorizer]
     while True:
         try:
             await context.acl.prepare(token)
-            return read(authorizer(context, token))
+            return read(authorizer(context, Query(token=token)))
         except (RpcError, CallError) as error:
             missing = error.contains(ACL_NOT_FOUND) if isinstance(error, RpcError) else error.code is Code.NOT_FOUND
             if not missing or context.raft.is_leader or loop.time() >= deadline:

@@ -16,7 +16,7 @@ from server.query.registry import read
 
 def _open_history(context: Context, args: KeyHistoryRequest, watch: Watch | None) -> tuple[KvHistory, Authorizer]:
     """Return the history and the caller's permissions. Raises RpcError."""
-    authz, history = authorizer(context, args.token), context.fsm.store.kv.history
+    authz, history = authorizer(context, args), context.fsm.store.kv.history
     if args.recurse:
         check_list_policy(context, authz, args.key)
     else:

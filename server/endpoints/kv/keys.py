@@ -27,7 +27,7 @@ LOCK_ATTEMPTS = 5
 @write("KVS.ApplyExpiring")
 async def apply(context: Context, args: KVSRequest) -> bool:
     """Apply one operation; True only for a conditional one that took effect."""
-    authz = authorizer(context, args.token)
+    authz = authorizer(context, args)
     key = args.dir_ent.key
     if not key and args.op != "delete-tree":
         raise RpcError("Must provide key")
@@ -83,7 +83,7 @@ def find_author(context: Context, token: str) -> Author | None:
 @read("KVS.Get")
 def get(context: Context, args: KeyRequest, watch: Watch | None) -> IndexedDirEntries:
     """Return one key."""
-    store, authz = context.fsm.store, authorizer(context, args.token)
+    store, authz = context.fsm.store, authorizer(context, args)
     authz.require("key", "read", args.key)
     entry, index = store.kv.get(args.key, watch)
     return IndexedDirEntries(entries=[entry] if entry is not None else None, index=index)
@@ -115,7 +115,7 @@ def _list_prefix(store: Store, authz: Authorizer, prefix: str, watch: Watch | No
 @read("KVS.List")
 def list_entries(context: Context, args: KeyRequest, watch: Watch | None) -> IndexedDirEntries:
     """Return all keys that begin with a prefix, with their values."""
-    store, authz = context.fsm.store, authorizer(context, args.token)
+    store, authz = context.fsm.store, authorizer(context, args)
     check_list_policy(context, authz, args.key)
     entries, index, hidden = _list_prefix(store, authz, args.key, watch)
     return IndexedDirEntries(entries=entries or None, index=index, results_filtered_by_acls=hidden)
@@ -124,7 +124,7 @@ def list_entries(context: Context, args: KeyRequest, watch: Watch | None) -> Ind
 @read("KVS.ListKeys")
 def list_keys(context: Context, args: KeyListRequest, watch: Watch | None) -> IndexedKeyList:
     """Return the keys that begin with a prefix, truncated after the separator."""
-    store, authz = context.fsm.store, authorizer(context, args.token)
+    store, authz = context.fsm.store, authorizer(context, args)
     check_list_policy(context, authz, args.prefix)
     entries, index, hidden = _list_prefix(store, authz, args.prefix, watch)
     keys = [entry.key for entry in entries]

@@ -20,7 +20,7 @@ from server.query.writes import confirm_leadership, propose
 @write("Session.Apply")
 async def apply(context: Context, args: SessionRequest) -> str:
     """Create a session (the reply is its ID) or destroy one."""
-    authz = authorizer(context, args.token)
+    authz = authorizer(context, args)
     session = args.session
     if args.op == "destroy":
         if not session.id:
@@ -84,7 +84,7 @@ def _reply_with_visible(sessions: list[Session], index: int, authz: Authorizer) 
 @read("Session.Get")
 def get(context: Context, args: SessionSpecificRequest, watch: Watch | None) -> IndexedSessions:
     """Return one session."""
-    store, authz = context.fsm.store, authorizer(context, args.token)
+    store, authz = context.fsm.store, authorizer(context, args)
     session, index = store.sessions.get(_session_id(args), watch)
     return _reply_with_visible([session] if session is not None else [], index, authz)
 
@@ -92,7 +92,7 @@ def get(context: Context, args: SessionSpecificRequest, watch: Watch | None) -> 
 @read("Session.List")
 def list_sessions(context: Context, args: SessionSpecificRequest, watch: Watch | None) -> IndexedSessions:
     """Return all sessions."""
-    store, authz = context.fsm.store, authorizer(context, args.token)
+    store, authz = context.fsm.store, authorizer(context, args)
     sessions, index = store.sessions.all(watch)
     return _reply_with_visible(sessions, index, authz)
 
@@ -100,7 +100,7 @@ def list_sessions(context: Context, args: SessionSpecificRequest, watch: Watch |
 @read("Session.NodeSessions")
 def node_sessions(context: Context, args: NodeSpecificRequest, watch: Watch | None) -> IndexedSessions:
     """Return the sessions of a node."""
-    store, authz = context.fsm.store, authorizer(context, args.token)
+    store, authz = context.fsm.store, authorizer(context, args)
     sessions, index = store.sessions.for_node(args.node, watch)
     if not authz.session_read(args.node):  # The response must not reveal whether there are any.
         return IndexedSessions(index=index, results_filtered_by_acls=True)
@@ -114,7 +114,7 @@ async def renew(context: Context, args: SessionSpecificRequest) -> IndexedSessio
     Holders of locks rely on a renewal for a whole TTL, so the session must not have been ended by another leader, nor
     be about to be ended by this one.
     """
-    authz = authorizer(context, args.token)
+    authz = authorizer(context, args)
     await confirm_leadership(context)
     session, index = context.fsm.store.sessions.get(_session_id(args))
     if session is None:

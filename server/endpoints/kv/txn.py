@@ -159,7 +159,7 @@ async def apply(context: Context, args: TxnRequest) -> TxnResponse:
 
 
 async def _validate_and_propose(context: Context, args: TxnRequest) -> TxnResponse:
-    authz = authorizer(context, args.token)
+    authz = authorizer(context, args)
     ops, errors = _prepare_all(context, args.ops or [], authz)
     errors = errors or _check_tree_reads(context, ops)
     if errors:
@@ -190,7 +190,7 @@ def _can_read_result(row: TxnResult, authz: Authorizer) -> bool:
 @read("Txn.Read")
 def read_transaction(context: Context, args: TxnReadRequest, watch: Watch | None) -> TxnReadResponse | Unanswered:
     """Run operations that only read. It never blocks: there is no common index for them."""
-    authz = authorizer(context, args.token)
+    authz = authorizer(context, args)
     ops, errors = _prepare_all(context, args.ops or [], authz)
     if errors:
         return Unanswered(TxnReadResponse(errors=errors))

@@ -28,6 +28,7 @@ from mesh.documents.submissions import (
     record_key,
 )
 from mesh.entries.plan import Change, Key, format_entry, key_of
+from model.acl.authorizer import Access
 from model.commands import CommandType
 from model.errors import PERMISSION_DENIED, RpcError
 from model.kinds import EntryKind
@@ -68,7 +69,7 @@ class _ConcurrentChange(Exception):
 @write("ConfigEntry.ApplyDocuments")
 async def apply_documents(context: Context, args: ConfigDocumentsRequest) -> ConfigDocumentsResponse:
     """Write and delete documents, and update the entries compiled from all of them. Raises RpcError."""
-    authz = authorizer(context, args.token)
+    authz = authorizer(context, args)
     _require_any_right(authz, "read")
     try:
         submitted = await asyncio.to_thread(parse_submission, args.body)
@@ -114,7 +115,7 @@ async def apply_documents(context: Context, args: ConfigDocumentsRequest) -> Con
 @read("ConfigEntry.ListDocuments")
 def list_documents(context: Context, args: ConfigEntryListAllRequest, watch: Watch | None) -> IndexedConfigDocuments:
     """Return the stored documents and their entries, if the token may read all of these."""
-    authz = authorizer(context, args.token)
+    authz = authorizer(context, args)
     rows, index = context.fsm.store.metadata.list_all(watch)
     try:
         entries_by_document = decode_generating_documents((row.key, row.value) for row in rows)
@@ -181,7 +182,7 @@ def _may_write(store: Store, authz: Authorizer, entry: Any) -> bool:
     return True
 
 
-def _require_any_right(authz: Authorizer, access: str) -> None:
+def _require_any_right(authz: Authorizer, access: Access) -> None:
     """Raise RpcError, before parsing, if a token has none of the permissions that a submission may need."""
     if not any(authz.allowed_some(resource, access) for resource in ("service", "intention")):
         authz.require("mesh", access)

@@ -47,7 +47,7 @@ async def apply(context: Context, args: ConfigEntryRequest) -> bool:
     """Write an entry; False when a check-and-set did not match."""
     if args.entry is None:
         raise RpcError("missing config entry")
-    entry = authorize_entry(context.fsm.store, authorizer(context, args.token), normalize_entry(args.entry))
+    entry = authorize_entry(context.fsm.store, authorizer(context, args), normalize_entry(args.entry))
     require_known_fields(context, entry)
     if isinstance(entry, GlobalRateLimitConfigEntry):
         check_limit(context, args.token, entry)
@@ -85,7 +85,7 @@ async def delete(context: Context, args: ConfigEntryRequest) -> ConfigEntryDelet
         raise RpcError("missing config entry")
     if isinstance(args.entry, ProxyConfigEntry):
         check_proxy_defaults_name(args.entry.name)
-    require_write(authorizer(context, args.token), args.entry)
+    require_write(authorizer(context, args), args.entry)
     op = args.op if args.op in ("delete", "delete-cas") else "delete"
     if op == "delete-cas":
         await confirm_leadership(context)
@@ -104,7 +104,7 @@ def _check_kind(kind: str) -> None:
 def get(context: Context, args: ConfigEntryQuery, watch: Watch | None) -> ConfigEntryResponse:
     """Return one entry."""
     _check_kind(args.kind)
-    require_read(authorizer(context, args.token), args.kind, args.name)
+    require_read(authorizer(context, args), args.kind, args.name)
     entry, index = context.fsm.store.config_entries.get(args.kind, args.name, watch)
     return ConfigEntryResponse(entry=with_hash(entry) if entry is not None else None, index=index)
 
@@ -113,7 +113,7 @@ def get(context: Context, args: ConfigEntryQuery, watch: Watch | None) -> Config
 def resolve_service_config(context: Context, args: ServiceConfigRequest, watch: Watch | None) -> ServiceConfigResponse:
     """Return the central defaults for the proxies of a service."""
     entries = context.fsm.store.config_entries
-    authorizer(context, args.token).require("service", "read", args.name)
+    authorizer(context, args).require("service", "read", args.name)
     upstreams = [upstream_config.id for upstream_config in args.upstream_ids or ()] or list(args.upstreams or ())
     defaults = central_defaults.resolve_defaults(entries.lookup(watch), args.name, upstreams, args.mode)
     if args.upstreams and not args.upstream_ids:  # The form that older agents send.
@@ -132,7 +132,7 @@ def list_entries(context: Context, args: ConfigEntryQuery, watch: Watch | None) 
     if args.filter and args.kind != _FILTERABLE_KIND:
         raise _filter_error(args.kind)
     entries, index = context.fsm.store.config_entries.list_kind(args.kind, watch)
-    authz = authorizer(context, args.token)
+    authz = authorizer(context, args)
     return Selection(
         authz,
         entries,
@@ -163,7 +163,7 @@ def list_all(context: Context, args: ConfigEntryListAllRequest, watch: Watch | N
         raise _filter_error("")
     entries, index = context.fsm.store.config_entries.list_kind("", watch)
     kinds = set(args.kinds or ())
-    authz = authorizer(context, args.token)
+    authz = authorizer(context, args)
     matches = [entry for entry in entries if not kinds or kind_of(entry) in kinds]
     seen = [entry for entry in matches if _can_read(authz, entry)]
     hidden = len(seen) < len(matches)

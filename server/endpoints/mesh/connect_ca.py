@@ -31,7 +31,7 @@ def roots(context: Context, args: DCSpecificRequest, watch: Watch | None) -> Ind
 @read("ConnectCA.ConfigurationGet")
 def configuration(context: Context, args: DCSpecificRequest, watch: Watch | None) -> CAConfiguration:
     """Return the configuration, without the secrets of an external provider."""
-    authorizer(context, args.token).require("operator", "write")
+    authorizer(context, args).require("operator", "write")
     config = context.fsm.store.connect_ca.config
     if config is None:
         raise RpcError(CONNECT_NOT_ENABLED)
@@ -41,7 +41,7 @@ def configuration(context: Context, args: DCSpecificRequest, watch: Watch | None
 @write("ConnectCA.ConfigurationSet")
 async def configure(context: Context, args: CARequest) -> None:
     """Change the configuration."""
-    authorizer(context, args.token).require("operator", "write")
+    authorizer(context, args).require("operator", "write")
     if args.config is None:
         raise RpcError("missing CA configuration")
     current = context.fsm.store.connect_ca.config
@@ -53,7 +53,7 @@ async def configure(context: Context, args: CARequest) -> None:
 @write("ConnectCA.Sign")
 async def sign(context: Context, args: CASignRequest) -> IssuedCert:
     """Issue a leaf certificate."""
-    authz = authorizer(context, args.token)
+    authz = authorizer(context, args)
 
     def check(identity: LeafIdentity) -> None:
         if isinstance(identity, ServiceIdentity):
@@ -71,5 +71,5 @@ async def sign(context: Context, args: CASignRequest) -> IssuedCert:
 @write("ConnectCA.SignIntermediate")
 async def sign_intermediate(context: Context, args: CASignRequest) -> str:
     """Sign the intermediate certificate of a secondary datacenter."""
-    authorizer(context, args.token).require("operator", "write")
+    authorizer(context, args).require("operator", "write")
     return await context.ca.sign_intermediate(args.csr)

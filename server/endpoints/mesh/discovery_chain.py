@@ -15,7 +15,7 @@ from server.query.registry import read
 def get(context: Context, args: DiscoveryChainRequest, watch: Watch | None) -> DiscoveryChainResponse:
     """Return the chain of a service. Raises RpcError when its entries contradict each other."""
     store = context.fsm.store
-    authorizer(context, args.token).require("service", "read", args.name)
+    authorizer(context, args).require("service", "read", args.name)
     if not args.name:
         raise RpcError("Must provide service name")
     trust_domain = context.ca.trust_domain

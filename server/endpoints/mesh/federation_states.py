@@ -24,7 +24,7 @@ from server.query.writes import propose
 @write("FederationState.Apply")
 async def apply(context: Context, args: FederationStateRequest) -> bool:
     """Write or delete the state of a datacenter; the primary one does that for all."""
-    authorizer(context, args.token).require("operator", "write")
+    authorizer(context, args).require("operator", "write")
     if args.state is None or not args.state.datacenter:
         raise RpcError("missing federation state datacenter")
     now = GoTime.from_unix_nanoseconds(context.now_nanoseconds())
@@ -36,7 +36,7 @@ async def apply(context: Context, args: FederationStateRequest) -> bool:
 @read("FederationState.Get")
 def get(context: Context, args: FederationStateQuery, watch: Watch | None) -> FederationStateResponse:
     """Return the state of one datacenter."""
-    authorizer(context, args.token).require("operator", "read")
+    authorizer(context, args).require("operator", "read")
     rows, index = context.fsm.store.federation_states.list_all(watch)
     state = next((row for row in rows if row.datacenter == args.target_datacenter), None)
     return FederationStateResponse(state=state, index=state.modify_index if state is not None else index)
@@ -45,7 +45,7 @@ def get(context: Context, args: FederationStateQuery, watch: Watch | None) -> Fe
 @read("FederationState.List")
 def list_states(context: Context, args: DCSpecificRequest, watch: Watch | None) -> IndexedFederationStates:
     """Return the states of all datacenters."""
-    authorizer(context, args.token).require("operator", "read")
+    authorizer(context, args).require("operator", "read")
     rows, index = context.fsm.store.federation_states.list_all(watch)
     return IndexedFederationStates(states=rows, index=index)
 
@@ -53,7 +53,7 @@ def list_states(context: Context, args: DCSpecificRequest, watch: Watch | None) 
 @read("FederationState.ListMeshGateways")
 def list_gateways(context: Context, args: DCSpecificRequest, watch: Watch | None) -> DatacenterIndexedCheckServiceNodes:
     """Return the mesh gateways by datacenter that the token may read."""
-    authz = authorizer(context, args.token)
+    authz = authorizer(context, args)
     rows, index = context.fsm.store.federation_states.list_all(watch)
     seen = {row.datacenter: filter_visible(row.mesh_gateways or [], authz) for row in rows}
     hidden = any(len(seen[row.datacenter]) < len(row.mesh_gateways or ()) for row in rows)

@@ -47,7 +47,7 @@ def _intentions_to(store: Store, names: Iterable[str], watch: Watch | None) -> t
 @read("Intention.List")
 def list_intentions(context: Context, args: IntentionListRequest, watch: Watch | None) -> Selection:
     """Return all intentions."""
-    authz = authorizer(context, args.token)
+    authz = authorizer(context, args)
     intentions, index = all_intentions(context.fsm.store, watch)
     return Selection(
         authz,
@@ -68,16 +68,16 @@ def _can_read(authz: Authorizer, intention: Intention | IntentionQueryExact) -> 
     )
 
 
-def _require_write(context: Context, token: str, destination: str) -> None:
+def _require_write(context: Context, args: IntentionRequest, destination: str) -> None:
     """Raise RpcError unless a token may write the intentions to a service."""
-    if not authorizer(context, token).allowed("intention", "write", destination):
+    if not authorizer(context, args).allowed("intention", "write", destination):
         raise RpcError(PERMISSION_DENIED)
 
 
 @read("Intention.Get")
 def get(context: Context, args: IntentionQueryRequest, watch: Watch | None) -> IndexedIntentions:
     """Return one intention, by ID or by its two names. Raises RpcError when there is none."""
-    authz = authorizer(context, args.token)
+    authz = authorizer(context, args)
     if args.exact is not None:
         exact = args.exact
         intentions, index = _intentions_to(context.fsm.store, (exact.destination_name,), watch)
@@ -113,7 +113,7 @@ def match(context: Context, args: IntentionQueryRequest, watch: Watch | None) ->
     """Return, for each name, the intentions with it as source or as destination."""
     if args.match is None:
         raise RpcError("Match must be specified")
-    authz = authorizer(context, args.token)
+    authz = authorizer(context, args)
     for entry in args.match.entries or ():
         authz.require("intention", "read", entry.name)
     store, names = context.fsm.store, [entry.name for entry in args.match.entries or ()]
@@ -129,7 +129,7 @@ def check(context: Context, args: IntentionQueryRequest, watch: Watch | None) ->
     query = args.check
     if query is None:
         raise RpcError("Check must be specified on args")
-    authz = authorizer(context, args.token)
+    authz = authorizer(context, args)
     authz.require("service", "read", query.destination_name)
     intentions, _ = _intentions_to(context.fsm.store, (query.destination_name,), watch)
     relevant = logic.for_destination(intentions, query.destination_name)
@@ -147,13 +147,13 @@ async def apply(context: Context, args: IntentionRequest) -> str:
         raise RpcError("missing intention")
     is_by_id = args.op in ("update", "delete") and bool(intention.id)
     if intention.destination_name or not is_by_id:
-        _require_write(context, args.token, intention.destination_name)
+        _require_write(context, args, intention.destination_name)
     if args.op in ("create", "upsert"):
-        require_destination(context.fsm.store, authorizer(context, args.token), intention.destination_name)
+        require_destination(context.fsm.store, authorizer(context, args), intention.destination_name)
     if is_by_id:  # The ID identifies it, whatever name the request has.
         entries = context.fsm.store.config_entries.intentions_with_id(intention.id)
         entry, _ = find(entries, intention.id, "modify" if args.op == "update" else "delete")
-        _require_write(context, args.token, entry.name)
+        _require_write(context, args, entry.name)
         if args.op == "update" and intention.destination_name != entry.name:
             raise RpcError("Cannot modify Destination partition/namespace/name for an intention once it exists.")
     create_mutation = _MUTATIONS.get(args.op)

@@ -112,7 +112,7 @@ def _instances(store: Store, names: dict[str, str], authz: Authorizer) -> tuple[
 @read("Internal.ServiceTopology")
 def service_topology(context: Context, args: ServiceSpecificRequest, watch: Watch | None) -> IndexedServiceTopology:
     """Return the upstreams and downstreams of a service, with their instances and the decisions of intentions."""
-    store, authz = context.fsm.store, authorizer(context, args.token)
+    store, authz = context.fsm.store, authorizer(context, args)
     if not args.service_name:
         raise RpcError("Must provide a service name")
     authz.require("service", "read", args.service_name)
@@ -144,7 +144,7 @@ def mesh_calls(context: Context, args: DCSpecificRequest, watch: Watch | None) -
     """Return the calls that sidecars' upstreams and gateways configure, and the decisions of intentions about
     them.
     """
-    store, authz = context.fsm.store, authorizer(context, args.token)
+    store, authz = context.fsm.store, authorizer(context, args)
     mesh, index = _build_mesh(store, watch, context.acl.settings.allows_connections, LINKING_KINDS)
     seen = {
         caller: frozenset(filter(authz.service_read, called))
@@ -175,7 +175,7 @@ def intention_upstreams(context: Context, args: ServiceSpecificRequest, watch: W
 
     This includes the service itself, and services without instances that have manual addresses, as in Kubernetes.
     """
-    store, authz = context.fsm.store, authorizer(context, args.token)
+    store, authz = context.fsm.store, authorizer(context, args)
     if not args.service_name:
         raise RpcError("Must provide a service name")
     authz.require("service", "read", args.service_name)
@@ -223,7 +223,7 @@ def intention_upstreams_destination(
     context: Context, args: ServiceSpecificRequest, watch: Watch | None
 ) -> IndexedServiceList:
     """Like `intention_upstreams`, for services that represent addresses outside the mesh."""
-    store, authz = context.fsm.store, authorizer(context, args.token)
+    store, authz = context.fsm.store, authorizer(context, args)
     if not args.service_name:
         raise RpcError("Must provide a service name")
     authz.require("service", "read", args.service_name)
@@ -246,7 +246,7 @@ def peered_upstreams(context: Context, args: PartitionSpecificRequest, watch: Wa
     """Return the services of peers for transparent proxies: all, as only the peer's intentions decide who may
     call.
     """
-    store, authz = context.fsm.store, authorizer(context, args.token)
+    store, authz = context.fsm.store, authorizer(context, args)
     names, index = store.virtual_ips.services_of_peers(watch)
     seen = [name for name in names if authz.service_read(name.service_name.name)]
     return IndexedPeeredServiceList(services=seen, index=index, results_filtered_by_acls=len(seen) < len(names))
@@ -255,7 +255,7 @@ def peered_upstreams(context: Context, args: PartitionSpecificRequest, watch: Wa
 @read("Internal.ServiceGateways")
 def service_gateways(context: Context, args: ServiceSpecificRequest, watch: Watch | None) -> IndexedCheckServiceNodes:
     """Return the instances of the gateways of one kind in front of a service."""
-    store, authz = context.fsm.store, authorizer(context, args.token)
+    store, authz = context.fsm.store, authorizer(context, args)
     if not args.service_name:
         raise RpcError("Must provide a service name")
     index = 0
@@ -275,7 +275,7 @@ def gateway_service_dump(context: Context, args: ServiceSpecificRequest, watch: 
     """Return the services behind a gateway: each instance with its checks, or the bare link when there is no
     instance.
     """
-    store, authz = context.fsm.store, authorizer(context, args.token)
+    store, authz = context.fsm.store, authorizer(context, args)
     if not args.service_name:
         raise RpcError("Must provide gateway name")
     authz.require("service", "read", args.service_name)
@@ -297,7 +297,7 @@ def gateway_service_dump(context: Context, args: ServiceSpecificRequest, watch: 
 @read("Internal.GatewayIntentions")
 def gateway_intentions(context: Context, args: IntentionQueryRequest, watch: Watch | None) -> IndexedIntentions:
     """Return the intentions for the services behind a gateway."""
-    store, authz = context.fsm.store, authorizer(context, args.token)
+    store, authz = context.fsm.store, authorizer(context, args)
     names = args.match.entries if args.match is not None else None
     if not names or len(names) > 1:
         raise RpcError("Expected exactly one gateway name")

@@ -16,7 +16,7 @@ MAX_ADDRESSES = 8
 @write("Internal.AssignManualServiceVIPs")
 async def assign(context: Context, args: AssignVirtualIPsRequest) -> AssignVirtualIPsResponse:
     """Replace the addresses of a service. Raises RpcError for an invalid IPv4 address."""
-    authorizer(context, args.token).require("mesh", "write")
+    authorizer(context, args).require("mesh", "write")
     addresses = args.manual_vips or []
     if len(addresses) > MAX_ADDRESSES:
         raise RpcError(f"cannot associate more than {MAX_ADDRESSES} manual virtual IPs with the same service")

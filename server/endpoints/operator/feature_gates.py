@@ -92,7 +92,7 @@ def _find_gate(store: Store, name: str) -> FeatureGate:
 @read("Operator.FeatureGates")
 def list_gates(context: Context, args: FeatureGateQuery, watch: Watch | None) -> IndexedFeatureGates:
     """Return all feature gates, or one."""
-    authorizer(context, args.token).require("operator", "read")
+    authorizer(context, args).require("operator", "read")
     store = context.fsm.store
     gates = [_find_gate(store, name) for name in ((args.name,) if args.name else FEATURES)]
     return IndexedFeatureGates(features=gates, index=store.metadata.list_all(watch)[1])
@@ -101,7 +101,7 @@ def list_gates(context: Context, args: FeatureGateQuery, watch: Watch | None) ->
 @read("Operator.EnabledFeatures")
 def list_enabled(context: Context, args: DCSpecificRequest, watch: Watch | None) -> IndexedFeatureNames:
     """Return the names of the enabled features, which any valid token may read: proxies depend on them."""
-    authorizer(context, args.token)
+    authorizer(context, args)
     store = context.fsm.store
     names = [name for name in FEATURES if is_enabled(store, name)]
     return IndexedFeatureNames(names=names, index=store.metadata.list_all(watch)[1])
@@ -111,7 +111,7 @@ def list_enabled(context: Context, args: DCSpecificRequest, watch: Watch | None)
 @one_at_a_time
 async def set_gate(context: Context, args: FeatureGateSetRequest) -> FeatureGateSetResponse:
     """Enable or disable a feature, unless the policy has changed since `policy_index`."""
-    authorizer(context, args.token).require("operator", "write")
+    authorizer(context, args).require("operator", "write")
     store = context.fsm.store
     gate = _find_gate(store, args.name)
     if not args.enabled and not FEATURES[args.name].can_be_disabled:

@@ -8,13 +8,14 @@ from gossip.keyring import KeyringError
 from gossip.serf import key_queries
 from gossip.serf.key_queries import KeyReport, decode_key
 from gossip.wire import GossipError
+from model.acl.authorizer import Access
 from model.errors import RpcError
 from model.structs.operator import KeyringRequest, KeyringResponse, KeyringResponses
 from server.query.authorizer import authorizer
 from server.query.context import Context
 from server.query.registry import local
 
-ACCESS = {"list": "read", "install": "write", "use": "write", "remove": "write"}
+ACCESS: dict[str, Access] = {"list": "read", "install": "write", "use": "write", "remove": "write"}
 QUERIES = {
     "list": key_queries.LIST,
     "install": key_queries.INSTALL,
@@ -34,7 +35,7 @@ async def keyring(context: Context, args: KeyringRequest) -> KeyringResponses:
         raise RpcError(f"unknown keyring operation {args.operation!r}")
     if args.local_only and args.operation != "list":
         raise RpcError("argument 'LocalOnly' can only be used for list requests")
-    authorizer(context, args.token).require("keyring", access)
+    authorizer(context, args).require("keyring", access)
     all_datacenters = not args.local_only and not args.forwarded
     responses = []
     if all_datacenters and context.in_wan_pool:

@@ -14,7 +14,7 @@ HIDDEN = "(hidden)"
 @local("Operator.Load")
 async def load(context: Context, args: LoadRequest) -> LoadReport:
     """Return the load of the last few seconds. Callers are identified by accessor ID, never by secret."""
-    authz = authorizer(context, args.token)
+    authz = authorizer(context, args)
     authz.require("operator", "read")
     report = LOAD.report()
     rows = merge_small(report.rows) if len(report.rows) > KEPT_ROWS else report.rows

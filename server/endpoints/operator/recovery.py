@@ -41,7 +41,7 @@ async def recover(context: Context, args: RaftRecoverRequest) -> RaftRecoverResp
     """
     if not context.raft.applied_index:
         return await _forward_recovery(context, args, context.survivors())
-    authorizer(context, args.token).require("operator", "write")
+    authorizer(context, args).require("operator", "write")
     if context.raft.leader is not None:
         raise RpcError(f"nothing needs to be recovered: {context.raft.leader.address} leads the cluster")
     voters = await assess_servers(context)

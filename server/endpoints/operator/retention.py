@@ -31,7 +31,7 @@ MIN_TIMEOUT = 60 * SECOND
 @read("Operator.Retention")
 def get_retention(context: Context, args: DCSpecificRequest, watch: Watch | None) -> IndexedRetention:
     """Return the settings. Any valid token may read `dead_service_timeout`, which agents apply themselves."""
-    authz, metadata = authorizer(context, args.token), context.fsm.store.metadata
+    authz, metadata = authorizer(context, args), context.fsm.store.metadata
     index = metadata.list_all(watch)[1]
     settings = metadata.retention()
     if not authz.allowed("operator", "read"):
@@ -43,7 +43,7 @@ def get_retention(context: Context, args: DCSpecificRequest, watch: Watch | None
 @one_at_a_time
 async def set_retention(context: Context, args: RetentionSetRequest) -> bool:
     """Replace the settings; False when a check-and-set did not match."""
-    authorizer(context, args.token).require("operator", "write")
+    authorizer(context, args).require("operator", "write")
     _validate(args.retention)
     require_current_servers(context, "retention settings", 5)
     if args.cas and args.retention.modify_index != context.fsm.store.metadata.retention().modify_index:

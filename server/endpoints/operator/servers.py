@@ -33,7 +33,7 @@ from server.raft.errors import NotLeader, RaftError
 @read("Operator.RaftGetConfiguration")
 def raft_configuration(context: Context, args: DCSpecificRequest, watch: Watch | None) -> RaftConfigurationResponse:
     """Return the members of Raft."""
-    authorizer(context, args.token).require("operator", "read")
+    authorizer(context, args).require("operator", "read")
     leader = context.raft.leader
     names = {member.id: member.name for member in context.server_members()}
     last_indexes = {
@@ -60,7 +60,7 @@ NOT_A_MEMBER = "was not found in the Raft configuration"
 
 
 async def _remove_server(context: Context, args: RaftRemovePeerRequest, server_id: str, label: str) -> Empty:
-    authorizer(context, args.token).require("operator", "write")
+    authorizer(context, args).require("operator", "write")
     if server_id not in {server.id for server in context.raft.servers}:
         raise RpcError(f"{label} {NOT_A_MEMBER}")
     await context.raft.remove_server(server_id)
@@ -83,7 +83,7 @@ async def remove_by_address(context: Context, args: RaftRemovePeerRequest) -> Em
 @read("Operator.Usage")
 def usage(context: Context, args: OperatorUsageRequest, watch: Watch | None) -> Usage:
     """Return the numbers of nodes, services and instances of this datacenter."""
-    authorizer(context, args.token).require("operator", "read")
+    authorizer(context, args).require("operator", "read")
     catalog = context.fsm.store.catalog
     names, services_index = catalog.service_names(watch)
     nodes, nodes_index = catalog.list_nodes(watch)
@@ -113,7 +113,7 @@ _MESH_KINDS = (_NATIVE, CONNECT_PROXY, *GATEWAY_KINDS)
 @write("Operator.TransferLeader")
 async def transfer_leader(context: Context, args: TransferLeaderRequest) -> TransferLeaderResponse:
     """Transfer leadership to the server with an ID, or to the one with the longest log. Raises RpcError."""
-    authorizer(context, args.token).require("operator", "write")
+    authorizer(context, args).require("operator", "write")
     if args.id:
         target = next((server for server in context.raft.servers if server.id == args.id), None)
         if target is None:
@@ -134,7 +134,7 @@ async def transfer_leader(context: Context, args: TransferLeaderRequest) -> Tran
 @read("Operator.AutopilotGetConfiguration")
 def autopilot_configuration(context: Context, args: DCSpecificRequest, watch: Watch | None) -> AutopilotConfig:
     """Return autopilot's settings. Raises RpcError until the first leader has written them."""
-    authorizer(context, args.token).require("operator", "read")
+    authorizer(context, args).require("operator", "read")
     config = context.fsm.store.autopilot.config
     if config is None:  # The first leader has only just been elected.
         raise RpcError("autopilot config not initialized yet")
@@ -144,21 +144,21 @@ def autopilot_configuration(context: Context, args: DCSpecificRequest, watch: Wa
 @write("Operator.AutopilotSetConfiguration")
 async def set_autopilot_configuration(context: Context, args: AutopilotSetConfigRequest) -> bool:
     """Change autopilot's settings; False when a check-and-set did not match."""
-    authorizer(context, args.token).require("operator", "write")
+    authorizer(context, args).require("operator", "write")
     return bool(await propose(context, CommandType.AUTOPILOT, msgspec.structs.replace(args, token="")))
 
 
 @write("Operator.ServerHealth")
 async def server_health(context: Context, args: DCSpecificRequest) -> AutopilotHealthReply:
     """Return the health of each server; only available on the leader."""
-    authorizer(context, args.token).require("operator", "read")
+    authorizer(context, args).require("operator", "read")
     return context.autopilot.health(_leader_id(context))
 
 
 @write("Operator.AutopilotState")
 async def autopilot_state(context: Context, args: DCSpecificRequest) -> AutopilotState:
     """Return autopilot's state; only available on the leader."""
-    authorizer(context, args.token).require("operator", "read")
+    authorizer(context, args).require("operator", "read")
     catalog = context.fsm.store.catalog
 
     def meta_of(name: str) -> dict[str, str] | None:

@@ -13,6 +13,7 @@ from typing import IO, BinaryIO, cast
 from gossip.consul import LOG_FORMAT
 from model.errors import RpcError
 from model.go.errors import go_text
+from model.structs.base import Query
 from model.structs.operator import SnapshotRequest, SnapshotResponse
 from rpc.snapshot_stream import RESTORE, SAVE, spool
 from server.compat.older_servers import find_older_servers
@@ -32,7 +33,7 @@ CHUNK_TIMEOUT = 60.0
 async def require_snapshot_right(context: Context, token: str) -> None:
     """Raise RpcError unless a token may read and replace everything."""
     await context.acl.prepare(token)
-    authorizer(context, token).require("acl", "write")
+    authorizer(context, Query(token=token)).require("acl", "write")
 
 
 async def handle_snapshot(

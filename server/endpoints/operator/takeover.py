@@ -39,7 +39,7 @@ async def take_over(context: Context, args: TakeOverRequest) -> TakeOverResponse
 
     Any server of lictor accepts the call. Raises RpcError when no Consul server leads, or there are obstacles.
     """
-    authorizer(context, args.token).require("operator", "write")
+    authorizer(context, args).require("operator", "write")
     if args.stand:
         try:
             await context.raft.take_over(args.silent or ())

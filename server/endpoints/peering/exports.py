@@ -32,7 +32,7 @@ PROXY_SUFFIX = "-sidecar-proxy"
 @read("Internal.ExportedServices")
 def resolved_exports(context: Context, args: DCSpecificRequest, watch: Watch | None) -> Selection:
     """Return the exported services with their consumers, and with the services for which a wildcard stands."""
-    store, authz = context.fsm.store, authorizer(context, args.token)
+    store, authz = context.fsm.store, authorizer(context, args)
     _require_mesh_or_operator(authz)
     entry, index = store.config_entries.get(*EXPORTS, watch)
     services, changed = store.catalog.service_names(watch)
@@ -66,7 +66,7 @@ def resolve_exports(
 @read("Internal.ImportedServices")
 def imported_services(context: Context, args: DCSpecificRequest, watch: Watch | None) -> Selection:
     """Return the services that peers export to this cluster, once their instances have arrived."""
-    store, authz = context.fsm.store, authorizer(context, args.token)
+    store, authz = context.fsm.store, authorizer(context, args)
     _require_mesh_or_operator(authz)
     peerings, index = store.peerings.list_all(watch)
     rows = []
@@ -92,7 +92,7 @@ def _require_mesh_or_operator(authz: Authorizer) -> None:
 @read("Internal.ExportedServicesForPeer")
 def exported_services(context: Context, args: ServiceDumpRequest, watch: Watch | None) -> IndexedServiceList:
     """Return the services that are exported to a peer."""
-    store, authz = context.fsm.store, authorizer(context, args.token)
+    store, authz = context.fsm.store, authorizer(context, args)
     if not args.peer_name:
         raise RpcError("must provide PeerName")
     if store.peerings.find_by_name(args.peer_name, watch) is None:
@@ -110,7 +110,7 @@ def exported_services_by_peer(
     context: Context, args: DCSpecificRequest, watch: Watch | None
 ) -> IndexedExportedServiceList:
     """Return the exported services by peer; mesh gateways of Consul's client agents need them."""
-    store, authz = context.fsm.store, authorizer(context, args.token)
+    store, authz = context.fsm.store, authorizer(context, args)
     peerings, index = store.peerings.list_all(watch)
     entry, exports_index = store.config_entries.get(*EXPORTS, watch)
     services, changed = store.catalog.service_names(watch)

@@ -124,7 +124,7 @@ def with_stream_status(context: Context, row: Peering) -> Peering:
 def list_peerings(context: Context, args: PeeringQuery, watch: Watch | None) -> IndexedPeerings:
     """Return all peers."""
     require_peering(context)
-    authorizer(context, args.token).require("peering", "read")
+    authorizer(context, args).require("peering", "read")
     rows, index = context.fsm.store.peerings.list_all(watch)
     return IndexedPeerings(peerings=[with_stream_status(context, row) for row in rows], index=index)
 
@@ -133,7 +133,7 @@ def list_peerings(context: Context, args: PeeringQuery, watch: Watch | None) -> 
 def read_peering(context: Context, args: PeeringQuery, watch: Watch | None) -> IndexedPeerings:
     """Return one peer, or none."""
     require_peering(context)
-    authorizer(context, args.token).require("peering", "read")
+    authorizer(context, args).require("peering", "read")
     peerings = context.fsm.store.peerings
     row = peerings.find_by_name(args.name, watch)
     return IndexedPeerings(
@@ -145,7 +145,7 @@ def read_peering(context: Context, args: PeeringQuery, watch: Watch | None) -> I
 def trust_bundles(context: Context, args: PeeringQuery, watch: Watch | None) -> IndexedTrustBundles:
     """Return the roots of the peers that may call a service, or of all peers."""
     store = context.fsm.store
-    authz = authorizer(context, args.token)
+    authz = authorizer(context, args)
     if args.name:
         authz.require("service", "write", args.name)
     elif not authz.allowed_some("service", "write"):
@@ -164,7 +164,7 @@ def trust_bundles(context: Context, args: PeeringQuery, watch: Watch | None) -> 
 async def generate_token(context: Context, args: PeeringTokenRequest) -> PeeringTokenResponse:
     """Create a token with which another cluster can connect once. It replaces an earlier one of the same name."""
     require_peering(context)
-    authorizer(context, args.token).require("peering", "write")
+    authorizer(context, args).require("peering", "write")
     _validate_peering(args.peer_name, args.partition, args.meta)
     for address in args.server_external_addresses or ():
         check_address(address)
@@ -256,7 +256,7 @@ def dialling_context(authorities: list[str] | None) -> ssl.SSLContext:
 async def establish(context: Context, args: PeeringEstablishRequest) -> None:
     """Connect to the cluster that created a token."""
     require_peering(context)
-    authorizer(context, args.token).require("peering", "write")
+    authorizer(context, args).require("peering", "write")
     _validate_peering(args.peer_name, args.partition, args.meta)
     token = parse_token(args.peering_token)
     if token.server_name == naming.peering_server_name(context.datacenter, context.ca.trust_domain):
@@ -343,7 +343,7 @@ async def exchange_secret(context: Context, args: ExchangeSecretRequest) -> Exch
 async def delete(context: Context, args: PeeringDeleteRequest) -> None:
     """Delete a peering; the leader removes its imports in batches. An unknown name is not an error."""
     require_peering(context)
-    authorizer(context, args.token).require("peering", "write")
+    authorizer(context, args).require("peering", "write")
     store = context.fsm.store
     row = store.peerings.find_by_name(args.name)
     if row is not None and not store.catalog.for_peer(row.name).nodes:

@@ -4,11 +4,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from model.acl.authorizer import Access, Resource
 from model.acl.decisions import ACCESSES, RuleEvaluator
 from model.acl.rules import empty_rules, parse_rules
 
 
-def decide(rules: str, resource: str, access: str, name: str = "") -> bool | None:
+def decide(rules: str, resource: Resource, access: Access, name: str = "") -> bool | None:
     return RuleEvaluator(parse_rules(rules)).decide(resource, access, name)
 
 
@@ -23,7 +24,7 @@ PREFIXES = 'key "a/b" { policy = "deny" } key_prefix "a/" { policy = "write" } k
         *(("a", "read", None), ("", "read", None)),
     ],
 )
-def test_the_exact_rule_or_the_longest_prefix_decides(name: str, access: str, outcome: bool | None) -> None:
+def test_the_exact_rule_or_the_longest_prefix_decides(name: str, access: Access, outcome: bool | None) -> None:
     assert decide(PREFIXES, "key", access, name) is outcome
 
 
@@ -32,7 +33,7 @@ def test_the_exact_rule_or_the_longest_prefix_decides(name: str, access: str, ou
     ("name", "outcome"),
     [("DB", False), ("Db", False), ("DB2", True), ("PROD-web", False), ("Prod-Own", True), ("prod-x-1", True)],
 )
-def test_changing_case_does_not_evade_a_write_denial(resource: str, name: str, outcome: bool) -> None:
+def test_changing_case_does_not_evade_a_write_denial(resource: Resource, name: str, outcome: bool) -> None:
     rules = f"""
         {resource}_prefix "" {{ policy = "write" }}
         {resource} "db" {{ policy = "deny" }}

@@ -3,6 +3,7 @@
 import msgspec
 import pytest
 
+from model.acl.authorizer import Access, Resource
 from model.acl.templates import TEMPLATES
 from model.codec.wire import to_wire
 from model.structs.acl import (
@@ -27,7 +28,7 @@ def templated(name: str, variable: str = "", *datacenters: str) -> ACLTemplatedP
     )
 
 
-def may(server: AclServer, secret: str, resource: str, access: str, name: str = "") -> bool:
+def may(server: AclServer, secret: str, resource: Resource, access: Access, name: str = "") -> bool:
     return server.acl.authorizer(secret).allowed(resource, access, name)
 
 

@@ -6,6 +6,7 @@ import pytest
 from agent.config.settings import AclConfig, AclTokens
 from agent.security.access import TokenAccess, recovery_identities
 from agent.security.tokens import AgentTokens
+from model.acl.authorizer import Access, Resource
 from model.errors import NO_SERVERS, RpcError
 from model.structs.acl import (
     ACLLink,
@@ -27,7 +28,7 @@ READ_A = 'key "a" { policy = "read" }'
 HOUR = 3_600_000_000_000
 
 
-def may(server: AclServer, secret: str, resource: str, access: str, name: str = "") -> bool:
+def may(server: AclServer, secret: str, resource: Resource, access: Access, name: str = "") -> bool:
     return server.acl.authorizer(secret).allowed(resource, access, name)
 
 
